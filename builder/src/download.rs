@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
-use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::http::{connect, handshake};
 use rkube_transport::tls::{self, Verifier};
 use std::io;
 use std::sync::Arc;
@@ -79,38 +79,16 @@ async fn request(url: &Uri) -> Result<Response<Incoming>> {
         bail!("the scheme {scheme:?} is not supported");
     }
     let path = url.path_and_query().map_or("/", |path| path.as_str());
-    let url: Uri = format!("{scheme}://{host}{path}").parse()?;
-    let mut request = Request::get(path).header(HOST, host).header(USER_AGENT, "rkube");
+    let mut request = Request::get(format!("{scheme}://{host}{path}")).header(USER_AGENT, "rkube");
     if let Some(user) = user {
         let separator = if user.contains(':') { "" } else { ":" };
         let credentials = Vec::from_iter(percent_decode_str(user).chain(separator.bytes()));
         request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
     }
-    let mut request = request.body(Empty::new())?;
-    let proxy = Proxy::from_environment(&url).map_err(anyhow::Error::msg)?;
-    if let Some(proxy) = proxy.as_ref().filter(|proxy| proxy.forwards(&url)) {
-        *request.uri_mut() = url.clone();
-        proxy.authorize(request.headers_mut());
-    }
-    let stream = proxy::connect(&url, proxy.as_ref()).await.map_err(|error| anyhow!(error))?;
-    if scheme == "http" {
-        return send(stream, request).await;
-    }
-    let name = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-    let config = Arc::new(tls::client(Verifier::system()).with_no_client_auth());
-    let name = rustls::pki_types::ServerName::try_from(name)?;
-    send(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?, request).await
-}
-
-async fn send(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Empty<Bytes>>,
-) -> Result<Response<Incoming>> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The task ends when the response is dropped, and the response reports its errors.
-    tokio::spawn(connection);
-    Ok(sender.send_request(request).await?)
+    let mut request = request.body(Empty::<Bytes>::new())?;
+    let tls = Arc::new(tls::client(Verifier::system()).with_no_client_auth());
+    let stream = connect(&mut request, tls).await.map_err(|error| anyhow!(error))?;
+    Ok(handshake(stream).await?.0.send_request(request).await?)
 }
 
 #[cfg(test)]

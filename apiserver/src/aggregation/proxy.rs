@@ -14,6 +14,7 @@ use hyper::client::conn::http1;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rkube_api::uri::escape;
+use rkube_transport::http::handshake;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
@@ -153,14 +154,9 @@ async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<Reque
         let config = client_config(api, remote)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|e| tls_error_message(&e))?;
-        http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())
+        Ok(handshake(stream).await.map_err(|e| e.to_string())?.0)
     };
-    let (sender, connection) = tokio::time::timeout(CONNECT_TIMEOUT, work)
-        .await
-        .map_err(|_| "i/o timeout".to_owned())??;
-    // The connection task ends when the sender and the body are dropped.
-    tokio::spawn(connection.with_upgrades());
-    Ok(sender)
+    tokio::time::timeout(CONNECT_TIMEOUT, work).await.map_err(|_| "i/o timeout".to_owned())?
 }
 
 fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>, String> {

@@ -17,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use rkube_api::{ApiError, Reason};
 use rkube_process::tcp;
 use rkube_store::Key;
+use rkube_transport::http::handshake;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -94,15 +95,7 @@ impl Kubelets {
             Err(_) => return Err("i/o timeout".into()),
         };
         check_peer(kubelet, &stream)?;
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-        // The connection task ends when the sender and the body are dropped.
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "connection to a kubelet ended");
-            }
-        });
-        Ok(sender)
+        Ok(handshake(stream).await.map_err(|e| e.to_string())?.0)
     }
 
     /// Opens a raw tunnel to a pod's port through the kubelet of its node.

@@ -38,21 +38,18 @@ impl Sender {
     /// # Errors
     /// If the handshake fails.
     pub async fn handshake(stream: Stream, is_http2: bool) -> hyper::Result<Self> {
-        let io = TokioIo::new(stream);
         if is_http2 {
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .keep_alive_interval(PING_INTERVAL)
                 .keep_alive_timeout(PING_TIMEOUT)
                 .keep_alive_while_idle(true)
-                .handshake(io)
+                .handshake(TokioIo::new(stream))
                 .await?;
             tokio::spawn(connection);
             return Ok(Sender::Http2(sender));
         }
-        let (sender, connection) = http1::handshake(io).await?;
-        tokio::spawn(connection);
-        Ok(Sender::Http1(sender))
+        Ok(Sender::Http1(rkube_transport::http::handshake(stream).await?.0))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod config;
 mod follow;
+mod unreachable;
 
 use crate::error::{Error, Result, Status};
 use crate::flags::GlobalFlags;
@@ -397,55 +398,6 @@ impl Http {
             chain(e)
         ))
     }
-
-    /// A connection error that names the address that was tried and what to check.
-    fn unreachable(&self, e: &(dyn std::error::Error + 'static)) -> Error {
-        let text = chain(e);
-        let host = self.server.split("://").last().unwrap_or(&self.server).to_owned();
-        let tried = &self.server;
-        let tried = match self.servers.urls().len() {
-            1 => tried.clone(),
-            several => format!("{tried} and {} other members", several - 1),
-        };
-        let text = if let Some(at) = text.find("proxyconnect ") {
-            format!(
-                "Unable to connect to the server: {}\nTried {tried}. To connect without the proxy, add the host to NO_PROXY or remove proxy-url from the kubeconfig.",
-                &text[at..]
-            )
-        } else if text.contains("Connection refused") || text.contains("connection refused") {
-            format!(
-                "The connection to the server {host} was refused - did you specify the right host or port?\nTried {tried}. {}",
-                self.advice
-            )
-        } else if let Some(problem) = certificate_problem(&text) {
-            format!(
-                "Unable to connect to the server: tls: failed to verify certificate: {problem}\nTried {tried}."
-            )
-        } else if text.contains("failed to lookup") || text.contains("dns error") {
-            let name = host.rsplit_once(':').map_or(host.as_str(), |(name, _)| name);
-            format!(
-                "Unable to connect to the server: dial tcp: lookup {name}: no such host\nTried {tried}: is the name right?"
-            )
-        } else if text.contains("InvalidContentType") || text.contains("corrupt message") {
-            format!(
-                "Unable to connect to the server: {tried} does not speak TLS: is it http://, or the wrong port?"
-            )
-        } else if text.contains("keep-alive timed out") {
-            format!(
-                "Unable to connect to the server: http2: client connection lost\n{tried} received the \
-                 request and may have executed it"
-            )
-        } else if text.contains("timed out") || text.contains("deadline has elapsed") {
-            format!(
-                "Unable to connect to the server: dial tcp {host}: i/o timeout\nTried {tried}: is the address right and the machine reachable?"
-            )
-        } else {
-            format!(
-                "Unable to connect to the server: {text}\nTried {tried}. Check the port, or start the cluster with `rkube up`."
-            )
-        };
-        Error::Unreachable(text)
-    }
 }
 
 /// The error for a failed upgrade, from an API server's `Status` or a kubelet's plain text.
@@ -460,53 +412,6 @@ fn upgrade_error(code: http::StatusCode, body: &[u8]) -> Error {
         why => why.to_owned(),
     };
     Error::msg(format!("unable to upgrade connection: {why}"))
-}
-
-/// Translates TLS certificate errors to Go's messages, and adds a hint.
-fn certificate_problem(text: &str) -> Option<&'static str> {
-    let known = [
-        (
-            "UnknownIssuer",
-            "x509: certificate signed by unknown authority (the kubeconfig belongs to another cluster, or \
-             the cluster was recreated)",
-        ),
-        (
-            "BadSignature",
-            "x509: certificate signed by unknown authority (the kubeconfig belongs to another cluster of the same name)",
-        ),
-        (
-            "CertExpired",
-            "x509: certificate has expired (check both clocks, renew the certificates)",
-        ),
-        (
-            "certificate expired",
-            "x509: certificate has expired (check both clocks, renew the certificates)",
-        ),
-        (
-            "ExpiredContext",
-            "x509: certificate has expired (check both clocks, renew the certificates)",
-        ),
-        ("NotValidYet", "x509: certificate is not yet valid (check both clocks)"),
-        ("not valid yet", "x509: certificate is not yet valid (check both clocks)"),
-        (
-            "NotValidForName",
-            "x509: certificate is not valid for this name or address (see --tls-server-name)",
-        ),
-        (
-            "not valid for name",
-            "x509: certificate is not valid for this name or address (see --tls-server-name)",
-        ),
-        (
-            "CertificateRequired",
-            "the server requires a client certificate and the kubeconfig has none",
-        ),
-        ("CertificateUnknown", "the server does not accept the client certificate"),
-        ("UnknownCA", "the server does not trust the CA of the client certificate"),
-        ("CertificateExpired", "the client certificate has expired"),
-        ("DecryptError", "the server does not accept the client certificate"),
-        ("invalid peer certificate", "x509: the server's certificate is not acceptable"),
-    ];
-    known.iter().find(|(mark, _)| text.contains(mark)).map(|(_, problem)| *problem)
 }
 
 /// Extracts the text from a `Warning` header of the form `299 - "text"`.

@@ -5,6 +5,8 @@
 use crate::files::Membership;
 use crate::restart::restart;
 use rkube_client::token::{Authority, Token};
+use rkube_transport::Cause;
+use std::error::Error;
 
 /// Compares the servers' CA with the node's own.
 pub struct OtherCluster<'a> {
@@ -31,8 +33,8 @@ impl<'a> OtherCluster<'a> {
     }
 
     /// Checks the servers' CAs after a request failed with `error`.
-    pub async fn check(&mut self, error: &str, servers: &[String]) {
-        if !error.contains("invalid peer certificate") {
+    pub async fn check(&mut self, error: &(dyn Error + Sync + 'static), servers: &[String]) {
+        if !matches!(Cause::of(error), Some(Cause::Certificate(_))) {
             return;
         }
         for server in servers {

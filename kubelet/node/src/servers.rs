@@ -57,9 +57,11 @@ pub async fn follow(
             );
         }
         if let Event::Failed(error) = &event {
-            let error = rkube_client::chain(error);
-            tracing::warn!(error, "failed to watch the API server endpoints");
-            other.check(&error, &endpoints.urls()).await;
+            tracing::warn!(
+                error = rkube_client::chain(error),
+                "failed to watch the API server endpoints"
+            );
+            other.check(error, &endpoints.urls()).await;
         }
         let Some(urls) = known.take(event) else { continue };
         tracing::info!(?urls, "updated the list of API servers");

@@ -7,12 +7,15 @@ use hyper_util::rt::TokioIo;
 use rkube_api::uri::authority;
 use rkube_api::version;
 use rkube_cri::{Code, Runtime};
+use rkube_transport::Cause;
+use rkube_transport::http::handshake;
 use rkube_transport::tls::{self, Insecure};
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The maximum length of a response that is read or shown.
 const MAX_BODY_BYTES: usize = 10 << 10;
@@ -119,11 +122,11 @@ impl Prober {
         let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
         let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
         let stream =
-            connector.connect(name, stream).await.map_err(|error| {
-                match tls::is_plain_peer(&error) {
-                    true => "http: server gave HTTP response to HTTPS client".to_owned(),
-                    false => error.to_string(),
+            connector.connect(name, stream).await.map_err(|error| match Cause::of(&error) {
+                Some(Cause::PlainPeer) => {
+                    "http: server gave HTTP response to HTTPS client".to_owned()
                 }
+                _ => error.to_string(),
             })?;
         exchange(stream, request).await
     }
@@ -212,32 +215,17 @@ fn get_request(
     request.body(Full::default()).map_err(|error| error.to_string())
 }
 
-async fn exchange<S>(
-    stream: S,
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
     request: http::Request<Full<Bytes>>,
-) -> Result<http::Response<Bytes>, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+) -> Result<http::Response<Bytes>, String> {
     let text = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(text)?;
-    let roundtrip = async {
-        let response = sender.send_request(request).await.map_err(text)?;
-        let (head, body) = response.into_parts();
-        // Reading the body spares the server a reset. Only the status code decides the result.
-        let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
-        Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
-    };
-    tokio::pin!(roundtrip);
-    // The connection is driven only while the response is awaited.
-    tokio::select! {
-        outcome = &mut roundtrip => outcome,
-        result = connection => match result {
-            Ok(()) => roundtrip.await,
-            Err(error) => Err(error.to_string()),
-        },
-    }
+    let (mut sender, connection) = handshake(stream).await.map_err(text)?;
+    let _connection = AbortOnDropHandle::new(connection);
+    let (head, body) = sender.send_request(request).await.map_err(text)?.into_parts();
+    // Reading the body spares the server a reset. Only the status code decides the result.
+    let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
+    Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
 }
 
 async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result<Bytes, String> {

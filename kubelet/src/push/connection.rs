@@ -8,7 +8,9 @@ use http::{Request, Response, header};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
-use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::Cause;
+use rkube_transport::http::{connect, handshake};
+use rkube_transport::proxy::Stream;
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::ClientConfig;
 use std::io;
@@ -68,11 +70,11 @@ pub async fn send(
     tls: &Arc<ClientConfig>,
     mut request: Request<Content>,
 ) -> Result<Response<Content>, SendError> {
-    let stream = connect(tls, &mut request).await.map_err(|error| {
-        match error.downcast_ref().is_some_and(rkube_transport::tls::is_plain_peer) {
-            true => SendError::PlainHttp,
-            false => SendError::Connect(error),
-        }
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect(&mut request, tls.clone())).await;
+    let stream = stream.unwrap_or_else(|_| Err("connection timed out".into()));
+    let stream = stream.map_err(|error| match Cause::of(&*error) {
+        Some(Cause::PlainPeer) => SendError::PlainHttp,
+        _ => SendError::Connect(error),
     })?;
     let progress = Arc::new(Notify::new());
     let sent = progress.clone();
@@ -97,40 +99,12 @@ pub async fn read(response: Response<Content>) -> Result<Response<Bytes>, SendEr
     Ok(Response::from_parts(head, body.to_bytes()))
 }
 
-/// Opens the connection for a request, and adapts the request to it.
-async fn connect(
-    tls: &Arc<ClientConfig>,
-    request: &mut Request<Content>,
-) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, BoxError> {
-    let url = request.uri().clone();
-    let authority = url.authority().ok_or("the URL has no host")?;
-    let proxy = Proxy::from_environment(&url)?;
-    request.headers_mut().insert(header::HOST, authority.as_str().parse()?);
-    match proxy.as_ref().filter(|proxy| proxy.forwards(&url)) {
-        Some(proxy) => proxy.authorize(request.headers_mut()),
-        None => {
-            *request.uri_mut() = url.path_and_query().map_or("/", |path| path.as_str()).parse()?
-        }
-    }
-    let connect = async {
-        let stream = proxy::connect(&url, proxy.as_ref()).await?;
-        if url.scheme_str() == Some("http") {
-            return Ok::<_, BoxError>(Either::Left(stream));
-        }
-        let name = authority.host().trim_matches(['[', ']']).to_owned().try_into()?;
-        Ok(Either::Right(TlsConnector::from(tls.clone()).connect(name, stream).await?))
-    };
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-    stream.map_err(|_| "connection timed out")?
-}
-
 async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    stream: Stream,
     request: Request<Content>,
 ) -> Result<Response<Content>, BoxError> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let (mut sender, connection) = handshake(stream).await?;
+    let connection = AbortOnDropHandle::new(connection);
     let request =
         request.map(|content| StreamBody::new(content.map_ok(Frame::data)).boxed_unsync());
     let (head, body) = sender.send_request(request).await?.into_parts();

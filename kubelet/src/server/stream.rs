@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rkube_cri::{AttachOptions, Container, ContainerState, ExecOptions};
+use rkube_transport::http::handshake;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,15 +207,7 @@ async fn forward_request(
     let authority = uri.authority().ok_or_else(|| format!("{url} has no address"))?;
     let stream = TcpStream::connect(authority.as_str()).await.map_err(|error| error.to_string())?;
     stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|e| e.to_string())?;
-    // The task ends when the upgraded stream closes.
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "connection to the container runtime's streaming server failed");
-        }
-    });
+    let (mut sender, _) = handshake(stream).await.map_err(|e| e.to_string())?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let mut replayed = Request::builder()
         .method(request.method())

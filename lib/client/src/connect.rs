@@ -11,10 +11,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kube::client::retry::RetryPolicy;
 use kube::client::{Body, ConfigExt};
 use kube::config::{AuthInfo, Config, KubeConfigOptions, Kubeconfig, KubeconfigError};
-use rkube_transport::proxy::{self, Proxy};
+use rkube_transport::proxy::{self, Proxy, ProxyError};
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::ClientConfig;
 use secrecy::ExposeSecret;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::retry::RetryLayer;
@@ -85,9 +86,15 @@ pub fn connect_to(
     };
     let proxy = proxy.map_err(invalid)?;
     let forwarder = proxy.clone().filter(|proxy| proxy.forwards(&server));
-    let timed_out = match &proxy {
-        Some(proxy) => format!("proxyconnect {proxy}: connection timed out"),
-        None => "connection timed out".to_owned(),
+    let timed_out = {
+        let proxy = proxy.clone();
+        move || -> BoxError {
+            let error = io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
+            match &proxy {
+                Some(proxy) => ProxyError::new(proxy, &error).into(),
+                None => error.into(),
+            }
+        }
     };
     let mut tls = tls_config(&config)?;
     if protocol == Protocol::Http2 {
@@ -106,9 +113,7 @@ pub fn connect_to(
     let connector = tower::service_fn(move |uri: Uri| {
         let (connecting, timed_out) = (https.call(uri), timed_out.clone());
         Box::pin(async move {
-            tokio::time::timeout(timeout, connecting)
-                .await
-                .unwrap_or_else(|_| Err(timed_out.into()))
+            tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(timed_out()))
         })
     });
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())

@@ -28,6 +28,8 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use jiff::Timestamp;
 use kube::client::Body;
 use parking_lot::Mutex;
+use rkube_transport::Cause;
+use rkube_transport::CertificateError::{NotValidYet, NotValidYetContext};
 use serde_json::{Value, json};
 use std::error::Error as StdError;
 use std::sync::Arc;
@@ -346,7 +348,7 @@ pub fn chain(error: &(dyn StdError + 'static)) -> String {
         }
         next = cause.source();
     }
-    if text.contains("NotValidYet") || text.contains("not valid yet") {
+    if let Some(Cause::Certificate(NotValidYet | NotValidYetContext { .. })) = Cause::of(error) {
         text.push_str(" (check the clocks of this machine and the server)");
     }
     text

@@ -19,12 +19,6 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// Whether a handshake failed because the peer does not speak TLS.
-pub fn is_plain_peer(error: &std::io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)))
-}
-
 /// Starts the configuration of a client.
 pub fn client(
     verifier: Arc<dyn ServerCertVerifier>,

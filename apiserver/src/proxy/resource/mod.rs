@@ -26,6 +26,7 @@ use hyper_util::rt::TokioIo;
 use links::Links;
 use location::Location;
 use rkube_api::{ApiError, Reason};
+use rkube_transport::http::handshake;
 use rkube_transport::tls::{self, Insecure};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -146,23 +147,11 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String), Str
             let attempt = TlsConnector::from(client_config()).connect(name, stream);
             let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, attempt).await;
             let stream = stream.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
-            handshake(Box::new(stream.map_err(|e| format!("tls: {e}"))?)).await?
+            handshake(stream.map_err(|e| format!("tls: {e}"))?).await
         }
-        false => handshake(stream).await?,
+        false => handshake(stream).await,
     };
-    Ok((sender, address_text(address, tls)))
-}
-
-async fn handshake(stream: Stream) -> Result<Sender, String> {
-    let (sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
-    // The connection task ends when the sender and the body are dropped.
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%error, "proxied connection closed with an error");
-        }
-    });
-    Ok(sender)
+    Ok((sender.map_err(|e| e.to_string())?.0, address_text(address, tls)))
 }
 
 /// The TLS configuration for pods and node ports. The certificate is not verified, because no CA is known for it and no

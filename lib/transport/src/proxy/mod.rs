@@ -12,13 +12,16 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{HeaderMap, HeaderValue, Request, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::GaiResolver;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
-use std::fmt;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 use tokio_rustls::TlsConnector;
+use tower::util::MapErr;
 use tower::{BoxError, ServiceExt};
 
 /// Keepalive probes detect a dead peer within 30 s.
@@ -34,6 +37,27 @@ pub struct Proxy {
     /// User and password.
     credentials: Option<(String, String)>,
 }
+
+/// A proxy is unreachable, or rejects a tunnel. The message is that of Go.
+#[derive(Debug, thiserror::Error)]
+#[error("proxyconnect {proxy}: {cause}")]
+pub struct ProxyError {
+    proxy: String,
+    cause: String,
+}
+
+impl ProxyError {
+    pub fn new(proxy: &Proxy, cause: &(dyn Error + 'static)) -> Self {
+        let causes = std::iter::successors(Some(cause), |cause| Error::source(*cause));
+        let cause = Vec::from_iter(causes.map(ToString::to_string)).join(": ");
+        ProxyError { proxy: proxy.to_string(), cause }
+    }
+}
+
+/// A host name has no address. hyper's own error does not reveal that.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct ResolveError(io::Error);
 
 impl std::str::FromStr for Proxy {
     type Err = String;
@@ -147,15 +171,12 @@ pub async fn connect(url: &Uri, proxy: Option<&Proxy>) -> Result<Stream, BoxErro
     let Some(proxy) = proxy else {
         return Ok(Stream::new(tcp().oneshot(url.clone()).await?.into_inner()));
     };
-    proxy.connect(url).await.map_err(|error| {
-        let causes = std::iter::successors(error.source(), |cause| cause.source());
-        let causes: String = causes.map(|cause| format!(": {cause}")).collect();
-        format!("proxyconnect {proxy}: {error}{causes}").into()
-    })
+    proxy.connect(url).await.map_err(|error| ProxyError::new(proxy, &*error).into())
 }
 
-fn tcp() -> HttpConnector {
-    let mut tcp = HttpConnector::new();
+fn tcp() -> HttpConnector<MapErr<GaiResolver, fn(io::Error) -> ResolveError>> {
+    let resolver = MapErr::new(GaiResolver::new(), ResolveError as fn(io::Error) -> ResolveError);
+    let mut tcp = HttpConnector::new_with_resolver(resolver);
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     tcp.set_keepalive(Some(KEEPALIVE_IDLE));

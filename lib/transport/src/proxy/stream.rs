@@ -18,7 +18,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub(super) fn new(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
+    pub(crate) fn new(io: impl AsyncRead + AsyncWrite + Send + 'static) -> Self {
         Stream { io: Box::pin(io), is_forwarded: false }
     }
 

@@ -1,0 +1,57 @@
+//! Single HTTP/1.1 connections, for the clients that need no pool.
+
+use crate::proxy::{self, Proxy, Stream};
+use http::Request;
+use http::header::HOST;
+use hyper::body::Body;
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsConnector;
+use tower::BoxError;
+
+/// Connects to the server of a request's absolute URL, through the environment's proxy if there is one, and adapts
+/// the request to that connection. The caller adds a timeout.
+///
+/// # Errors
+/// If the server or the proxy cannot be reached, or TLS fails. [`crate::Cause`] tells these apart.
+pub async fn connect<B>(
+    request: &mut Request<B>,
+    tls: Arc<ClientConfig>,
+) -> Result<Stream, BoxError> {
+    let url = request.uri().clone();
+    let authority = url.authority().ok_or("the URL has no host")?;
+    let proxy = Proxy::from_environment(&url)?;
+    request.headers_mut().insert(HOST, authority.as_str().parse()?);
+    match proxy.as_ref().filter(|proxy| proxy.forwards(&url)) {
+        Some(proxy) => proxy.authorize(request.headers_mut()),
+        None => {
+            *request.uri_mut() = url.path_and_query().map_or("/", |path| path.as_str()).parse()?
+        }
+    }
+    let stream = proxy::connect(&url, proxy.as_ref()).await?;
+    if url.scheme_str() == Some("http") {
+        return Ok(stream);
+    }
+    let name = authority.host().trim_matches(['[', ']']).to_owned().try_into()?;
+    Ok(Stream::new(TlsConnector::from(tls).connect(name, stream).await?))
+}
+
+/// Starts HTTP/1.1 with upgrades on a connection. The returned task drives it. It ends when the sender and the response
+/// are dropped, and they report its errors.
+///
+/// # Errors
+/// If the connection is closed.
+pub async fn handshake<B>(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
+) -> hyper::Result<(SendRequest<B>, JoinHandle<hyper::Result<()>>)>
+where
+    B: Body<Data: Send, Error: Into<BoxError>> + Send + 'static,
+{
+    // One stream type keeps hyper from being compiled again for each caller.
+    let (sender, connection) = http1::handshake(TokioIo::new(Stream::new(stream))).await?;
+    Ok((sender, tokio::spawn(connection.with_upgrades())))
+}
