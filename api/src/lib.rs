@@ -23,6 +23,7 @@ pub mod images;
 pub mod ingress;
 pub mod json_text;
 pub mod jsonpath;
+pub mod kinds;
 pub mod meta;
 pub mod object;
 pub mod patch;

@@ -3,6 +3,9 @@
 use serde_json::Value;
 use std::fmt;
 
+/// The annotation in which `kubectl apply` stores the manifest.
+pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
 /// A kind's full name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct GroupVersionKind {

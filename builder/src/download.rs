@@ -5,18 +5,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use http::header::{AUTHORIZATION, HOST, LAST_MODIFIED, LOCATION, USER_AGENT};
+use http::header::{AUTHORIZATION, LAST_MODIFIED, LOCATION, USER_AGENT};
 use http::{Request, Response, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 use rkube_transport::http::{connect, handshake};
 use rkube_transport::tls::{self, Verifier};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The timeout for the response, and for each part of its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,11 +6,10 @@ use crate::diff;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
-use rkube_kubectl::cmd::plan::render::{self, Section};
-use rkube_kubectl::cmd::{self, plan};
-use rkube_kubectl::context::Context;
-use rkube_kubectl::error::Result;
-use rkube_kubectl::simulation;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::plan_text::{self, Section};
+use rkube_kubectl_core::simulation;
 use rkube_report::plan::{Action, Change, Report};
 
 /// Further changes are only counted.
@@ -33,11 +32,11 @@ pub struct Simulated {
 pub async fn simulate(console: &Console, command: Command) -> Result<Option<Simulated>> {
     let work = async move |context: Context| {
         let Prepared { context, verb, stdout, .. } = Prepared::new(&context, &command, "")?;
-        let planned = plan::on_copy(&context, async |simulation| {
+        let planned = simulation::on_copy(&context, async |simulation| {
             // The simulation's own context discards the output.
             let copy =
                 simulation.copy.for_command(context.flags.namespace.clone(), context.io.clone());
-            simulation.while_settling(Box::pin(cmd::run(&copy, verb))).await
+            simulation.while_settling(Box::pin(rkube_kubectl::execute(&copy, verb))).await
         });
         let (report, result) = match planned.await {
             Err(error) if simulation::is_unavailable(&error) => return Ok(None),
@@ -60,10 +59,10 @@ pub fn report(report: &Report, namespace: &str) -> Markup {
         fits
     }));
     let (harmful, others): (Vec<_>, Vec<_>) =
-        render::sections(report, namespace).into_iter().partition(|section| section.is_harmful);
+        plan_text::sections(report, namespace).into_iter().partition(|section| section.is_harmful);
     html! {
         div.plan {
-            p { strong { (render::summary(report)) } }
+            p { strong { (plan_text::summary(report)) } }
             @if let Some(limit) = &report.limit {
                 (ui::notice(Tone::Warning, html! { "The plan is incomplete: " (limit) }))
             }
@@ -89,8 +88,8 @@ fn change(change: &Change, namespace: &str) -> Markup {
     html! {
         li {
             div {
-                (ui::badge(tone, render::verb(change.action))) " "
-                code { (escape(&render::name(&change.object, namespace))) }
+                (ui::badge(tone, plan_text::verb(change.action))) " "
+                code { (escape(&plan_text::name(&change.object, namespace))) }
             }
             (diff::fields(&change.diff))
             @if change.diff_hidden { p.muted { "You may not read its fields." } }

@@ -6,9 +6,9 @@ use futures::StreamExt;
 use http::Method;
 use rkube_api::object::{list, text};
 use rkube_api::uri::escape;
-use rkube_kubectl::client::{JSON, TABLE};
-use rkube_kubectl::discovery::ApiResource;
-use rkube_kubectl::error::{Error, Result, Status};
+use rkube_kubectl_core::client::{JSON, TABLE};
+use rkube_kubectl_core::discovery::ApiResource;
+use rkube_kubectl_core::error::{Error, Result, Status};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -24,8 +24,6 @@ const PAGE_ITEMS: usize = 500;
 const BATCH_ITEMS: usize = 25;
 /// The interval for a resource that the user may read but not watch.
 pub const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// Prevents a busy loop if the server closes each watch immediately.
-const MIN_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a view keeps of a collection.
 #[derive(Clone, Debug)]
@@ -278,40 +276,16 @@ impl Request {
     async fn watch<T>(
         &self,
         feed: &Feed<T>,
-        mut revision: String,
+        revision: String,
         on_event: impl Fn(&Value) -> Result<()>,
     ) -> Result<()> {
-        loop {
-            let started = Instant::now();
-            let path = format!(
-                "{}watch=true&allowWatchBookmarks=true&resourceVersion={}",
-                self.prefix,
-                escape(&revision)
-            );
-            let result = async {
-                let mut events = pin!(feed.http().watch(&path, self.accept).await?);
-                while let Some(event) = events.next().await.transpose()? {
-                    revision = text(&event["object"]["metadata"]["resourceVersion"]).to_owned();
-                    if event["type"] != "BOOKMARK" {
-                        on_event(&event)?;
-                    }
-                }
-                Ok::<(), Error>(())
-            };
-            match result.await {
-                Ok(()) => sleep_until(started + MIN_WATCH_INTERVAL).await,
-                Err(error) => {
-                    match error.status().map(|status| status.code) {
-                        Some(410) => sleep_until(started + MIN_WATCH_INTERVAL).await,
-                        Some(403..=405) => sleep(POLL_INTERVAL).await,
-                        _ => return Err(error),
-                    }
-                    return Ok(());
-                }
+        let path = &self.prefix[..self.prefix.len() - 1];
+        match feed.http().changes(path, self.accept, revision, |event| on_event(&event)).await {
+            Err(error) if error.status().is_some_and(|status| matches!(status.code, 403..=405)) => {
+                sleep(POLL_INTERVAL).await;
+                Ok(())
             }
-            if revision.is_empty() {
-                return Ok(());
-            }
+            result => result,
         }
     }
 }

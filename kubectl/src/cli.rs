@@ -4,8 +4,8 @@ mod examples;
 mod groups;
 
 use crate::cmd;
-use crate::flags::GlobalFlags;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use rkube_kubectl_core::flags::GlobalFlags;
 
 /// rkubectl controls a Kubernetes cluster.
 #[derive(Parser, Debug)]
@@ -94,7 +94,7 @@ pub enum Verb {
     Run(cmd::run::RunArgs),
     /// Run an application from a Compose file
     #[command(after_help = examples::COMPOSE)]
-    Compose(Box<cmd::compose::ComposeArgs>),
+    Compose(Box<rkube_compose_cli::ComposeArgs>),
     /// Expose a resource as a new service
     #[command(after_help = examples::EXPOSE)]
     Expose(cmd::expose::ExposeArgs),
@@ -201,7 +201,7 @@ pub fn command() -> Command {
             })
             .mut_subcommands(switches_take_values)
     }
-    groups::apply(cmd::compose::shadow_global_flags(switches_take_values(Cli::command())))
+    groups::apply(rkube_compose_cli::shadow_global_flags(switches_take_values(Cli::command())))
 }
 
 /// Parses a command line.
@@ -327,7 +327,7 @@ fn unexpected(args: &[String], first: &str, path: &str) -> String {
     format!(
         "error: Unexpected args: [{}]{}\nSee '{path} -h' for help and examples",
         rest.join(" "),
-        crate::manifest::forgotten_flag(first)
+        rkube_kubectl_core::manifest::forgotten_flag(first)
     )
 }
 

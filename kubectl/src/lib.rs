@@ -1,40 +1,18 @@
 //! rkubectl: kubectl's commands, flags and output for rkube and any Kubernetes cluster.
 //!
-//! A run parses the command line ([`cli`]), turns arguments and files into objects ([`resource`], [`manifest`]), calls
-//! the server ([`client`]) and prints ([`printers`]). Objects stay `serde_json::Value` throughout, so unknown fields
-//! are preserved.
+//! A run parses the command line ([`cli`]) and executes one command with the library `rkube-kubectl-core`.
 
 mod archive;
-pub mod at;
-pub mod build;
 pub mod cli;
-pub mod client;
-pub mod cmd;
-pub mod context;
+mod cmd;
 mod describe;
-pub mod discovery;
-pub mod duration;
-pub mod error;
-mod fetch;
-mod file_sync;
-pub mod flags;
-pub mod images;
-pub mod io;
-mod kubeconfig;
-mod kustomize;
-pub mod manifest;
-pub mod platform;
-mod pods;
-mod printers;
-mod progress;
-pub mod resource;
-pub mod simulation;
-pub mod stream;
-mod threeway;
 
-use cmd::console::ConsoleArgs;
-use context::Context;
-use io::Io;
+pub use cmd::console::ConsoleArgs;
+pub use cmd::run as execute;
+
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error;
+use rkube_kubectl_core::io::Io;
 use std::ffi::OsString;
 use std::process::ExitCode;
 

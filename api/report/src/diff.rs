@@ -3,13 +3,12 @@
 //! A [`Diff`] is meant for people: values are text, the server's bookkeeping is left out, the size is bounded, and the
 //! values of a Secret never enter it.
 
+use rkube_api::meta::LAST_APPLIED;
 use rkube_api::terminal::escape;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The annotation in which client-side apply keeps a copy of the manifest.
-pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The text that stands for a value of a Secret.
 pub const HIDDEN: &str = "(hidden)";
 

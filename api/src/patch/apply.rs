@@ -8,9 +8,9 @@
 
 use super::fieldset::FieldSet;
 use super::structured::{self, Comparison};
-use super::twins::LAST_APPLIED;
 use crate::error::{ApiError, Cause, Reason};
 use crate::json_scan::Scanner;
+use crate::meta::LAST_APPLIED;
 use crate::meta::{self, GroupVersionKind};
 use crate::schema::{Schema, TypeId, make_explicit};
 use jiff::Timestamp;

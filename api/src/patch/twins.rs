@@ -6,13 +6,11 @@
 
 use super::{merge, strategic};
 use crate::error::ApiError;
+use crate::meta::LAST_APPLIED;
 use crate::meta::at;
 use crate::schema::{FieldType, ListKind, Schema, TypeId};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
-
-/// The annotation with the manifest that a client applied last.
-pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Like [`strategic::apply`], but distinguishes items with duplicate merge keys if the patch carries its manifest.
 ///

@@ -249,7 +249,7 @@ async fn history_stops_at_the_creation_of_the_namespace() {
 async fn secrets_of_the_past_have_keys_but_no_values() {
     let h = Harness::start().await;
     let (admin, path) = (h.admin(), format!("{SECRETS}/s"));
-    let annotations = json!({rkube_report::diff::LAST_APPLIED: "c2VjcmV0"});
+    let annotations = json!({rkube_api::meta::LAST_APPLIED: "c2VjcmV0"});
     let metadata = json!({"name": "s", "annotations": annotations});
     let secret = json!({"metadata": metadata, "data": {"a": "c2VjcmV0", "b": "c2VjcmV0"}});
     admin.post(SECRETS, &secret).await.expect(201);

@@ -6,7 +6,7 @@ use crate::page::Page;
 use crate::plan::{self, Simulated};
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
-use rkube_kubectl::error::Result;
+use rkube_kubectl_core::error::Result;
 use serde_json::json;
 
 /// The dialog, if one is open. Every page has it, so that an action outlives the view that started it.
@@ -111,7 +111,7 @@ mod tests {
     use crate::action::button;
     use crate::action::tests::target;
     use crate::testing::{self, MARKUP};
-    use rkube_kubectl::error::Error;
+    use rkube_kubectl_core::error::Error;
     use std::rc::Rc;
 
     #[tokio::test]

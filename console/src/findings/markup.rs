@@ -186,7 +186,7 @@ mod tests {
     #[tokio::test]
     async fn many_findings_are_paged() {
         let pod =
-            |index: usize| ObjectRef::new(rkube_why::kinds::POD, "shop", &format!("p{index}"));
+            |index: usize| ObjectRef::new(rkube_api::kinds::POD, "shop", &format!("p{index}"));
         let finding = |index| {
             (0..500)
                 .fold(Finding::error("Code", pod(index), ""), |f, i| f.affects(pod(i + 100), ""))

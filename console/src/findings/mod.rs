@@ -13,9 +13,9 @@ use crate::source::{Loaded, Missing};
 use crate::ui;
 use futures::{StreamExt, TryStreamExt};
 use maud::{Markup, html};
-use rkube_kubectl::cmd::why;
-use rkube_kubectl::context::Context;
-use rkube_kubectl::error::Result;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::diagnosis;
+use rkube_kubectl_core::error::Result;
 use rkube_why::{ObjectRef, Options, Report};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -169,7 +169,9 @@ fn examined(page: &Page, subject: Subject, state: impl Hash) -> Loaded<Report> {
 async fn examine(context: &Context, subject: &Subject) -> Result<Report> {
     let options = Options { now: context.now(), live: true };
     match subject {
-        Subject::Survey(namespace) => why::survey(context, namespace.as_deref(), &options).await,
+        Subject::Survey(namespace) => {
+            diagnosis::survey(context, namespace.as_deref(), &options).await
+        }
         Subject::Objects(references) => {
             let fetches = futures::stream::iter(references).map(|object| fetch(context, object));
             let objects: Vec<_> = fetches.buffered(MAX_CONCURRENT_REQUESTS).try_collect().await?;
@@ -203,7 +205,7 @@ async fn with_busy_time<T>(future: impl Future<Output = T>) -> (T, Duration) {
 mod tests {
     use super::*;
     use crate::testing;
-    use rkube_why::kinds;
+    use rkube_api::kinds;
     use serde_json::json;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};

@@ -11,6 +11,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
+use rkube_api::meta::LAST_APPLIED;
 use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
@@ -20,7 +21,6 @@ const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
 const HISTORY_ANNOTATION: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED_REPLICAS_ANNOTATION: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS_ANNOTATION: &str = "deployment.kubernetes.io/max-replicas";
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The maximum length of the revision history annotation.
 const MAX_HISTORY_BYTES: usize = 2000;
 

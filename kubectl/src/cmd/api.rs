@@ -1,12 +1,12 @@
 //! The commands `api-resources`, `api-versions`, `version` and `cluster-info`.
 
-use crate::context::Context;
-use crate::discovery::ApiResource;
-use crate::error::{Error, Result};
-use crate::printers::tabwriter::{TABLE, align};
-use crate::printers::{json, yaml};
 use rkube_api::object::{list, text};
 use rkube_api::terminal::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::discovery::ApiResource;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_kubectl_core::printers::{json, yaml};
 use serde_json::{Value, json};
 use std::collections::HashSet;
 

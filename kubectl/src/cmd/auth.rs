@@ -1,10 +1,10 @@
 //! The commands `auth can-i` and `auth whoami`.
 
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::printers::tabwriter::{TABLE, align};
-use crate::printers::{Format, OutputFlags};
 use rkube_api::object::{list, text};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_kubectl_core::printers::{Format, OutputFlags};
 use serde_json::{Value, json};
 
 /// Inspect authorization.

@@ -1,15 +1,15 @@
 //! `build`, with the flags of `docker build`, and `builder`, which manages the nodes' build caches.
 
-use crate::build::{
-    self, Agent, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource, size,
-};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::printers::tabwriter;
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::{CacheUsage, ExtraHost};
+use rkube_kubectl_core::build::{
+    self, Agent, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource, size,
+};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::tabwriter;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -259,8 +259,8 @@ pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
 mod tests {
     use super::*;
     use crate::cli::{self, Verb};
-    use crate::flags::GlobalFlags;
-    use crate::io::Io;
+    use rkube_kubectl_core::flags::GlobalFlags;
+    use rkube_kubectl_core::io::Io;
 
     fn parse(line: &str) -> Result<BuildOptions, String> {
         let words = ["rkubectl", "build"].into_iter().chain(line.split(' '));

@@ -1,12 +1,12 @@
 //! `config`: shows and edits the kubeconfig.
 
 use super::config_set::{self, CredentialFlags};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
-use crate::printers::tabwriter::{TABLE, align};
-use crate::printers::{OutputFlags, yaml};
 use base64::Engine;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_kubectl_core::printers::{OutputFlags, yaml};
 use serde_json::{Value, json};
 
 /// Modify kubeconfig files.

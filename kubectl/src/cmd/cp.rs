@@ -2,11 +2,11 @@
 //! since they could escape it.
 
 use crate::archive;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::pods;
-use crate::resource::Info;
-use crate::stream::{self, Streams};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::pods;
+use rkube_kubectl_core::resource::Info;
+use rkube_kubectl_core::stream::{self, Streams};
 use rkube_streaming::spdy::Process;
 use std::path::{Path, PathBuf};
 use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream};
@@ -90,7 +90,7 @@ pub async fn run(ctx: &Context, args: &CpArgs) -> Result<()> {
 
 async fn find(ctx: &Context, namespace: Option<String>, name: &str) -> Result<Info> {
     let resource = ctx.resource("pods").await?;
-    let mut info = crate::resource::bare(ctx, resource, name).await?;
+    let mut info = rkube_kubectl_core::resource::bare(ctx, resource, name).await?;
     info.namespace = namespace.or(info.namespace);
     info.object = ctx.http().await?.get(&info.path()).await?;
     Ok(info)

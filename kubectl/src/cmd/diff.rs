@@ -1,19 +1,19 @@
 //! `diff`: shows what apply would change, using a server-side dry run and `diff -u -N`.
 
-use super::prerequisites;
-use super::prune::candidates;
-use crate::client::{PatchType, query};
-use crate::cmd::annotation::{CONFLICT_RETRIES, patch_for, unannotated};
-use crate::cmd::change::ValidateFlag;
-use crate::cmd::error_positions::with_positions;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::platform::create_private_dir;
-use crate::printers::yaml;
-use crate::resource::{self, Info};
-use crate::simulation::Simulation;
 use futures::StreamExt;
+use rkube_kubectl_core::annotation::{CONFLICT_RETRIES, patch_for, unannotated};
+use rkube_kubectl_core::apply::prune::candidates;
+use rkube_kubectl_core::change::ValidateFlag;
+use rkube_kubectl_core::client::{PatchType, query};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error_positions::with_positions;
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::platform::create_private_dir;
+use rkube_kubectl_core::prerequisites;
+use rkube_kubectl_core::printers::yaml;
+use rkube_kubectl_core::resource::{self, Info};
+use rkube_kubectl_core::simulation::Simulation;
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;

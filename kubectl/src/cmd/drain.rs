@@ -1,13 +1,13 @@
 //! The commands `cordon`, `uncordon` and `drain`.
 
-use crate::client::PatchType;
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::{self, Info, ObjectQuery, SelectFlags};
-use crate::simulation::Simulation;
 use jiff::Timestamp;
 use rkube_api::object::{controller, is_finished, list, text};
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_kubectl_core::simulation::Simulation;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub struct DrainArgs {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
     /// Time to keep trying, such as 5m; 0 means no limit
-    #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
+    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
     timeout: Duration,
     /// Label selector of the pods to remove
     #[arg(long)]
@@ -289,7 +289,8 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     let uid = text(&pod.object["metadata"]["uid"]);
-    super::delete::wait_gone(ctx, pod, uid, Duration::from_secs(7 * 24 * 3600)).await?;
+    rkube_kubectl_core::deletion::wait_gone(ctx, pod, uid, Duration::from_secs(7 * 24 * 3600))
+        .await?;
     ctx.io.line(format!(
         "pod/{} {}",
         pod.name,

@@ -1,23 +1,20 @@
 //! `edit`: opens the live object in the user's editor, and sends the changes as a patch.
 
-use crate::client::{PatchType, query};
-use crate::cmd::annotation::modified;
-use crate::cmd::change::{ChangeFlags, ValidateFlag};
-use crate::context::Context;
-use crate::discovery::ApiResource;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::platform;
-use crate::printers::{json, yaml};
-use crate::resource::{self, Info, ObjectQuery, SelectFlags};
-use crate::threeway;
+use rkube_kubectl_core::annotation::modified;
+use rkube_kubectl_core::change::{ChangeFlags, ValidateFlag};
+use rkube_kubectl_core::client::query;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::edit::{FIELD_MANAGER, patch_between};
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::platform;
+use rkube_kubectl_core::printers::{json, yaml};
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
 use rkube_process::file::{PRIVATE, create_new};
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
-
-pub const FIELD_MANAGER: &str = "kubectl-edit";
 
 /// Edit a resource on the server.
 #[derive(clap::Args, Debug)]
@@ -147,15 +144,6 @@ async fn send(ctx: &Context, args: &EditArgs, info: &Info, old: &Value, new: &Va
     Ok(())
 }
 
-/// The patch that repeats the user's changes from `old` to `new`, and its type.
-pub fn patch_between(resource: &ApiResource, old: &Value, new: &Value) -> (PatchType, Value) {
-    let schema = rkube_api::schema::builtin();
-    match schema.id_of_kind(&resource.group, &resource.version, &resource.kind) {
-        Some(root) => (PatchType::Strategic, threeway::strategic_two_way(schema, root, old, new)),
-        None => (PatchType::Merge, threeway::json_merge_two_way(old, new)),
-    }
-}
-
 /// Runs the editor on a file that only this user can read, and returns its new content.
 pub fn in_editor(info: &Info, text: &str, why: &str, as_json: bool) -> Result<String> {
     let (path, mut file) = new_file(info, as_json)?;
@@ -165,7 +153,7 @@ pub fn in_editor(info: &Info, text: &str, why: &str, as_json: bool) -> Result<St
     file.write_all(text.as_bytes())?;
     drop(file);
     let ended = run_editor(&path);
-    let edited = crate::io::read_text(&path);
+    let edited = rkube_kubectl_core::io::read_text(&path);
     std::fs::remove_file(&path)?;
     ended?;
     let edited = edited?;

@@ -1,14 +1,14 @@
 //! `events`: lists and watches events.
 
-use crate::client::JSON;
-use crate::context::Context;
 use crate::describe::{Page, last_seen};
-use crate::error::{Error, Result};
-use crate::printers::output::list_of;
-use crate::printers::tabwriter::{TABLE, align_remembering};
-use crate::printers::{Format, OutputFlags};
 use futures::StreamExt;
 use rkube_api::object::text;
+use rkube_kubectl_core::client::JSON;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::output::list_of;
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align_remembering};
+use rkube_kubectl_core::printers::{Format, OutputFlags};
 use serde_json::Value;
 
 /// List events.
@@ -44,7 +44,9 @@ pub async fn run(ctx: &Context, args: &EventsArgs) -> Result<()> {
     let namespace = ctx.namespace().await?;
     let scope = match args.all_namespaces {
         true => "/api/v1/events".to_owned(),
-        false => format!("/api/v1/namespaces/{}/events", crate::client::escape(&namespace)),
+        false => {
+            format!("/api/v1/namespaces/{}/events", rkube_kubectl_core::client::escape(&namespace))
+        }
     };
     let fields = fields(ctx, args).await?;
     let http = ctx.http().await?;
@@ -84,7 +86,7 @@ async fn fields(ctx: &Context, args: &EventsArgs) -> Result<String> {
     };
     let kind = ctx.resource(kind).await?.kind;
     let selector = format!("involvedObject.kind={kind},involvedObject.name={name}");
-    Ok(format!("?fieldSelector={}", crate::client::escape(&selector)))
+    Ok(format!("?fieldSelector={}", rkube_kubectl_core::client::escape(&selector)))
 }
 
 fn wanted(args: &EventsArgs, event: &Value) -> bool {

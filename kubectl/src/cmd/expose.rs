@@ -1,14 +1,14 @@
 //! `expose`: creates a Service for an existing object.
 
-use crate::cmd::annotation::modified;
-use crate::cmd::change::{ChangeFlags, DryRun};
 use crate::cmd::create::make::without_default_namespace;
-use crate::context::Context;
-use crate::describe::plain;
-use crate::error::{Error, Result};
-use crate::manifest::{FileFlags, Manifest};
-use crate::resource::{self, Info, ObjectQuery};
 use rkube_api::object::list;
+use rkube_kubectl_core::annotation::modified;
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::{FileFlags, Manifest};
+use rkube_kubectl_core::printers::text::plain;
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery};
 use serde_json::{Value, json};
 
 /// Expose a resource as a new service.

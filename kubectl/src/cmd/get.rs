@@ -1,18 +1,18 @@
 //! `get`: prints server-side tables or the objects themselves, and watches them.
 
-use crate::at::AtFlag;
-use crate::client::{JSON, TABLE, request_timeout};
-use crate::context::Context;
-use crate::discovery::ApiResource;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::printers::output::list_of;
-use crate::printers::table::{self, TableOptions, TablePrinter};
-use crate::printers::{Format, OutputFlags};
-use crate::resource::{self, Info, SelectFlags, Selection};
 use futures::StreamExt;
 use rkube_api::jsonpath::{Template, relaxed};
 use rkube_api::quantity::Quantity;
+use rkube_kubectl_core::at::AtFlag;
+use rkube_kubectl_core::client::{JSON, TABLE, request_timeout};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::discovery::ApiResource;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::printers::output::list_of;
+use rkube_kubectl_core::printers::table::{self, TableOptions, TablePrinter};
+use rkube_kubectl_core::printers::{Format, OutputFlags};
+use rkube_kubectl_core::resource::{self, Info, SelectFlags, Selection};
 use serde_json::Value;
 use std::cmp::Ordering;
 

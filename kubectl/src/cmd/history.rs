@@ -1,12 +1,12 @@
 //! `history`: shows who changed an object, or the objects of a namespace, and when.
 
-use crate::at::{self, Time};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::printers::{json, tabwriter, yaml};
-use crate::resource::{self, Info, Selection};
 use jiff::Timestamp;
 use rkube_api::terminal::escape;
+use rkube_kubectl_core::at::{self, Time};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::{json, tabwriter, yaml};
+use rkube_kubectl_core::resource::{self, Info, Selection};
 use rkube_report::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
 
 /// The server reads a bounded number of writes for a page, so a page can have few changes or none.
@@ -120,7 +120,7 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
         let mut cells = vec![
             change.revision.to_string(),
             seconds(change.time),
-            crate::duration::human(now.duration_since(change.time).as_secs().max(0)),
+            rkube_kubectl_core::duration::human(now.duration_since(change.time).as_secs().max(0)),
             change.author.to_string(),
         ];
         cells.extend(with_namespace.then(|| change.object.namespace.clone()));

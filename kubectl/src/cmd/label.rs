@@ -1,12 +1,12 @@
 //! The commands `label` and `annotate`.
 
-use crate::client::PatchType;
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::cmd::values::key_value;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_kubectl_core::values::key_value;
 use serde_json::{Map, Value, json};
 
 /// Update the labels on a resource.

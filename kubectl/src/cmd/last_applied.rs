@@ -1,13 +1,14 @@
 //! The commands `apply set-last-applied`, `view-last-applied` and `edit-last-applied`.
 
-use crate::client::PatchType;
-use crate::cmd::annotation::{LAST_APPLIED, last_applied, unannotated};
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::printers::{json, yaml};
-use crate::resource::{self, Info, ObjectQuery, TargetFlags};
+use rkube_api::meta::LAST_APPLIED;
+use rkube_kubectl_core::annotation::{last_applied, unannotated};
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::printers::{json, yaml};
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, TargetFlags};
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]

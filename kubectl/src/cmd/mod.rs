@@ -1,16 +1,13 @@
 //! The commands, one module each.
 
-mod annotation;
 pub mod api;
 pub mod apply;
 pub mod auth;
 pub mod autoscale;
 pub mod build;
 pub mod certificate;
-mod change;
 pub mod cluster_dump;
 pub mod completion;
-pub mod compose;
 pub mod config;
 mod config_set;
 pub mod console;
@@ -22,7 +19,6 @@ pub mod describe;
 pub mod diff;
 pub mod drain;
 pub mod edit;
-pub mod error_positions;
 pub mod events;
 pub mod exec;
 pub mod explain;
@@ -33,14 +29,11 @@ pub mod kustomize;
 pub mod label;
 pub mod last_applied;
 pub mod logs;
-mod migrate;
 pub mod patch;
 pub mod plan;
 pub mod plugin;
 pub mod port_forward;
-pub mod prerequisites;
 pub mod proxy;
-pub mod prune;
 pub mod raw;
 pub mod reconcile;
 pub mod replace;
@@ -54,13 +47,12 @@ pub mod set_references;
 pub mod taint;
 pub mod top;
 pub mod undo;
-mod values;
 pub mod wait;
 pub mod why;
 
 use crate::cli::Verb;
-use crate::context::Context;
-use crate::error::{Error, Result};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
 
 /// Runs a command.
 pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
@@ -115,7 +107,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Drain(args) => drain::drain(ctx, &args).await,
         Verb::Taint(args) => taint::run(ctx, &args).await,
         Verb::Auth(args) => auth::run(ctx, &args).await,
-        Verb::Compose(args) => compose::run(ctx, &args).await,
+        Verb::Compose(args) => rkube_compose_cli::run(ctx, &args).await,
         Verb::Config(args) => config::run(ctx, &args).await,
         Verb::Completion(args) => completion::run(ctx, &args),
         Verb::Options => completion::options(ctx),

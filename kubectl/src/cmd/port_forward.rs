@@ -1,16 +1,16 @@
 //! `port-forward`: forwards local ports to a pod.
 
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::pods;
-use crate::resource::{self, Info};
-use crate::stream;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use rkube_api::object::{list, text};
 use rkube_client::chain;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::pods;
+use rkube_kubectl_core::resource::{self, Info};
+use rkube_kubectl_core::stream;
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub struct PortForwardArgs {
     #[arg(long, value_delimiter = ',', default_value = "localhost")]
     address: Vec<String>,
     /// Time to wait for the workload's first pod
-    #[arg(long, value_parser = crate::duration::parse_flag, default_value = "1m")]
+    #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "1m")]
     pod_running_timeout: Duration,
 }
 
@@ -178,7 +178,7 @@ struct ForwardTarget {
     api: Api<Pod>,
     pod: String,
     remote: u16,
-    io: crate::io::Io,
+    io: rkube_kubectl_core::io::Io,
 }
 
 async fn serve(listener: TcpListener, local: SocketAddr, link: Arc<ForwardTarget>) {

@@ -1,8 +1,5 @@
 //! `proxy`: serves the API on a local port, so that clients need no credentials.
 
-use crate::client::Http;
-use crate::context::Context;
-use crate::error::{Error, Result};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -10,6 +7,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kube::client::Body;
 use percent_encoding::percent_decode_str;
 use regex::Regex;
+use rkube_kubectl_core::client::Http;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! `--raw` for mutating commands: sends one request unchanged.
 
-use crate::client::JSON;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
 use http::Method;
+use rkube_kubectl_core::client::JSON;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
 
 /// Sends the one specified file, or no body for a DELETE without one, and prints the response.
 pub async fn send(ctx: &Context, method: Method, path: &str, files: &FileFlags) -> Result<()> {

@@ -2,11 +2,11 @@
 
 use super::{set_env, set_references};
 use crate::cmd::set_common::{Common, objects, pod_spec, send};
-use crate::cmd::values::{entry, key_value};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::{self, Info};
 use rkube_api::object::text;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::{self, Info};
+use rkube_kubectl_core::values::{entry, key_value};
 use serde_json::Value;
 
 /// Set specific features on objects.

@@ -1,12 +1,12 @@
 //! Code that the `set` subcommands share.
 
-use crate::client::PatchType;
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::resource::{self, Info, ObjectQuery, SelectFlags};
-use crate::threeway;
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_kubectl_core::threeway;
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

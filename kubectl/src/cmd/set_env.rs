@@ -1,11 +1,11 @@
 //! `set env`: sets variables from the command line, ConfigMaps and Secrets, and lists them.
 
-use crate::cmd::values::key_value;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::{self, Info};
 use base64::Engine;
 use rkube_api::object::{list as items, text};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::{self, Info};
+use rkube_kubectl_core::values::key_value;
 use serde_json::{Value, json};
 
 /// The sources of variables other than the command line.

@@ -3,10 +3,10 @@
 use super::create::policy::selector_value;
 use super::create::rbac::{named_subjects, service_account_subject};
 use crate::cmd::set_common::{Common, objects, pod_spec, send};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::{self, Info};
 use rkube_api::object::list;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::{self, Info};
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

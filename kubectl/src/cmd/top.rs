@@ -1,13 +1,13 @@
 //! `top`: the resource usage of nodes and pods, from metrics.k8s.io.
 
-use crate::client::{escape, query};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::printers::tabwriter::{TABLE, align};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::duration;
 use rkube_api::object::{list, text};
 use rkube_api::quantity::Quantity;
+use rkube_kubectl_core::client::{escape, query};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
 //! Describes HorizontalPodAutoscalers (autoscaling/v2).
 
-use super::{Page, date, plain};
+use super::{Page, date};
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::text::plain;
 use serde_json::Value;
 
 /// Describes an autoscaler with its last observed metrics.

@@ -1,7 +1,8 @@
 //! Describes Deployments and ReplicaSets.
 
-use super::{Page, controller, date, plain, pod, selector_text};
+use super::{Page, controller, date, pod};
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::text::{plain, selector_text};
 use serde_json::Value;
 
 /// Describes a Deployment and the ReplicaSets that it owns.

@@ -1,7 +1,8 @@
 //! Describes an object of any kind by listing its fields, with their names split into words.
 
-use super::{Page, plain};
+use super::Page;
 use rkube_api::object::text;
+use rkube_kubectl_core::printers::text::plain;
 use serde_json::Value;
 
 /// Describes an object whose kind has no dedicated describer.

@@ -10,10 +10,11 @@ pub mod simple;
 pub mod storage;
 pub mod workload;
 
-use crate::printers::tabwriter::{DESCRIBE, align};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use rkube_api::object::{list, text};
+use rkube_api::object::text;
+use rkube_kubectl_core::printers::tabwriter::{DESCRIBE, align};
+use rkube_kubectl_core::printers::text::{map_text, sorted_pairs};
 use serde_json::Value;
 use std::fmt::Write;
 
@@ -147,7 +148,7 @@ impl Page {
     /// The age of a timestamp.
     pub fn age(&self, time: &Value) -> String {
         match timestamp(time) {
-            Some(t) => crate::duration::human(self.now.as_second() - t.as_second()),
+            Some(t) => rkube_kubectl_core::duration::human(self.now.as_second() - t.as_second()),
             None => "<unknown>".into(),
         }
     }
@@ -176,61 +177,12 @@ fn timestamp(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
-/// A JSON string or number as text.
-pub fn plain(value: &Value) -> String {
-    match value {
-        Value::String(s) => s.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    }
-}
-
-/// `<none>` for an empty string.
-pub fn or_none(text: &str) -> &str {
-    if text.is_empty() { "<none>" } else { text }
-}
-
 /// Formats a timestamp in the local time zone: `Fri, 20 Nov 2026 16:53:44 +0000`.
 pub fn date(value: &Value) -> String {
     match timestamp(value) {
         Some(t) => t.to_zoned(TimeZone::system()).strftime("%a, %d %b %Y %H:%M:%S %z").to_string(),
         None => String::new(),
     }
-}
-
-/// Formats a map as `a=b,c=d`, or `<none>` if it is empty.
-pub fn map_text(map: &Value) -> String {
-    crate::printers::table::labels_text(map)
-}
-
-/// Formats a label selector: `a=b,c in (d,e)`.
-pub fn selector_text(selector: &Value) -> String {
-    let mut terms: Vec<(String, String)> = sorted_pairs(&selector["matchLabels"])
-        .into_iter()
-        .map(|(k, v)| (k.clone(), format!("{k}={v}")))
-        .collect();
-    for e in list(&selector["matchExpressions"]) {
-        let key = text(&e["key"]);
-        let values: Vec<&str> = list(&e["values"]).iter().map(text).collect();
-        let shown = match text(&e["operator"]) {
-            "In" => format!("{key} in ({})", values.join(",")),
-            "NotIn" => format!("{key} notin ({})", values.join(",")),
-            "Exists" => key.to_owned(),
-            _ => format!("!{key}"),
-        };
-        terms.push((key.to_owned(), shown));
-    }
-    terms.sort();
-    let terms: Vec<String> = terms.into_iter().map(|(_, t)| t).collect();
-    or_none(&terms.join(",")).to_owned()
-}
-
-/// The key-value pairs of a map, sorted by key.
-pub fn sorted_pairs(map: &Value) -> Vec<(String, String)> {
-    let mut pairs: Vec<(String, String)> =
-        map.as_object().into_iter().flatten().map(|(k, v)| (k.clone(), plain(v))).collect();
-    pairs.sort();
-    pairs
 }
 
 /// The object's controller, such as `Deployment/web`, if it has one.

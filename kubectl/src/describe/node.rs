@@ -1,8 +1,9 @@
 //! Describes Nodes.
 
-use super::{Page, date, sorted_pairs};
+use super::{Page, date};
 use rkube_api::object::{is_finished, list, text};
 use rkube_api::quantity::Quantity;
+use rkube_kubectl_core::printers::text::sorted_pairs;
 use serde_json::Value;
 
 /// Describes a Node, its Lease and the pods that are bound to it.

@@ -1,8 +1,9 @@
 //! Describes Pods and pod templates.
 
-use super::{Page, controller, date, or_none, plain, sorted_pairs};
+use super::{Page, controller, date};
 use rkube_api::object::{is_final_phase, list, number, text};
 use rkube_api::quantity::Quantity;
+use rkube_kubectl_core::printers::text::{or_none, plain, sorted_pairs};
 use serde_json::Value;
 
 /// Describes a Pod.

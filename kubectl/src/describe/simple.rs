@@ -1,7 +1,8 @@
 //! Describes Services, ConfigMaps, Secrets, Namespaces and ServiceAccounts.
 
-use super::{Page, map_text, or_none, plain, sorted_pairs};
+use super::Page;
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::text::{map_text, or_none, plain, sorted_pairs};
 use serde_json::Value;
 
 /// Describes a Service and its endpoints.

@@ -1,8 +1,9 @@
 //! Describes PersistentVolumes and their claims, storage, priority and ingress classes, ResourceQuotas, LimitRanges,
 //! roles, bindings, Ingresses and NetworkPolicies.
 
-use super::{Page, date, map_text, or_none, plain, selector_text, sorted_pairs};
+use super::{Page, date};
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::text::{map_text, or_none, plain, selector_text, sorted_pairs};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
 //! Describes StatefulSets, DaemonSets, Jobs, CronJobs, ReplicationControllers and PodDisruptionBudgets.
 
 use super::deployment::conditions;
-use super::{Page, controller, date, or_none, plain, pod, selector_text};
+use super::{Page, controller, date, pod};
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::text::{or_none, plain, selector_text};
 use serde_json::Value;
 
 fn pods_status(page: &mut Page, pods: &[Value]) {
@@ -131,7 +132,7 @@ pub fn job(page: &mut Page, j: &Value, events: Option<&[Value]>) {
         if let (Some(from), Some(to)) =
             (seconds(&status["startTime"]), seconds(&status["completionTime"]))
         {
-            page.field(0, "Duration", crate::duration::human(to - from));
+            page.field(0, "Duration", rkube_kubectl_core::duration::human(to - from));
         }
     }
     if !spec["activeDeadlineSeconds"].is_null() {

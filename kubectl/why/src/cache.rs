@@ -1,10 +1,11 @@
 //! The responses of one run, and the requests that fetch them.
 
 use crate::collection::{Builder, Collection, DecodedBytes};
-use crate::kinds::{Kind, escape};
 use crate::source::{ReadError, Source};
 use futures::StreamExt;
+use rkube_api::kinds::Kind;
 use rkube_api::object::{name, namespace, text};
+use rkube_api::uri::escape;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;

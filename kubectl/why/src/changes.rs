@@ -2,11 +2,11 @@
 
 use crate::cluster::Cluster;
 use crate::finding::{Change, Finding, Severity};
-use crate::kinds::{self, Kind};
 use crate::object::ObjectRef;
 use crate::remedy::command;
 use crate::rules::helm;
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{controller, number, text};
 use rkube_report::diff::FieldChange;
 use rkube_report::history::{self, History, Operation, Origin, Query};

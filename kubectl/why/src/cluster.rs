@@ -2,13 +2,14 @@
 
 use crate::cache::{Cache, Format, Request, Response};
 use crate::collection::{Collection, EVENT_REASON, EVENT_SUBJECT, Item, POD_CLAIM};
-use crate::kinds::{self, Kind, escape};
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, last_seen, time};
 use crate::source::ReadError;
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
+use rkube_api::uri::escape;
 use rkube_report::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

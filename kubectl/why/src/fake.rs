@@ -1,11 +1,11 @@
 //! An API server for tests, which serves a fixed set of objects.
 
-use crate::kinds::{self, Kind};
 use crate::object::plain;
 use crate::report::Report;
 use crate::source::{ReadError, Source};
 use crate::{Options, engine};
 use futures::FutureExt;
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};

@@ -12,7 +12,6 @@ pub mod engine;
 #[cfg(test)]
 mod fake;
 pub mod finding;
-pub mod kinds;
 pub mod nearest;
 pub mod object;
 pub mod remedy;

@@ -1,7 +1,7 @@
 //! Accessors for objects in JSON form, and references to objects.
 
-use crate::kinds::{Kind, group};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::kinds::{Kind, group};
 use rkube_api::object::{name, namespace, number, text};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,8 +1,8 @@
 //! Remedies, and the commands in them. Commands are quoted for a POSIX shell.
 
 use crate::cluster::{Cluster, Read};
-use crate::kinds::Kind;
 use crate::object::ObjectRef;
+use rkube_api::kinds::Kind;
 use rkube_api::object::{controller, list, name, namespace, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -1,9 +1,9 @@
 //! The steps that save the data of a claim that was deleted by mistake.
 
 use crate::cluster::Cluster;
-use crate::kinds;
 use crate::object::{ObjectRef, shown};
 use crate::remedy::{Remedy, Workload, patch_command};
+use rkube_api::kinds;
 use rkube_api::object::{is_terminating, name, namespace, text};
 use serde_json::{Value, json};
 

@@ -2,13 +2,14 @@
 //! Service (all control plane members), and those saved by a previous run.
 
 use crate::files::{Membership, NodeFiles};
+use crate::join;
 use crate::other_cluster::OtherCluster;
-use crate::{join, token};
 use anyhow::{Context, Result};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use rkube_api::uri;
 use rkube_client::Endpoints;
+use rkube_client::token;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::BTreeMap;
 use std::convert::Infallible;

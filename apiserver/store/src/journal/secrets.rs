@@ -5,10 +5,10 @@
 //! value.
 
 use crate::object::{NewObject, Object};
+use rkube_api::meta::LAST_APPLIED;
 use serde_json::{Map, Value, json};
 
 const KEPT_FIELDS: [&str; 6] = ["apiVersion", "kind", "metadata", "type", "immutable", "data"];
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const DATA: &str = "/data";
 const ANNOTATIONS: &str = "/metadata/annotations";
 

@@ -4,9 +4,10 @@ use crate::app::{self, App, AppType, Workload};
 use crate::page::Page;
 use crate::ui;
 use maud::{Markup, html};
+use rkube_api::kinds;
 use rkube_api::object::{list, number, text};
+use rkube_why::ObjectRef;
 use rkube_why::object::time;
-use rkube_why::{ObjectRef, kinds};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

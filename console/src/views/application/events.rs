@@ -6,7 +6,8 @@ use crate::events::{self, Event};
 use crate::page::Page;
 use crate::source::Missing;
 use maud::Markup;
-use rkube_why::{ObjectRef, kinds};
+use rkube_api::kinds;
+use rkube_why::ObjectRef;
 use std::collections::HashSet;
 use std::rc::Rc;
 

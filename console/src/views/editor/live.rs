@@ -5,15 +5,14 @@ use super::problems::{self, Problem};
 use super::review::{self, Review};
 use super::version::{editable, edited};
 use crate::command::Command;
-use rkube_kubectl::client::{Http, PatchType};
-use rkube_kubectl::cmd::edit::{FIELD_MANAGER, patch_between};
-use rkube_kubectl::cmd::plan;
-use rkube_kubectl::context::Context;
-use rkube_kubectl::error::{Error, Result};
-use rkube_kubectl::io::Io;
-use rkube_kubectl::manifest::Manifest;
-use rkube_kubectl::resource::Info;
-use rkube_kubectl::simulation;
+use rkube_kubectl_core::client::{Http, PatchType};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::edit::{FIELD_MANAGER, patch_between};
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Io;
+use rkube_kubectl_core::manifest::Manifest;
+use rkube_kubectl_core::resource::Info;
+use rkube_kubectl_core::simulation;
 use rkube_report::diff::{Diff, FieldChange};
 use serde_json::Value;
 
@@ -46,7 +45,7 @@ impl Edit {
         let http = context.http().await?;
         let version = editable(&http.get(&self.info.path()).await?);
         let mut result = Value::Null;
-        let planned = plan::on_copy(&context, async |simulation| {
+        let planned = simulation::on_copy(&context, async |simulation| {
             result = editable(&self.write(simulation.copy.http().await?, &version, false).await?);
             Ok(())
         });
@@ -141,9 +140,10 @@ mod tests {
     }
 
     fn edit(base: &Value, text: &str) -> Edit {
-        let mut types = rkube_kubectl::discovery::well_known();
+        let mut types = rkube_kubectl_core::discovery::well_known();
         let resource = types.find(|resource| resource.kind == "Deployment").unwrap();
-        Edit::new(&rkube_kubectl::resource::from_item(&resource, base.clone()), base, text).unwrap()
+        Edit::new(&rkube_kubectl_core::resource::from_item(&resource, base.clone()), base, text)
+            .unwrap()
     }
 
     #[test]

@@ -4,13 +4,13 @@ use super::problems::{self, Problem, SOURCE};
 use super::review::{self, Review};
 use crate::command::{Command, Prepared};
 use rkube_kubectl::cli::Verb;
-use rkube_kubectl::cmd::apply::{self, ApplyArgs, Input};
-use rkube_kubectl::cmd::{plan, prerequisites};
-use rkube_kubectl::context::Context;
-use rkube_kubectl::error::{Error, Result};
-use rkube_kubectl::io::Captured;
-use rkube_kubectl::resource::Info;
-use rkube_kubectl::{manifest, simulation};
+use rkube_kubectl_core::apply::{self, ApplyOptions, Input};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Captured;
+use rkube_kubectl_core::prerequisites;
+use rkube_kubectl_core::resource::Info;
+use rkube_kubectl_core::{manifest, simulation};
 use rkube_report::plan::{NotSimulated, Report, Topic};
 use rkube_why::ObjectRef;
 use serde_json::Value;
@@ -41,7 +41,7 @@ pub async fn review(context: &Context, namespace: &str, text: &str) -> Result<Re
     }
     let objects = infos.iter().map(|info| ObjectRef::from(&info.object)).collect();
     let mut review = Review { objects, ..Review::default() };
-    let planned = plan::on_copy(&apply.context, async |simulation| {
+    let planned = simulation::on_copy(&apply.context, async |simulation| {
         for info in &infos {
             if let Some(object) = apply.write(&simulation.copy, info, &mut review.problems).await? {
                 prerequisites::await_served(&simulation.copy, info, &object, &infos).await?;
@@ -63,7 +63,7 @@ pub async fn review(context: &Context, namespace: &str, text: &str) -> Result<Re
 /// Applies objects one at a time, so that each error and warning can be placed in its document.
 struct Apply {
     context: Context,
-    args: ApplyArgs,
+    args: ApplyOptions,
     stderr: Captured,
 }
 
@@ -71,7 +71,7 @@ impl Apply {
     fn new(context: &Context, command: &Command, text: &str) -> Result<Self> {
         let Prepared { context, verb, stderr, .. } = Prepared::new(context, command, text)?;
         let Verb::Apply(args) = verb else { unreachable!("the command is apply") };
-        Ok(Apply { context, args, stderr })
+        Ok(Apply { context, args: args.options, stderr })
     }
 
     /// Returns the server's response, or `None` if it rejects the object.

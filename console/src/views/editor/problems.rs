@@ -3,9 +3,9 @@
 use crate::ui::shortened;
 use rkube_api::object::text;
 use rkube_api::yaml::{self, Position, YamlError};
-use rkube_kubectl::cmd::error_positions::field_errors;
-use rkube_kubectl::error::Error;
-use rkube_kubectl::manifest::Manifest;
+use rkube_kubectl_core::error::Error;
+use rkube_kubectl_core::error_positions::field_errors;
+use rkube_kubectl_core::manifest::Manifest;
 
 /// The size limit of the text. The browser also sends the original object, and both must fit in one message.
 pub const MAX_TEXT_BYTES: usize = 1 << 20;
@@ -158,8 +158,8 @@ fn after_quoted_value(message: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_kubectl::error::Status;
-    use rkube_kubectl::manifest;
+    use rkube_kubectl_core::error::Status;
+    use rkube_kubectl_core::manifest;
 
     const TEXT: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n---\n\
         apiVersion: v1\nkind: Pod\nmetadata:\n  labels:\n    a.b/c: x\nspec:\n  containers:\n  - image: 1\n";

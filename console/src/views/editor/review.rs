@@ -1,7 +1,7 @@
 //! What the server would do with the editor's text.
 
 use super::problems::{self, Problem};
-use rkube_kubectl::resource::Info;
+use rkube_kubectl_core::resource::Info;
 use rkube_report::diff::Diff;
 use rkube_report::plan::{self, Action, Change, Report};
 use rkube_why::ObjectRef;

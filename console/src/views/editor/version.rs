@@ -9,10 +9,11 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ring::hmac;
 use ring::rand::SystemRandom;
+use rkube_api::meta::LAST_APPLIED;
 use rkube_api::{meta, yaml_text};
-use rkube_kubectl::cmd::undo::without_server_fields;
-use rkube_kubectl::manifest::{self, Manifest};
-use rkube_report::diff::{HIDDEN, LAST_APPLIED};
+use rkube_kubectl_core::edit::without_server_fields;
+use rkube_kubectl_core::manifest::{self, Manifest};
+use rkube_report::diff::HIDDEN;
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 

@@ -2,7 +2,7 @@
 
 use super::row::Row;
 use crate::watch;
-use rkube_kubectl::discovery::ApiResource;
+use rkube_kubectl_core::discovery::ApiResource;
 
 /// A row with its namespace and name.
 pub type Entry<'a> = (&'a (String, String), &'a Row);

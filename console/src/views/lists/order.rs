@@ -107,7 +107,7 @@ mod tests {
     use super::super::row::Row;
     use super::*;
     use crate::watch;
-    use rkube_kubectl::discovery::ApiResource;
+    use rkube_kubectl_core::discovery::ApiResource;
     use serde_json::json;
 
     fn sorted(

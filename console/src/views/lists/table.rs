@@ -12,7 +12,7 @@ use crate::ui::{self, Tone};
 use crate::watch::Objects;
 use jiff::Timestamp;
 use maud::{Markup, html};
-use rkube_kubectl::discovery::ApiResource;
+use rkube_kubectl_core::discovery::ApiResource;
 use rkube_why::object::counted;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,14 +1,14 @@
 //! Reads the log of one container, across its restarts and across broken streams.
 
-use super::lines::{Novelty, Position, RawLine, Seek, Splitter};
 use crate::ansi::{self, Run};
 use crate::app::Exit;
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
-use rkube_kubectl::client::{Http, query};
-use rkube_kubectl::error::Error;
+use rkube_api::kinds::POD;
+use rkube_kubectl_core::client::{Http, query};
+use rkube_kubectl_core::error::Error;
+use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
 use rkube_report::diagnostics::DELETED_POD_PARAMETER;
-use rkube_why::kinds::POD;
 use serde::Serialize;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -20,6 +20,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 /// The time for reading the rest of a deleted pod's log. The pod's node may be unreachable.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The rest of a longer line is dropped.
+const MAX_LINE_BYTES: usize = 8 << 10;
 /// For the rate limit, this many bytes count as one more line.
 const BYTES_PER_LINE: usize = 1024;
 
@@ -177,58 +179,49 @@ impl Follower {
 
     /// Sends one request, and forwards the lines after the position.
     async fn read(&mut self, option: &str, value: bool) -> Result<(), Interruption> {
-        let path = self.path(option, value);
-        let response = self.shared.http.stream(&path).await.map_err(Interruption::Failed)?;
-        let mut pieces = std::pin::pin!(response);
+        let needs_tail = self.position.is_none() || self.is_interrupted;
+        let request = logs::Request {
+            namespace: &self.shared.namespace,
+            pod: &self.target.pod,
+            container: &self.target.container,
+            instance: (option, value),
+            position: self.position,
+            since: None,
+            tail: needs_tail.then(|| self.shared.share.get() as u64),
+            long_lines: LongLines::Shorten(MAX_LINE_BYTES),
+        };
+        let mut response = request.send(&self.shared.http).await.map_err(Interruption::Failed)?;
         self.report_problem(None).await;
         let expects_position = self.is_interrupted;
-        let (mut splitter, mut seek) = (Splitter::default(), Seek(self.position));
         let (mut allowance, mut is_empty) = (Allowance::default(), true);
         loop {
             let start = Instant::now();
-            let Some(piece) = pieces.next().await else { break };
-            let piece = piece.map_err(Interruption::Failed)?;
-            is_empty &= piece.is_empty();
+            let Some(lines) = response.next().await.map_err(Interruption::Failed)? else { break };
+            is_empty &= lines.is_empty();
             allowance.refill(start.elapsed(), self.shared.share.get());
-            for line in splitter.push(&piece) {
+            for line in lines {
                 let bytes = line.text.len() + line.dropped_bytes;
-                if self.forward(line, &mut seek, expects_position).await?
+                if self.forward(line, expects_position).await?
                     && !allowance.spend(bytes, self.shared.share.get())
                 {
                     return Err(Interruption::Flood);
                 }
             }
         }
-        if let Some(line) = splitter.finish() {
-            self.forward(line, &mut seek, expects_position).await?;
-        }
         self.is_interrupted &= is_empty;
         Ok(())
-    }
-
-    fn path(&self, option: &str, value: bool) -> String {
-        let mut pairs = vec![
-            ("container", self.target.container.clone()),
-            ("timestamps", "true".into()),
-            (option, value.to_string()),
-        ];
-        pairs.extend(self.position.map(|p| ("sinceTime", p.last.strftime("%FT%TZ").to_string())));
-        if self.position.is_none() || self.is_interrupted {
-            pairs.push(("tailLines", self.shared.share.get().to_string()));
-        }
-        format!("{}/log{}", POD.path(&self.shared.namespace, &self.target.pod), query(&pairs))
     }
 
     /// Returns whether the line is new.
     async fn forward(
         &mut self,
-        line: RawLine,
-        seek: &mut Seek,
+        line: logs::Line,
         expects_position: bool,
     ) -> Result<bool, Interruption> {
-        let Some(time) = line.time else { return Err(Interruption::Failed(Error::msg(line.text))) };
+        let text = String::from_utf8_lossy(&line.text);
+        let Some(time) = line.time else { return Err(Interruption::Failed(Error::msg(text))) };
         self.is_interrupted = true;
-        match seek.classify(time) {
+        match line.novelty {
             Novelty::Repeated => return Ok(false),
             Novelty::NewAfterGap if expects_position => {
                 let note = "Lines were skipped here, because too many arrived at once.";
@@ -237,7 +230,7 @@ impl Follower {
             Novelty::New | Novelty::NewAfterGap => {}
         }
         let note = (line.dropped_bytes > 0).then(|| format!("… {} more bytes", line.dropped_bytes));
-        self.send(time, &line.text, note).await;
+        self.send(time, &text, note).await;
         self.position = Some(Position::advance(self.position, time));
         Ok(true)
     }

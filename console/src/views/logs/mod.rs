@@ -2,7 +2,6 @@
 //! `assets/logs.js` shows their lines.
 
 mod follow;
-mod lines;
 mod merge;
 
 use super::choice::select;
@@ -196,7 +195,7 @@ mod tests {
     use super::*;
     use crate::app::Workload;
     use crate::testing::{self, MARKUP};
-    use rkube_kubectl::io::Io;
+    use rkube_kubectl_core::io::Io;
     use serde_json::{Value, json};
 
     fn pod(name: &str, containers: Value) -> Rc<Pod> {

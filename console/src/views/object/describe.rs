@@ -5,11 +5,11 @@ use crate::console::Console;
 use crate::page::Page;
 use crate::ui;
 use maud::{Markup, html};
+use rkube_api::kinds::POD;
 use rkube_api::object::text;
 use rkube_api::selector::LabelSelector;
-use rkube_kubectl::client::{TABLE, query};
-use rkube_kubectl::error::{Error, Result};
-use rkube_why::kinds::POD;
+use rkube_kubectl_core::client::{TABLE, query};
+use rkube_kubectl_core::error::{Error, Result};
 use std::time::Duration;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,8 +5,8 @@ use crate::events::{self, Event};
 use crate::page::Page;
 use crate::ui;
 use maud::{Markup, html};
-use rkube_kubectl::client::query;
-use rkube_why::kinds::EVENT;
+use rkube_api::kinds::EVENT;
+use rkube_kubectl_core::client::query;
 
 const PAGE_ROWS: usize = 20;
 

@@ -5,7 +5,7 @@ use super::screen::{Screen, Size};
 use super::shell::{KEEP_ALIVE_INTERVAL, Shell};
 use crate::route::is_path_segment;
 use crate::source::Feed;
-use rkube_why::kinds::POD;
+use rkube_api::kinds::POD;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,10 +1,11 @@
 //! The phases of a pod over time, from the times in its status and from its writes in the history. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::kinds;
 use rkube_api::object::{self, condition, controller, list, number, text};
 use rkube_report::history::{Change, Operation};
+use rkube_why::ObjectRef;
 use rkube_why::object::time;
-use rkube_why::{ObjectRef, kinds};
 use serde_json::Value;
 use std::rc::Rc;
 

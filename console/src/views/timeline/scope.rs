@@ -6,9 +6,10 @@ use crate::app::{App, AppId};
 use crate::page::Page;
 use crate::route::{NO_NAMESPACE, is_path_segment};
 use crate::source::Missing;
-use rkube_kubectl::error::Error;
+use rkube_api::kinds::{EVENT, POD};
+use rkube_api::uri::escape;
+use rkube_kubectl_core::error::Error;
 use rkube_why::ObjectRef;
-use rkube_why::kinds::{EVENT, POD, escape};
 use std::collections::HashSet;
 
 /// Each poll sends one request for each workload of a Compose project.

@@ -3,11 +3,11 @@
 use super::line::Line;
 use super::wanted::Wanted;
 use crate::cmd::set_common::pod_spec;
-use crate::context::Context;
-use crate::error::Result;
-use crate::{discovery, pods, resource};
 use clap::builder::StyledStr;
 use rkube_api::object::{list, text};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::{discovery, pods, resource};
 use serde_json::json;
 
 /// Completion needs only metadata: no specs, and no Secret data.
@@ -43,7 +43,7 @@ pub async fn of(ctx: &Context, line: &Line<'_>, wanted: &Wanted<'_>) -> Result<V
             entries.iter().map(|entry| described(text(&entry["name"]), None)).collect()
         }
         Wanted::Services => {
-            let mut services = crate::cmd::compose::service_names(line.flag("file"));
+            let mut services = rkube_compose_cli::service_names(line.flag("file"));
             services.retain(|name| line.open_flag.is_some() || !line.args.contains(&name.as_str()));
             between("", &services, "")
         }

@@ -1,8 +1,8 @@
 //! Parses a command line up to the cursor, which clap would reject as incomplete.
 
 use crate::cli;
-use crate::flags::GlobalFlags;
 use clap::{Arg, Command};
+use rkube_kubectl_core::flags::GlobalFlags;
 
 /// A partially typed command line.
 pub struct Line<'a> {

@@ -5,10 +5,10 @@ mod line;
 mod wanted;
 
 use crate::cli;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::io::Io;
 use line::Line;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Io;
 use std::ffi::OsString;
 use wanted::Wanted;
 

@@ -1,9 +1,9 @@
 //! The commands `create deployment`, `create job` and `create cronjob`.
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource;
 use serde_json::{Value, json};
 
 #[derive(clap::Args, Debug)]

@@ -2,12 +2,12 @@
 
 use super::super::set_env::check_name;
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use crate::cmd::values::key_value;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::kustomize::hash;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::kustomize::hash;
+use rkube_kubectl_core::values::key_value;
 use serde_json::{Map, Value, json};
 use std::path::Path;
 

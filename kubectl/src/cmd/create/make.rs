@@ -1,11 +1,11 @@
 //! Creates one object that was built from flags, or prints it in a dry run.
 
-use crate::client::query;
-use crate::cmd::annotation::modified;
-use crate::cmd::change::{ChangeFlags, DryRun, ValidateFlag};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::{self, Info};
+use rkube_kubectl_core::annotation::modified;
+use rkube_kubectl_core::change::{ChangeFlags, DryRun, ValidateFlag};
+use rkube_kubectl_core::client::query;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::{self, Info};
 use serde_json::Value;
 
 /// The flags shared by commands that generate an object from flags.

@@ -8,15 +8,15 @@ pub mod policy;
 pub mod rbac;
 
 use self::make::{create_from_flags, send};
-use crate::cmd::annotation::modified;
-use crate::cmd::change::{ChangeFlags, ValidateFlag};
 use crate::cmd::create::make::CreateFlags;
-use crate::cmd::error_positions::with_positions;
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::{FileFlags, Manifest};
-use crate::resource::{self, Info};
 use data::DataFlags;
+use rkube_kubectl_core::annotation::modified;
+use rkube_kubectl_core::change::{ChangeFlags, ValidateFlag};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error_positions::with_positions;
+use rkube_kubectl_core::manifest::{FileFlags, Manifest};
+use rkube_kubectl_core::resource::{self, Info};
 
 /// Create a resource from a file, from stdin, or by flags.
 #[derive(clap::Args, Debug)]
@@ -190,7 +190,7 @@ async fn from_files(ctx: &Context, args: &CreateArgs) -> Result<()> {
     let mut errors = Vec::new();
     for mut info in selected {
         if args.edit {
-            let text = crate::printers::yaml::to_string(&info.object);
+            let text = rkube_kubectl_core::printers::yaml::to_string(&info.object);
             match edited(ctx, args, info, text).await? {
                 Some(made) => info = made,
                 None => {

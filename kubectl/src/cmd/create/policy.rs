@@ -1,9 +1,9 @@
 //! The commands `create poddisruptionbudget`, `priorityclass`, `quota` and `namespace`.
 
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
-use crate::context::Context;
-use crate::error::{Error, Result};
 use rkube_api::selector::{LabelSelector, Operator};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Map, Value, json};
 
 #[derive(clap::Args, Debug)]

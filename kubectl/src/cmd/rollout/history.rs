@@ -1,15 +1,16 @@
 //! `rollout history`: a workload's previous templates. They are kept in ReplicaSets for a Deployment, and in
 //! ControllerRevisions for the other kinds.
 
-use crate::client::escape;
 use crate::cmd::describe::owned;
-use crate::context::Context;
 use crate::describe::deployment::revision;
-use crate::describe::{Page, or_none, pod, selector_text};
-use crate::error::{Error, Result};
-use crate::printers::{Format, OutputFlags, tabwriter};
-use crate::resource::Info;
+use crate::describe::{Page, pod};
 use rkube_api::object::{controller, list, number, text};
+use rkube_kubectl_core::client::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::text::{or_none, selector_text};
+use rkube_kubectl_core::printers::{Format, OutputFlags, tabwriter};
+use rkube_kubectl_core::resource::Info;
 use serde_json::Value;
 
 /// The annotation with the user's reason for a change.

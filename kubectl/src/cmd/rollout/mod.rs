@@ -4,13 +4,13 @@ mod history;
 mod status;
 mod undo;
 
-use crate::client::PatchType;
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::manifest::FileFlags;
-use crate::printers::OutputFlags;
-use crate::resource::{self, Info, ObjectQuery, SelectFlags};
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::manifest::FileFlags;
+use rkube_kubectl_core::printers::OutputFlags;
+use rkube_kubectl_core::resource::{self, Info, ObjectQuery, SelectFlags};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ enum Sub {
         #[arg(long, short = 'w', num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
         watch: bool,
         /// Time to watch, such as 5m; 0 means no limit
-        #[arg(long, value_parser = crate::duration::parse_flag, default_value = "0")]
+        #[arg(long, value_parser = rkube_kubectl_core::duration::parse_flag, default_value = "0")]
         timeout: Duration,
         /// Revision to watch; 0 means the latest
         #[arg(long, default_value_t = 0)]

@@ -4,13 +4,13 @@ use super::{
     FIELD_MANAGER,
     history::{self, Revision},
 };
-use crate::client::PatchType;
-use crate::cmd::annotation::LAST_APPLIED;
-use crate::cmd::change::{ChangeFlags, DryRun};
-use crate::context::Context;
 use crate::describe::{Page, pod};
-use crate::error::{Error, Result};
-use crate::resource::Info;
+use rkube_api::meta::LAST_APPLIED;
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::PatchType;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::Info;
 use serde_json::{Value, json};
 
 /// Rolls back to a revision; 0 means the previous one.

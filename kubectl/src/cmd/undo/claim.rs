@@ -1,10 +1,10 @@
 //! Saves the data of a claim that was deleted by mistake.
 
 use super::restore::Restored;
-use crate::client::{PatchType, escape};
-use crate::context::Context;
-use crate::error::{Error, Result};
 use rkube_api::meta::str_at;
+use rkube_kubectl_core::client::{PatchType, escape};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::rescue;
 use serde_json::Value;
 

@@ -1,9 +1,10 @@
 //! Shows what an undo would do besides its own writes, by executing those writes in a plan.
 
 use super::{Step, execute};
-use crate::cmd::plan::{on_copy, render};
-use crate::context::Context;
-use crate::error::{Error, Result};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::plan_text;
+use rkube_kubectl_core::simulation::on_copy;
 
 /// Prints the consequences. Returns why data is at risk, if it is.
 pub async fn show(ctx: &Context, steps: &[Step]) -> Result<Option<String>> {
@@ -16,7 +17,7 @@ pub async fn show(ctx: &Context, steps: &[Step]) -> Result<Option<String>> {
         Err(error @ (Error::Exit(_) | Error::Unreachable(_))) => return Err(error),
         Err(error) => Some(error.unprefixed()),
         Ok((report, result)) => {
-            let lines = render::section_lines(&report, &ctx.namespace().await?);
+            let lines = plan_text::section_lines(&report, &ctx.namespace().await?);
             lines.iter().filter(|line| !line.is_empty()).for_each(|line| ctx.io.line(line));
             if report.volumes.iter().any(|volume| volume.data_deleted) {
                 return Ok(Some("the data of a volume would be lost".into()));

@@ -5,19 +5,17 @@ mod consequences;
 mod namespace;
 mod restore;
 
-pub use restore::without_server_fields;
-
-use super::annotation::CONFLICT_RETRIES;
-use super::change::{ChangeFlags, DryRun};
 use super::history::{one_object, seconds};
-use crate::at;
-use crate::client::{PatchType, escape as escape_path};
-use crate::context::Context;
-use crate::error::{Error, Result};
-use crate::resource::Info;
 use restore::Restored;
 use rkube_api::meta::{metadata_str, str_at};
 use rkube_api::terminal::escape;
+use rkube_kubectl_core::annotation::CONFLICT_RETRIES;
+use rkube_kubectl_core::at;
+use rkube_kubectl_core::change::{ChangeFlags, DryRun};
+use rkube_kubectl_core::client::{PatchType, escape as escape_path};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource::Info;
 use rkube_report::diff::Diff;
 use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
 use serde_json::{Value, json};
@@ -404,7 +402,7 @@ impl Undo<'_> {
             return http.post(&format!("{}{query}", self.info.collection()), &object).await;
         };
         let path = self.info.path();
-        let patch = crate::threeway::json_merge_two_way(live, &object);
+        let patch = rkube_kubectl_core::threeway::json_merge_two_way(live, &object);
         for _ in 0..CONFLICT_RETRIES {
             match http.put(&format!("{path}{query}"), &object).await {
                 Err(error) if error.is_conflict() => object = http.get(&path).await?,

@@ -1,12 +1,12 @@
 //! Finds the objects that a deleted namespace had.
 
 use super::{Step, Undo, claim, restore};
-use crate::error::Result;
-use crate::resource::Info;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::meta::metadata_str;
 use rkube_api::object::{condition, controller, is_finished, is_terminating, list};
 use rkube_api::terminal::escape;
+use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::resource::Info;
 use rkube_report::history::{Operation, at_prefix};
 use serde_json::Value;
 

@@ -1,33 +1,13 @@
 //! Computes the object that `undo` writes, and what it cannot bring back. No I/O.
 
-use crate::threeway;
-use rkube_api::meta::{self, metadata_str, str_at};
+use rkube_api::meta::LAST_APPLIED;
+use rkube_api::meta::{metadata_str, str_at};
 use rkube_api::object::{controller, list};
-use rkube_report::diff::LAST_APPLIED;
+use rkube_kubectl_core::edit::{BOUND_BY_CONTROLLER, without_server_fields};
+use rkube_kubectl_core::threeway;
+use rkube_kubectl_core::values::remove;
 use serde_json::Value;
 
-/// The fields of `metadata` that belong to one incarnation of an object.
-const SERVER_METADATA: [&str; 7] = [
-    "uid",
-    "resourceVersion",
-    "generation",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "managedFields",
-];
-/// The starts of annotations in which controllers keep their state.
-const CONTROLLER_ANNOTATIONS: [&str; 8] = [
-    "deployment.kubernetes.io/",
-    "deprecated.daemonset.template.generation",
-    "pv.kubernetes.io/bind-completed",
-    BOUND_BY_CONTROLLER,
-    "rkube.dev/scheduling-verdict.",
-    "volume.beta.kubernetes.io/storage-provisioner",
-    "volume.kubernetes.io/selected-node",
-    "volume.kubernetes.io/storage-provisioner",
-];
-const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The labels from which a Job's selector is generated.
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 
@@ -59,10 +39,6 @@ fn assigned_fields(object: &Value) -> &'static [&'static str] {
     }
 }
 
-fn remove(object: &mut Value, parent: &[&str], key: &str) -> Option<Value> {
-    meta::at_mut(object, parent)?.as_object_mut()?.remove(key)
-}
-
 /// Returns the part of an object that its users specify, without what the history redacts.
 fn specified(object: &Value) -> Value {
     let mut object = object.clone();
@@ -71,25 +47,6 @@ fn specified(object: &Value) -> Value {
         remove(&mut object, &["metadata"], "annotations");
     }
     without_server_fields(object)
-}
-
-/// Removes the status, and the metadata that the server and its controllers maintain.
-pub fn without_server_fields(mut object: Value) -> Value {
-    remove(&mut object, &[], "status");
-    for field in SERVER_METADATA {
-        remove(&mut object, &["metadata"], field);
-    }
-    // Both maps are always present, so that a patch removes single keys and never a whole map.
-    for field in ["annotations", "labels"] {
-        if !object["metadata"][field].is_object() {
-            object["metadata"][field] = serde_json::json!({});
-        }
-    }
-    if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
-        annotations
-            .retain(|key, _| !CONTROLLER_ANNOTATIONS.iter().any(|start| key.starts_with(start)));
-    }
-    object
 }
 
 /// The kind and name of the object's controller, as in `replicaset/web-1`.

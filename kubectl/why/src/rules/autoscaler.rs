@@ -1,13 +1,13 @@
 //! Why a HorizontalPodAutoscaler does not scale its target.
 
 use crate::cluster::{Cluster, Read};
-use crate::kinds::{self, Kind};
 use crate::object::{condition_text, counted, joined, shown, time};
 use crate::remedy::Workload;
 use crate::rules::capacity::patch_resources;
 use crate::rules::quota::initial_amount;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{
     condition, is_finished, is_ready, is_sidecar, is_terminating, list, name, namespace, number,
     text,

@@ -1,9 +1,9 @@
 //! RoleBindings and ClusterRoleBindings that grant nothing, because their role or service account does not exist.
 
 use crate::cluster::Cluster;
-use crate::kinds::{self, Kind};
 use crate::object::{counted, shown};
 use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, name, namespace, text};
 use serde_json::{Value, json};
 

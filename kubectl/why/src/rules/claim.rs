@@ -6,12 +6,13 @@ use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{event_text, joined, shown, time};
 use crate::remedy::Workload;
-use crate::{Diagnosis, Finding, Remedy, kinds, rescue};
+use crate::{Diagnosis, Finding, Remedy, rescue};
 use jiff::SignedDuration;
 use rkube_api::claims::{
     DEFAULT_CLASS, LOCAL_NODE, LOCAL_PROVISIONER, NO_PROVISIONER, OLD_CLASS, PROVISIONER,
     SELECTED_NODE, find_class,
 };
+use rkube_api::kinds;
 use rkube_api::object::{
     condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };

@@ -3,8 +3,8 @@
 
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
-use crate::kinds::{self, Kind};
 use crate::remedy::Remedy;
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, namespace};
 use serde_json::Value;
 

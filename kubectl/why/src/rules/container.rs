@@ -316,8 +316,8 @@ fn files_at<'a>(
 ) -> Option<(&'a Value, Vec<&'a str>)> {
     let volume = mounted_volume(case.pod, container, path)?;
     let (kind, source, field) = match &volume["configMap"] {
-        Value::Null => (crate::kinds::SECRET, &volume["secret"], "secretName"),
-        source => (crate::kinds::CONFIG_MAP, source, "name"),
+        Value::Null => (rkube_api::kinds::SECRET, &volume["secret"], "secretName"),
+        source => (rkube_api::kinds::CONFIG_MAP, source, "name"),
     };
     let object = case.cluster.get(kind, case.namespace(), source[field].as_str()?).found()?;
     let files = match list(&source["items"]) {

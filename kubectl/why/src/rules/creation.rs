@@ -6,9 +6,9 @@ use super::quota;
 use super::references::missing_by_field;
 use crate::cluster::{Cluster, Read};
 use crate::finding::{Diagnosis, Finding};
-use crate::kinds;
 use crate::object::{last_seen, time};
 use crate::remedy::{Remedy, Workload};
+use rkube_api::kinds;
 use rkube_api::object::{condition, containers, list, text};
 use serde_json::{Value, json};
 

@@ -4,7 +4,8 @@ use super::network::service;
 use super::webhooks::is_down;
 use crate::cluster::Cluster;
 use crate::object::{condition_text, counted, joined, shown, time};
-use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
+use crate::{Diagnosis, Finding, Remedy, Severity};
+use rkube_api::kinds;
 use rkube_api::object::{condition, list, text};
 use serde_json::{Value, json};
 

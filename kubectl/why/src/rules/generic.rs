@@ -4,9 +4,9 @@ use super::pod;
 use super::status::{inspect, is_failing, recent_warnings};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
-use crate::kinds::{self, Kind};
 use crate::object::{condition_text, joined, time};
 use jiff::SignedDuration;
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, name, namespace, text};
 use serde_json::Value;
 

@@ -3,8 +3,9 @@
 use crate::cluster::Cluster;
 use crate::object::{duration_text, time};
 use crate::remedy::{Workload, quote};
-use crate::{Finding, ObjectRef, Remedy, kinds};
+use crate::{Finding, ObjectRef, Remedy};
 use jiff::SignedDuration;
+use rkube_api::kinds;
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;

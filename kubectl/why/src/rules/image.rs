@@ -4,13 +4,13 @@ use super::case::{Case, Container};
 use super::logs::pattern;
 use super::references::suggestion;
 use crate::finding::Finding;
-use crate::kinds;
 use crate::nearest::nearest;
 use crate::object::joined;
 use crate::remedy::Remedy;
 use rkube_api::images::{
     CONFIG_MAP, COPY_REPOSITORY, Catalog, qualified, registry, registry_and_path, repository,
 };
+use rkube_api::kinds;
 use rkube_api::object::{list, name, text};
 use serde::Deserialize;
 use serde_json::json;

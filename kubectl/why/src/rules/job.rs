@@ -3,11 +3,11 @@
 use super::{creation, logs, pod, replicas};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Log};
-use crate::kinds;
 use crate::object::{condition_text, counted, duration_text, event_text, last_seen, shown, time};
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::cron::{Schedule, time_zone};
+use rkube_api::kinds;
 use rkube_api::object::{
     condition, is_finished, is_terminating, list, name, namespace, number, text,
 };

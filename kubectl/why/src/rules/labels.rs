@@ -3,8 +3,8 @@
 use crate::cache::Format;
 use crate::cluster::Cluster;
 use crate::collection::Item;
-use crate::kinds;
 use crate::nearest::nearest;
+use rkube_api::kinds;
 use rkube_api::object::text;
 use serde_json::{Map, Value};
 

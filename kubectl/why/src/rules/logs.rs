@@ -2,8 +2,8 @@
 
 use crate::cluster::Cluster;
 use crate::finding::{Finding, Log};
-use crate::kinds;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use rkube_api::kinds;
 use rkube_api::object::references::{Target, of_pod};
 use rkube_api::object::text;
 use rkube_report::diff::HIDDEN;

@@ -38,9 +38,9 @@ pub mod workload;
 
 use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
-use crate::kinds::{self, Kind};
 use crate::remedy::Workload;
 use network::{front, gateway, ingress, policy, service};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_ready, name};
 use serde_json::Value;
 

@@ -2,11 +2,12 @@
 
 use super::{extension, status};
 use crate::cluster::Cluster;
-use crate::kinds::{self, escape};
 use crate::object::{condition_text, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
+use rkube_api::kinds::{self};
 use rkube_api::object::{condition, is_terminating, list, name, text};
+use rkube_api::uri::escape;
 use serde_json::Value;
 
 /// How long a deletion may take, which includes the grace period of the pods.

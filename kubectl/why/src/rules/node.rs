@@ -3,7 +3,8 @@
 use crate::cluster::{Cluster, Read};
 use crate::object::{condition_text, time};
 use crate::remedy::Workload;
-use crate::{Diagnosis, Finding, Remedy, Severity, kinds};
+use crate::{Diagnosis, Finding, Remedy, Severity};
+use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, list, name, text};
 use serde_json::{Value, json};
 

@@ -3,10 +3,10 @@
 use super::case::Case;
 use crate::cluster::{Cluster, Read};
 use crate::finding::Finding;
-use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, data_keys, joined};
 use crate::remedy::{Remedy, Workload};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::references::{Reference, Target, of_pod};
 use rkube_api::object::{name, namespace, text};
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use super::network::selection;
 use crate::cluster::{Cluster, Read};
-use crate::kinds;
+use rkube_api::kinds;
 use rkube_api::object::{is_ready, list, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;

@@ -4,11 +4,11 @@ use super::references::suggestion;
 use super::{creation, job, pod, replicas, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
-use crate::kinds::{self, Kind};
 use crate::nearest::nearest;
 use crate::object::{condition_text, counted, joined, shown};
 use crate::remedy::{Remedy, Workload};
 use jiff::SignedDuration;
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{
     condition, controller, is_finished, is_ready, is_terminating, list, name, namespace, number,
     text,

@@ -174,8 +174,10 @@ pub async fn connect(url: &Uri, proxy: Option<&Proxy>) -> Result<Stream, BoxErro
     proxy.connect(url).await.map_err(|error| ProxyError::new(proxy, &*error).into())
 }
 
-fn tcp() -> HttpConnector<MapErr<GaiResolver, fn(io::Error) -> ResolveError>> {
-    let resolver = MapErr::new(GaiResolver::new(), ResolveError as fn(io::Error) -> ResolveError);
+type Resolver = MapErr<GaiResolver, fn(io::Error) -> ResolveError>;
+
+fn tcp() -> HttpConnector<Resolver> {
+    let resolver = Resolver::new(GaiResolver::new(), ResolveError);
     let mut tcp = HttpConnector::new_with_resolver(resolver);
     tcp.enforce_http(false);
     tcp.set_nodelay(true);

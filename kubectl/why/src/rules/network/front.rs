@@ -7,7 +7,8 @@ use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{ObjectRef, shown};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
-use crate::{Diagnosis, Finding, Remedy, kinds};
+use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::kinds;
 use rkube_api::object::{name, namespace, text};
 use serde_json::{Value, json};
 

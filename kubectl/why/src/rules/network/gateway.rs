@@ -7,8 +7,9 @@ use super::selection::affecting;
 use super::service;
 use crate::cluster::{Cluster, Read};
 use crate::object::{condition_text, counted, event_text, joined, shown, time};
-use crate::{Diagnosis, Finding, Remedy, kinds};
+use crate::{Diagnosis, Finding, Remedy};
 use rkube_api::gateway::{GROUP, parent_gateway};
+use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, number, text};
 use serde_json::{Value, json};
 

@@ -2,12 +2,13 @@
 
 use crate::cluster::{Cluster, Read};
 use crate::remedy::command;
-use crate::{Finding, Remedy, kinds};
+use crate::{Finding, Remedy};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::ingress::{Annotations, htpasswd};
+use rkube_api::kinds;
 use rkube_api::object::{list, namespace, text};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -2,10 +2,10 @@
 
 use super::backend::{Backend, backends};
 use crate::cluster::Cluster;
-use crate::kinds;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use rkube_api::gateway::CONTROLLER;
 use rkube_api::ingress::Classes;
+use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace};
 use serde::Deserialize;
 use serde_json::Value;

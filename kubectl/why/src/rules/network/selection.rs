@@ -1,10 +1,11 @@
 //! The pods, workloads and endpoints that belong to a Service.
 
+use crate::Diagnosis;
 use crate::cluster::{Cluster, labels};
 use crate::remedy::Workload;
 use crate::rules::labels::of_pods;
 use crate::rules::replicas;
-use crate::{Diagnosis, kinds};
+use rkube_api::kinds;
 use rkube_api::object::{controller, is_finished, is_ready, is_terminating, name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::Value;

@@ -6,7 +6,8 @@ use super::{balancer, policy, ports};
 use crate::cluster::Cluster;
 use crate::object::{counted, shown};
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
-use crate::{Diagnosis, Finding, Remedy, Severity, kinds, rules};
+use crate::{Diagnosis, Finding, Remedy, Severity, rules};
+use rkube_api::kinds;
 use rkube_api::object::{is_ready, list, name, namespace, text};
 use serde_json::{Value, json};
 

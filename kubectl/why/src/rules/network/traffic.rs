@@ -2,10 +2,10 @@
 
 use super::ports::{declared, protocol, target};
 use crate::cluster::{Cluster, Read};
-use crate::kinds;
 use crate::object::{joined, plain};
 use ipnet::IpNet;
 use rkube_api::ingress::identity;
+use rkube_api::kinds;
 use rkube_api::object::{list, namespace, text};
 use rkube_api::selector::LabelSelector;
 use serde_json::{Value, json};

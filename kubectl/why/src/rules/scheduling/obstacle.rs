@@ -8,7 +8,8 @@ use crate::rules::capacity::{
     Reduction, Replicas, patch_resources, reduce, rounded_down, shared_volume, without_surge,
 };
 use crate::rules::node;
-use crate::{Finding, Remedy, Severity, kinds};
+use crate::{Finding, Remedy, Severity};
+use rkube_api::kinds;
 use rkube_api::object::{claims_of, containers, is_finished, list, name, namespace, text};
 use rkube_report::diagnostics::{NodeGroup, Obstacle, Shortage};
 use serde_json::{Value, json};

@@ -1,0 +1,695 @@
+//! The command line of `compose`, with the flags of Docker Compose.
+
+use clap::{Arg, Args, Command, Subcommand, ValueEnum};
+use std::path::PathBuf;
+
+/// Define and run an application from a Compose file.
+#[derive(Args, Debug)]
+pub struct ComposeArgs {
+    #[command(flatten)]
+    pub(super) project: ProjectFlags,
+    #[command(subcommand)]
+    pub(super) verb: Verb,
+}
+
+#[derive(Args, Debug)]
+#[group(skip)]
+pub struct PlanArgs {
+    #[command(flatten)]
+    pub(super) project: ProjectFlags,
+    #[command(subcommand)]
+    pub(super) verb: PlanVerb,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum PlanVerb {
+    /// Show what `compose up --detach` would do
+    Up(UpArgs),
+}
+
+/// The flags before the subcommand.
+#[derive(Args, Debug, Default)]
+pub struct ProjectFlags {
+    /// Compose file; may be repeated
+    #[arg(long, short = 'f', value_name = "FILE")]
+    pub file: Vec<PathBuf>,
+    /// Name of the project; by default that of its directory
+    #[arg(long, short = 'p', value_name = "NAME")]
+    pub project_name: Option<String>,
+    /// Profile to enable; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub profile: Vec<String>,
+    /// File of variables to read instead of .env; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<PathBuf>,
+    /// Base of relative paths; by default the directory of the first file
+    #[arg(long, value_name = "DIR")]
+    pub project_directory: Option<PathBuf>,
+    /// Style of the progress output
+    #[arg(long, value_enum, default_value_t)]
+    pub progress: rkube_kubectl_core::build::Progress,
+    /// When to color the prefixes of log lines
+    #[arg(long, value_enum, default_value_t)]
+    pub ansi: Ansi,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, ValueEnum)]
+pub enum Ansi {
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum Verb {
+    /// Create and start services
+    Up(UpArgs),
+    /// Stop and remove services, and keep their volumes
+    Down(DownArgs),
+    /// List containers
+    Ps(PsArgs),
+    /// Print the output of containers
+    Logs(LogsArgs),
+    /// Execute a command in a running container
+    Exec(ExecArgs),
+    /// Run a one-off command in a new container of a service
+    Run(Box<RunArgs>),
+    /// Build the images of services
+    Build(BuildArgs),
+    /// Pull the images of services
+    Pull(PullArgs),
+    /// Push the built images of services
+    Push(PushArgs),
+    /// Start stopped services
+    Start(StartArgs),
+    /// Stop services without removing them
+    Stop(StopArgs),
+    /// Restart services
+    Restart(RestartArgs),
+    /// Stop services without a grace period
+    Kill(Services),
+    /// Remove stopped services
+    Rm(RmArgs),
+    /// Print the published address of a port
+    Port(PortArgs),
+    /// List projects
+    Ls(LsArgs),
+    /// Print the project in canonical form
+    Config(ConfigArgs),
+    /// Print the project as Kubernetes manifests
+    Convert(ConvertArgs),
+    /// Synchronize, restart or rebuild services when their files change
+    Watch(WatchArgs),
+}
+
+#[derive(Args, Debug, Default)]
+pub struct Services {
+    /// Services; by default all
+    #[arg(value_name = "SERVICE")]
+    pub names: Vec<String>,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct Timeout {
+    /// Time in seconds that containers get to stop; by default their stop_grace_period
+    #[arg(long = "timeout", short = 't', value_name = "SECONDS")]
+    pub seconds: Option<u32>,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct WaitFlags {
+    /// Wait until the services are running or healthy
+    #[arg(long)]
+    pub wait: bool,
+    /// Maximum time in seconds for --wait; 0 means no limit
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    pub wait_timeout: u32,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct ImageFlags {
+    /// Build images even if they exist
+    #[arg(long)]
+    pub build: bool,
+    /// Do not build an image, even if it is missing
+    #[arg(long)]
+    pub no_build: bool,
+    /// When to pull images; `policy` follows each service's pull_policy
+    #[arg(long, value_enum, default_value_t)]
+    pub pull: Pull,
+    /// Do not print the progress of builds
+    #[arg(long)]
+    pub quiet_build: bool,
+    /// Do not print the progress of pulls
+    #[arg(long)]
+    pub quiet_pull: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, ValueEnum)]
+pub enum Pull {
+    #[default]
+    Policy,
+    Always,
+    Missing,
+    Never,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct PrefixFlags {
+    /// Do not color the prefixes
+    #[arg(long)]
+    pub no_color: bool,
+    /// Do not prefix log lines with the container's name
+    #[arg(long)]
+    pub no_log_prefix: bool,
+}
+
+#[derive(Args, Debug, Default)]
+pub struct UpArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Return when the services have started, instead of following their logs
+    #[arg(long, short = 'd')]
+    pub detach: bool,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+    #[command(flatten)]
+    pub images: ImageFlags,
+    /// Number of replicas of a service; may be repeated
+    #[arg(long, value_name = "SERVICE=COUNT", value_parser = parse_scale)]
+    pub scale: Vec<(String, u32)>,
+    /// Replace containers even if their configuration and image are unchanged
+    #[arg(long)]
+    pub force_recreate: bool,
+    /// Also replace the containers of dependencies
+    #[arg(long)]
+    pub always_recreate_deps: bool,
+    /// Keep existing containers even if their configuration has changed
+    #[arg(long)]
+    pub no_recreate: bool,
+    /// Replace containers and empty their anonymous volumes
+    #[arg(long, short = 'V')]
+    pub renew_anon_volumes: bool,
+    /// Do not start dependencies
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Remove services that the Compose file does not define
+    #[arg(long)]
+    pub remove_orphans: bool,
+    /// Stop all services when a container exits
+    #[arg(long)]
+    pub abort_on_container_exit: bool,
+    /// Stop all services when a container fails
+    #[arg(long)]
+    pub abort_on_container_failure: bool,
+    /// Service whose exit code to return; implies --abort-on-container-exit
+    #[arg(long, value_name = "SERVICE")]
+    pub exit_code_from: Option<String>,
+    /// Only service whose log is shown; may be repeated
+    #[arg(long, value_name = "SERVICE")]
+    pub attach: Vec<String>,
+    /// Service whose log is not shown; may be repeated
+    #[arg(long, value_name = "SERVICE")]
+    pub no_attach: Vec<String>,
+    /// Also show the logs of dependencies
+    #[arg(long)]
+    pub attach_dependencies: bool,
+    #[command(flatten)]
+    pub prefix: PrefixFlags,
+    /// Prefix each log line with its timestamp
+    #[arg(long)]
+    pub timestamps: bool,
+    #[command(flatten)]
+    pub timeout: Timeout,
+    /// Synchronize, restart or rebuild services when their files change
+    #[arg(long, short = 'w')]
+    pub watch: bool,
+    /// Accepted for compatibility with Docker Compose: `up` never prompts
+    #[arg(long, short = 'y', hide = true)]
+    pub yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct DownArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Also delete named and anonymous volumes, except external ones
+    #[arg(long, short = 'v')]
+    pub volumes: bool,
+    /// Also remove services that the Compose file does not define, and running one-off containers
+    #[arg(long)]
+    pub remove_orphans: bool,
+    /// Built images to remove; `local` selects those without a name in the Compose file
+    #[arg(long, value_enum)]
+    pub rmi: Option<RemoveImages>,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub enum RemoveImages {
+    Local,
+    All,
+}
+
+#[derive(Args, Debug)]
+pub struct PsArgs {
+    #[command(flatten)]
+    pub selected: Services,
+    /// Also list stopped and one-off containers
+    #[arg(long, short = 'a')]
+    pub all: bool,
+    /// Print only the names of the pods
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// Print only the names of the services
+    #[arg(long)]
+    pub services: bool,
+    /// Output format: table, json, a Go template, or `table` followed by a Go template
+    #[arg(long, default_value = "table")]
+    pub format: String,
+    /// State of the containers to list; may be repeated
+    #[arg(long, value_parser = STATES)]
+    pub status: Vec<String>,
+    /// Filter of the form status=STATE
+    #[arg(long, value_parser = parse_filter)]
+    pub filter: Option<String>,
+    /// Do not shorten commands
+    #[arg(long)]
+    pub no_trunc: bool,
+}
+
+const STATES: [&str; 7] =
+    ["created", "running", "restarting", "removing", "exited", "paused", "dead"];
+
+#[derive(Args, Debug)]
+pub struct LogsArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Stream new log lines
+    #[arg(long, short = 'f')]
+    pub follow: bool,
+    /// Number of most recent lines of each container, or `all`
+    #[arg(long, short = 'n', default_value = "all", allow_negative_numbers = true)]
+    pub tail: String,
+    /// Time of the oldest line, such as 2026-01-02T13:23:37Z, or its age, such as 42m
+    #[arg(long, value_name = "TIME")]
+    pub since: Option<String>,
+    /// Time of the newest line, or its age
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// Prefix each line with its timestamp
+    #[arg(long, short = 't')]
+    pub timestamps: bool,
+    /// Number of the replica, from 1
+    #[arg(long)]
+    pub index: Option<u32>,
+    #[command(flatten)]
+    pub prefix: PrefixFlags,
+}
+
+/// The flags that `exec` and `run` share.
+#[derive(Args, Debug)]
+pub struct ProcessFlags {
+    /// Run the command in the background
+    #[arg(long, short = 'd')]
+    pub detach: bool,
+    /// Environment variable; without a value, that of the local environment; may be repeated
+    #[arg(long, short = 'e', value_name = "NAME[=VALUE]")]
+    pub env: Vec<String>,
+    /// User, and optionally group, that runs the command
+    #[arg(long = "user", short = 'u', value_name = "USER[:GROUP]")]
+    pub container_user: Option<String>,
+    /// Working directory of the command
+    #[arg(long, short = 'w', value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// Do not allocate a terminal; by default there is one if stdin and stdout are terminals
+    #[arg(long, short = 'T', alias = "no-TTY")]
+    pub no_tty: bool,
+    /// Accepted for compatibility with Docker Compose: a terminal is the default
+    #[arg(long, short = 't', hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub tty: Option<bool>,
+    /// Pass stdin to the command; this is the default
+    #[arg(long, short = 'i', num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub interactive: Option<bool>,
+    /// Service, then the command and its arguments
+    #[arg(value_name = "SERVICE [COMMAND]", required = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+impl ProcessFlags {
+    pub fn service(&self) -> &str {
+        &self.words[0]
+    }
+
+    /// The words after the service, without the `--` that kubectl would require.
+    pub fn command(&self) -> &[String] {
+        match &self.words[1..] {
+            [first, rest @ ..] if first == "--" => rest,
+            all => all,
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct ExecArgs {
+    /// Number of the replica, from 1
+    #[arg(long)]
+    pub index: Option<u32>,
+    #[command(flatten)]
+    pub process: ProcessFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct RunArgs {
+    /// Remove the container when it exits
+    #[arg(long)]
+    pub rm: bool,
+    /// Name of the container
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Command that replaces the image's entrypoint
+    #[arg(long, value_name = "COMMAND")]
+    pub entrypoint: Option<String>,
+    /// Label of the container; may be repeated
+    #[arg(long, short = 'l', value_name = "NAME=VALUE")]
+    pub label: Vec<String>,
+    /// Volume or bind mount; may be repeated
+    #[arg(long, short = 'v', value_name = "[SOURCE:]TARGET[:MODE]")]
+    pub volume: Vec<String>,
+    /// Port to publish; may be repeated
+    #[arg(long, short = 'p', value_name = "[[IP:]PORT:]PORT")]
+    pub publish: Vec<String>,
+    /// Publish the service's ports
+    #[arg(long, short = 'P')]
+    pub service_ports: bool,
+    /// Linux capability to add; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub cap_add: Vec<String>,
+    /// Linux capability to drop; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub cap_drop: Vec<String>,
+    /// Do not start dependencies
+    #[arg(long)]
+    pub no_deps: bool,
+    /// Remove services that the Compose file does not define
+    #[arg(long)]
+    pub remove_orphans: bool,
+    #[command(flatten)]
+    pub images: ImageFlags,
+    #[command(flatten)]
+    pub process: ProcessFlags,
+}
+
+#[derive(Args, Debug, Default)]
+pub struct BuildArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Build argument; without a value, that of the local environment; may be repeated
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    pub build_arg: Vec<String>,
+    /// Do not use cached layers
+    #[arg(long)]
+    pub no_cache: bool,
+    /// Pull base images even if the node has them
+    #[arg(long)]
+    pub pull: bool,
+    /// Push the images that have a name in the Compose file
+    #[arg(long)]
+    pub push: bool,
+    /// Do not print progress
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// Also build the images of dependencies
+    #[arg(long)]
+    pub with_dependencies: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct PullArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Skip images that can be built
+    #[arg(long)]
+    pub ignore_buildable: bool,
+    /// Succeed even if an image cannot be pulled
+    #[arg(long)]
+    pub ignore_pull_failures: bool,
+    /// Also pull the images of dependencies
+    #[arg(long)]
+    pub include_deps: bool,
+    /// When to pull an image
+    #[arg(long, value_parser = ["always", "missing"], default_value = "always")]
+    pub policy: String,
+    /// Do not print progress
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct PushArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Succeed even if an image cannot be pushed
+    #[arg(long)]
+    pub ignore_push_failures: bool,
+    /// Also push the images of dependencies
+    #[arg(long)]
+    pub include_deps: bool,
+    /// Do not print progress
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct StartArgs {
+    #[command(flatten)]
+    pub services: Services,
+    #[command(flatten)]
+    pub wait: WaitFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct StopArgs {
+    #[command(flatten)]
+    pub services: Services,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+#[derive(Args, Debug)]
+pub struct RestartArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Do not restart services that depend on these with `restart: true`
+    #[arg(long)]
+    pub no_deps: bool,
+    #[command(flatten)]
+    pub timeout: Timeout,
+}
+
+#[derive(Args, Debug)]
+pub struct RmArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Do not prompt for confirmation
+    #[arg(long, short = 'f')]
+    pub force: bool,
+    /// Also remove running services
+    #[arg(long, short = 's')]
+    pub stop: bool,
+    /// Also delete anonymous volumes
+    #[arg(long, short = 'v')]
+    pub volumes: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct PortArgs {
+    /// Name of the service
+    pub service: String,
+    /// Port of the container
+    pub private_port: u16,
+    /// Protocol of the port
+    #[arg(long, value_parser = ["tcp", "udp"], default_value = "tcp")]
+    pub protocol: String,
+}
+
+#[derive(Args, Debug)]
+pub struct LsArgs {
+    /// Also list stopped projects
+    #[arg(long, short = 'a')]
+    pub all: bool,
+    /// Print only the names of the projects
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// Output format
+    #[arg(long, value_parser = ["table", "json"], default_value = "table")]
+    pub format: String,
+}
+
+#[derive(Args, Debug)]
+pub struct ConfigArgs {
+    #[command(flatten)]
+    pub selected: Services,
+    #[command(flatten)]
+    pub output: DocumentFlags,
+    /// Print only the names of the services
+    #[arg(long)]
+    pub services: bool,
+    /// Print only the names of the volumes
+    #[arg(long)]
+    pub volumes: bool,
+    /// Print only the names of the networks
+    #[arg(long)]
+    pub networks: bool,
+    /// Print only the names of the images
+    #[arg(long)]
+    pub images: bool,
+    /// Print only the names of the profiles
+    #[arg(long)]
+    pub profiles: bool,
+    /// Only validate the project
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct DocumentFlags {
+    /// Output format
+    #[arg(long, value_parser = ["yaml", "json"], default_value = "yaml")]
+    pub format: String,
+    /// File to write instead of stdout
+    #[arg(long, short = 'o', value_name = "FILE")]
+    pub output: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub struct ConvertArgs {
+    #[command(flatten)]
+    pub services: Services,
+    #[command(flatten)]
+    pub output: DocumentFlags,
+}
+
+#[derive(Args, Debug)]
+pub struct WatchArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Do not build and start the services first
+    #[arg(long)]
+    pub no_up: bool,
+    /// Do not print the progress of builds
+    #[arg(long)]
+    pub quiet: bool,
+}
+
+fn parse_scale(text: &str) -> Result<(String, u32), &'static str> {
+    let parsed =
+        text.split_once('=').and_then(|(name, count)| Some((name.into(), count.parse().ok()?)));
+    parsed.ok_or("expected SERVICE=COUNT, such as web=3")
+}
+
+fn parse_filter(text: &str) -> Result<String, String> {
+    let state = text.strip_prefix("status=").filter(|state| STATES.contains(state));
+    state
+        .map(Into::into)
+        .ok_or_else(|| format!("expected status= and one of {}", STATES.join(", ")))
+}
+
+/// Lets the subcommands of `compose` use spellings of global flags as Docker Compose does, as in `down -v`, `logs -n`
+/// and `exec --user`. There, the global flag keeps its other spelling, and it still works before the subcommand.
+pub fn shadow_global_flags(root: Command) -> Command {
+    let globals: Vec<Arg> =
+        root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    // clap does not propagate a global flag to a command that has an argument with the same ID.
+    let shadow = |verb: Command, global: &Arg| {
+        let has_short =
+            |arg: &Arg| arg.get_short().is_some() && arg.get_short() == global.get_short();
+        if verb.get_arguments().any(has_short) {
+            verb.arg(global.clone().short(None))
+        } else if verb.get_arguments().any(|arg| arg.get_long() == global.get_long()) {
+            verb.arg(global.clone().long(format!("kubeconfig-{}", global.get_id())))
+        } else {
+            verb
+        }
+    };
+    root.mut_subcommands(|command| match command.get_name() {
+        "compose" => command.mut_subcommands(|verb| globals.iter().fold(verb, shadow)),
+        _ => command,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{CommandFactory, FromArgMatches};
+    use rkube_kubectl_core::flags::GlobalFlags;
+
+    #[derive(clap::Parser)]
+    struct Cli {
+        #[command(flatten)]
+        global: GlobalFlags,
+        #[command(subcommand)]
+        verb: OnlyVerb,
+    }
+
+    #[derive(clap::Subcommand)]
+    enum OnlyVerb {
+        Compose(ComposeArgs),
+    }
+
+    fn parse(line: &str) -> (GlobalFlags, ComposeArgs) {
+        let words = ["rkubectl"].into_iter().chain(line.split(' '));
+        let matches = shadow_global_flags(Cli::command()).try_get_matches_from(words).unwrap();
+        let Cli { global, verb: OnlyVerb::Compose(args) } =
+            Cli::from_arg_matches(&matches).unwrap();
+        (global, args)
+    }
+
+    #[test]
+    fn docker_flags_shadow_global_flags_only_after_the_subcommand() {
+        let (global, args) = parse("-v 6 compose down -v -n shop");
+        assert!(matches!(args.verb, Verb::Down(DownArgs { volumes: true, .. })));
+        assert_eq!((global.verbosity, global.namespace.as_deref()), (6, Some("shop")));
+
+        let (global, args) = parse("compose -n shop -f a.yaml logs -f -n 5");
+        let Verb::Logs(logs) = args.verb else { panic!() };
+        assert_eq!((logs.follow, logs.tail.as_str()), (true, "5"));
+        assert_eq!(
+            (args.project.file, global.namespace),
+            (vec!["a.yaml".into()], Some("shop".into()))
+        );
+
+        let (global, args) = parse("compose rm -fsv");
+        assert!(matches!(
+            args.verb,
+            Verb::Rm(RmArgs { force: true, stop: true, volumes: true, .. })
+        ));
+        assert_eq!(global.server, None);
+    }
+
+    #[test]
+    fn kubeconfig_user_and_container_user_stay_separate() {
+        for (line, expected) in [
+            ("--user admin compose exec web id", (Some("admin"), None)),
+            ("compose exec --user root web id", (None, Some("root"))),
+            ("--user admin compose exec -u root web id", (Some("admin"), Some("root"))),
+        ] {
+            let (global, args) = parse(line);
+            let Verb::Exec(exec) = args.verb else { panic!() };
+            assert_eq!((global.user.as_deref(), exec.process.container_user.as_deref()), expected);
+        }
+    }
+
+    #[test]
+    fn flags_after_the_service_belong_to_the_command() {
+        for line in ["compose run --rm -it web -e x --help", "compose run --rm web -- -e x --help"]
+        {
+            let Verb::Run(run) = parse(line).1.verb else { panic!() };
+            assert_eq!(run.process.service(), "web");
+            assert_eq!(run.process.command(), ["-e", "x", "--help"]);
+            assert!(run.rm && run.process.env.is_empty());
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Connects the terminal to a one-off pod without losing its first output.
+//!
+//! Kubernetes attaches only to a running container, and the log merges stdout with stderr and changes line endings. So
+//! the container starts with a gate: a shell that waits for a line on stdin, and then replaces itself with the command.
+//! Where that is not possible, the output comes from the log.
+
+use super::session::Session;
+use futures::StreamExt;
+use rkube_api::object::{list, text};
+use rkube_kubectl_core::client::query;
+use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::platform;
+use rkube_kubectl_core::resource::Info;
+use rkube_kubectl_core::stream::{self, Streams};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The start of a gated command. Kubernetes turns `$$` into `$`.
+const GATE: [&str; 4] = ["/bin/sh", "-c", r#"read -r _ && exec "$$@""#, "sh"];
+
+/// A container that starts with the gate. `None` if the command is unknown, or if a shell would drop one of the
+/// variables because of its name. `image` is the `config` of the image.
+pub fn gated<'a>(
+    container: &Value,
+    image: &'a Value,
+    variables: impl Iterator<Item = &'a str>,
+) -> Option<Value> {
+    let of_image =
+        list(&image["Env"]).iter().filter_map(|entry| Some(text(entry).split_once('=')?.0));
+    let is_identifier = |name: &str| {
+        !name.starts_with(|c: char| c.is_ascii_digit())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    if !variables.chain(of_image).all(is_identifier) {
+        return None;
+    }
+    let own = |field: &str| {
+        Vec::from_iter(list(&container[field]).iter().map(|word| text(word).to_owned()))
+    };
+    let default = |field: &str| {
+        Vec::from_iter(list(&image[field]).iter().map(|word| text(word).replace('$', "$$")))
+    };
+    let words = match (own("command"), own("args")) {
+        (command, args) if !command.is_empty() => [command, args].concat(),
+        _ if image.is_null() => return None,
+        (_, args) if !args.is_empty() => [default("Entrypoint"), args].concat(),
+        _ => [default("Entrypoint"), default("Cmd")].concat(),
+    };
+    let mut container = Some(container.clone()).filter(|_| !words.is_empty())?;
+    json_patch::merge(
+        &mut container,
+        &json!({"command": GATE, "args": words, "stdin": true, "stdinOnce": true}),
+    );
+    Some(container)
+}
+
+/// Attaches to a gated container, opens the gate, and copies the streams until the process exits.
+pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) -> Result<()> {
+    let mut process =
+        stream::start(session.ctx, pod, None, &Streams { stdin: true, ..streams.clone() }).await?;
+    if let Some((sizes, size)) = process.sizes.as_ref().zip(platform::terminal_size()) {
+        // A closed connection is reported by the next write.
+        let _ = sizes.send(size).await;
+    }
+    if let Some(stdin) = &mut process.stdin {
+        stdin.write_all(b"\n").await?;
+    }
+    if let Some(mut stdin) = process.stdin.take_if(|_| !streams.stdin) {
+        stdin.shutdown().await?;
+    }
+    if let Some(stdout) = process.stdout.as_mut().filter(|_| streams.tty) {
+        // The terminal echoes the line as CR LF.
+        stdout.read_exact(&mut [0; 2]).await?;
+    }
+    stream::join(session.ctx, process, streams).await
+}
+
+/// Prints a container's output from its log, and passes stdin to it unless it has already exited.
+pub async fn through_log(session: &Session<'_>, pod: &Info, streams: &Streams) -> Result<()> {
+    let attached = match streams.stdin {
+        true => stream::start(session.ctx, pod, None, streams).await,
+        false => return print_log(session, pod, streams, true).await,
+    };
+    let mut process = match attached {
+        Ok(process) => process,
+        Err(error) if error.is_forbidden() => return Err(error),
+        Err(_) => return print_log(session, pod, streams, true).await,
+    };
+    // The log has only complete lines, so a prompt needs the attached stream.
+    if streams.tty {
+        print_log(session, pod, streams, false).await?;
+        return stream::join(session.ctx, process, streams).await;
+    }
+    let discard = async |stream: Option<tokio::io::DuplexStream>| {
+        if let Some(mut stream) = stream {
+            let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
+        }
+    };
+    let (stdout, stderr) = (discard(process.stdout.take()), discard(process.stderr.take()));
+    let input = stream::join(session.ctx, process, streams);
+    // Attaching fails if the process has just exited, which the log and the exit code show.
+    let (log, ..) = tokio::join!(print_log(session, pod, streams, true), input, stdout, stderr);
+    log
+}
+
+async fn print_log(
+    session: &Session<'_>,
+    pod: &Info,
+    streams: &Streams,
+    follow: bool,
+) -> Result<()> {
+    let query = query(&[("container", streams.container.clone()), ("follow", follow.to_string())]);
+    let mut pieces =
+        std::pin::pin!(session.http.stream(&format!("{}/log{query}", pod.path())).await?);
+    while let Some(piece) = pieces.next().await {
+        session.ctx.io.print_raw(piece?);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(container: Value, image: &Value, variable: &str) -> Option<Value> {
+        gated(&container, image, [variable].into_iter())
+            .map(|mut container| container["args"].take())
+    }
+
+    #[test]
+    fn gate_runs_the_command_that_the_runtime_would() {
+        let image =
+            json!({"Entrypoint": ["/init"], "Cmd": ["echo", "$(HOME)"], "Env": ["PATH=/bin"]});
+        assert_eq!(words(json!({}), &image, "A"), Some(json!(["/init", "echo", "$$(HOME)"])));
+        assert_eq!(words(json!({"args": ["id"]}), &image, "A"), Some(json!(["/init", "id"])));
+        assert_eq!(words(json!({"command": ["ls"]}), &image, "A"), Some(json!(["ls"])));
+    }
+
+    #[test]
+    fn gate_is_omitted_if_it_could_change_the_process() {
+        assert_eq!(words(json!({"args": ["id"]}), &Value::Null, "A"), None);
+        assert_eq!(words(json!({"command": ["id"]}), &json!({}), "discovery.type"), None);
+        assert_eq!(words(json!({"command": ["id"]}), &json!({"Env": ["a-b=c"]}), "A"), None);
+    }
+}

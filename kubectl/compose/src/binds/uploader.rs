@@ -1,0 +1,147 @@
+//! Keeps the copy of one bind mount's source current.
+
+use super::{claims, needs_administrator};
+use crate::file_sync::scan::{Scan, Visit, join, local_path};
+use crate::file_sync::{self, Route, Transfer};
+use http::Method;
+use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
+use rkube_api::file_sync::{Change, Entry, Kind, Manifest, Outcome, Record};
+use rkube_api::object::text;
+use rkube_compose_planner::Upload;
+use rkube_kubectl_core::client::Http;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use std::path::PathBuf;
+
+/// The maximum number of paths in each kind of warning.
+const MAX_WARNINGS: usize = 10;
+
+/// A source and its volume.
+pub struct Uploader {
+    pub source: PathBuf,
+    /// The source's path in the volume.
+    base: String,
+    route: Route,
+    /// What the volume received, by its path in the source.
+    records: Manifest,
+}
+
+impl Uploader {
+    /// Reads the state of an upload whose claim is bound.
+    pub async fn open(http: &Http, namespace: &str, upload: &Upload) -> Result<Self> {
+        let claim =
+            http.get(&format!("{}/{}", claims::collection(namespace), upload.claim)).await?;
+        let annotations = &claim["metadata"]["annotations"];
+        let (node, volume) =
+            (text(&annotations[SELECTED_NODE]), text(&claim["spec"]["volumeName"]));
+        if annotations[PROVISIONER] != LOCAL_PROVISIONER || node.is_empty() || volume.is_empty() {
+            return Err(Error::msg(format!(
+                "failed to upload {:?}: the claim {} has no volume of the provisioner {LOCAL_PROVISIONER}",
+                upload.source, upload.claim
+            )));
+        }
+        let route = Route::new(node, &["files", "volumes", volume]);
+        let manifest = route.call::<Manifest>(http, Method::GET, Vec::new()).await;
+        let records =
+            manifest.map_err(needs_administrator)?.into_iter().filter_map(|(path, record)| {
+                let rest = path.strip_prefix(&upload.path)?;
+                Some((rest.strip_prefix('/').or(rest.is_empty().then_some(""))?.to_owned(), record))
+            });
+        let records = records.collect();
+        Ok(Self { source: upload.source.clone(), base: upload.path.clone(), route, records })
+    }
+
+    /// Sends what changed at or below these paths of the source. Returns whether anything was sent.
+    pub async fn update(&mut self, ctx: &Context, scopes: Vec<String>) -> Result<bool> {
+        let source = self.source.clone();
+        let scan = tokio::task::spawn_blocking(move || Scan::of(&source, scopes, |_| Visit::List));
+        let scan = scan.await.map_err(|error| Error::msg(error.to_string()))??;
+        let skipped =
+            scan.skipped.iter().map(|(path, why)| format!("{:?}: {why}", self.local(path)));
+        warn(ctx, "not uploading", skipped.collect());
+        let transfers = self.transfers(&scan, self.source.try_exists().unwrap_or(true));
+        let (mut sent, mut conflicts) = (0, Vec::new());
+        let done = |transfer: &Transfer, outcome: Outcome| {
+            let path = transfer.change.path[self.base.len()..].trim_start_matches('/');
+            match outcome.record {
+                Some(record) => self.records.insert(path.to_owned(), record),
+                None => self.records.remove(path),
+            };
+            match outcome.conflict {
+                true => conflicts.push(format!("{:?}", transfer.source)),
+                false => sent += 1,
+            }
+            ctx.io.waiting(&format!("Uploading {:?}: {sent} of {}", self.source, transfers.len()));
+        };
+        let result = file_sync::send(ctx, &self.route, &transfers, done).await;
+        warn(ctx, "keeping a container's version of", conflicts);
+        result.map_err(|error| {
+            Error::msg(format!("failed to upload {:?}: {}", self.source, error.unprefixed()))
+        })?;
+        if sent > 0 {
+            let noun = if sent == 1 { "change" } else { "changes" };
+            ctx.io.note(format!("Uploaded {:?} ({sent} {noun})", self.source));
+        }
+        Ok(sent > 0)
+    }
+
+    fn local(&self, path: &str) -> PathBuf {
+        local_path(&self.source, path)
+    }
+
+    /// A missing source becomes an empty directory, as in Docker. It removes nothing, because a data directory is often
+    /// missing in another checkout of the project.
+    fn transfers(&self, scan: &Scan, source_exists: bool) -> Vec<Transfer> {
+        let transfer = |(path, entry): (&str, Option<&Entry>)| {
+            let (entry, previous) = (entry.cloned(), self.records.get(path).cloned());
+            let change = Change { path: join(&self.base, path), entry, previous };
+            Transfer { change, source: self.local(path) }
+        };
+        if source_exists {
+            let is_same = |old: &Record, entry: &Entry| old.entry == *entry && !old.is_partial();
+            return scan.difference(&self.records, is_same).iter().map(transfer).collect();
+        }
+        let mode = if cfg!(target_os = "linux") { 0o755 } else { 0o777 };
+        let directory = Entry { kind: Kind::Directory, mode, owner: (0, 0) };
+        Vec::from_iter(self.records.is_empty().then(|| transfer(("", Some(&directory)))))
+    }
+}
+
+fn warn(ctx: &Context, action: &str, subjects: Vec<String>) {
+    for subject in subjects.iter().take(MAX_WARNINGS) {
+        ctx.io.warn(&format!("{action} {subject}"));
+    }
+    if let more @ 1.. = subjects.len().saturating_sub(MAX_WARNINGS) {
+        ctx.io.warn(&format!("{action} {more} more paths"));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_and_partial_files_are_sent_and_a_missing_source_removes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["same", "partial", "new"] {
+            std::fs::write(dir.path().join(name), name).unwrap();
+        }
+        let scan = Scan::of(dir.path(), vec![String::new()], |_| Visit::List).unwrap();
+        let (source, route) = (dir.path().to_owned(), Route::new("n", &[]));
+        let mut uploader =
+            Uploader { source, base: "content".into(), route, records: Manifest::new() };
+        let paths = |uploader: &Uploader, source_exists| {
+            let transfers = uploader.transfers(&scan, source_exists);
+            Vec::from_iter(transfers.into_iter().map(|transfer| transfer.change.path))
+        };
+        assert_eq!(paths(&uploader, false), ["content"]);
+        for (path, like) in [("", ""), ("same", "same"), ("partial", "partial"), ("gone", "same")] {
+            let digest = (like == "same").then(|| "1".to_owned());
+            uploader
+                .records
+                .insert(path.into(), Record { entry: scan.entries[like].clone(), digest });
+        }
+        assert_eq!(paths(&uploader, true), ["content/gone", "content/new", "content/partial"]);
+        assert!(paths(&uploader, false).is_empty());
+    }
+}

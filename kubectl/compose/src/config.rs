@@ -1,0 +1,130 @@
+//! `compose config` and `convert`, which need no cluster.
+
+use super::args::{ConfigArgs, ConvertArgs, DocumentFlags, ProjectFlags};
+use super::objects::needs_storage_class;
+use super::project::{self, Checked, invalid};
+use super::rollout::in_namespace;
+use super::session::{namespace_of, printable};
+use rkube_api::object::{list, text};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::output::list_of;
+use rkube_kubectl_core::printers::{json, yaml};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+/// The sections in the order in which Docker Compose prints them. Others follow.
+const SECTIONS: [&str; 6] = ["name", "services", "networks", "volumes", "secrets", "configs"];
+
+pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<()> {
+    let project = project::load(ctx, flags, &args.selected.names)?;
+    let mut model = project.printable();
+    if !args.selected.names.is_empty() {
+        restrict(&mut model, &args.selected.names);
+    }
+    let services = || model["services"].as_object().into_iter().flatten();
+    let names: BTreeSet<String> = if args.quiet {
+        return Ok(());
+    } else if args.services || args.volumes || args.networks {
+        let section = if args.services {
+            "services"
+        } else if args.volumes {
+            "volumes"
+        } else {
+            "networks"
+        };
+        keys(&model[section]).map(Into::into).collect()
+    } else if args.images {
+        let default = |name| format!("{}-{name}", project.name);
+        services()
+            .map(|(name, service)| {
+                service["image"].as_str().map_or_else(|| default(name), Into::into)
+            })
+            .collect()
+    } else if args.profiles {
+        let all = services().map(|(_, service)| service).chain(project.disabled_services.values());
+        all.flat_map(|service| list(&service["profiles"]))
+            .map(|profile| text(profile).into())
+            .collect()
+    } else if args.output.format == "json" {
+        return write(ctx, &args.output, json::pretty(&model));
+    } else {
+        let mut sections = Vec::from_iter(keys(&model));
+        sections.sort_by_key(|key| {
+            SECTIONS.iter().position(|known| known == key).unwrap_or(SECTIONS.len())
+        });
+        let parts = sections.into_iter().map(|key| yaml::to_string(&json!({key: model[key]})));
+        return write(ctx, &args.output, parts.collect());
+    };
+    write(ctx, &args.output, names.iter().map(|name| printable(name) + "\n").collect())
+}
+
+fn keys(map: &Value) -> impl Iterator<Item = &str> {
+    map.as_object().into_iter().flatten().map(|(key, _)| key.as_str())
+}
+
+/// Keeps only the named services, their dependencies, and the resources that these use.
+fn restrict(model: &mut Value, names: &[String]) {
+    let (mut kept, mut pending) = (BTreeSet::new(), names.to_vec());
+    while let Some(name) = pending.pop() {
+        let service = &model["services"][&name];
+        if !kept.insert(("services", name)) {
+            continue;
+        }
+        pending.extend(keys(&service["depends_on"]).map(String::from));
+        kept.extend(keys(&service["networks"]).map(|network| ("networks", network.to_owned())));
+        for section in ["volumes", "secrets", "configs"] {
+            let uses = list(&service[section]).iter().chain(list(&service["build"][section]));
+            kept.extend(uses.map(|entry| (section, text(&entry["source"]).to_owned())));
+        }
+    }
+    let Some(sections) = model.as_object_mut() else { return };
+    sections.retain(|section, entries| {
+        let Some(entries) =
+            entries.as_object_mut().filter(|_| SECTIONS.contains(&section.as_str()))
+        else {
+            return true;
+        };
+        entries.retain(|key, _| kept.iter().any(|(kind, name)| kind == section && name == key));
+        !entries.is_empty()
+    });
+}
+
+pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Result<()> {
+    let checked = Checked::load(ctx, flags, &args.services.names)?;
+    let services = checked.select(&args.services.names, true);
+    let plan = rkube_compose_planner::plan(&checked.project, &checked.inputs(&services)?)
+        .map_err(invalid)?;
+    let namespace = namespace_of(ctx, &checked.project.name);
+    // A namespace that the user names is not the project's own.
+    let objects = plan
+        .all_objects()
+        .into_iter()
+        .filter(|o| ctx.flags.namespace.is_none() || o["kind"] != "Namespace");
+    let mut objects =
+        Vec::from_iter(objects.map(|object| in_namespace(object.clone(), &namespace)));
+    if objects.iter().any(needs_storage_class) {
+        objects.insert(0, rkube_api::docker::directory_class());
+    }
+    ctx.io.note("Note: the manifests omit the order of depends_on, and each image's HEALTHCHECK and VOLUME.");
+    if services.iter().any(|service| checked.model.services[service].build.is_some()) {
+        ctx.io.note("Note: run `rkubectl compose build` before you apply them.");
+    }
+    if checked.model.bind_sources().any(|source| services.contains(source.service)) {
+        ctx.io.note("Note: bind mounts are hostPath volumes, so each node needs the files.");
+    }
+    let document = match args.output.format.as_str() {
+        "json" => json::pretty(&list_of(objects)),
+        _ => Vec::from_iter(objects.iter().map(yaml::to_string)).join("---\n"),
+    };
+    write(ctx, &args.output, document)
+}
+
+fn write(ctx: &Context, flags: &DocumentFlags, text: String) -> Result<()> {
+    let Some(path) = &flags.output else {
+        ctx.io.print_raw(text);
+        return Ok(());
+    };
+    std::fs::write(path, text)
+        .map_err(|error| Error::msg(format!("failed to write {}: {error}", path.display())))
+}

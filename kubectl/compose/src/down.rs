@@ -1,0 +1,200 @@
+//! `compose down` and `rm`.
+
+use super::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
+use super::decide::{is_deletable_volume, reference, references};
+use super::lifecycle::Lifecycle;
+use super::objects::{SUPPORTING_KINDS, prune, report_volume};
+use super::order::{closure, dependencies};
+use super::project::{Deployed, active_services};
+use super::session::Session;
+use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
+use super::tracker::Tracker;
+use rkube_api::kinds::{self};
+use rkube_api::object::{name, uid};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long the deletion of an unused claim may take.
+const CLAIM_DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Result<()> {
+    let names = &args.services.names;
+    let deployed = Deployed::find(ctx, flags, names).await?;
+    let Deployed { session, tracker, workloads, .. } = &deployed;
+    let is_dependent = |member: &OwnedWorkload, other: &OwnedWorkload| {
+        !names.is_empty() && dependencies(other, member).next().is_some()
+    };
+    let mut removed = closure(deployed.select(names), workloads, is_dependent);
+    let is_new = |w: &&OwnedWorkload| removed.iter().all(|other| other.name() != w.name());
+    let mut orphans =
+        Vec::from_iter(workloads.iter().filter(is_new).filter(|w| deployed.is_orphan(w)).cloned());
+    for one_off in
+        tracker.read(|snapshot| Vec::from_iter(snapshot.one_offs.iter().map(Workload::owned)))?
+    {
+        match is_terminal(one_off.value()) {
+            _ if !names.is_empty() && !one_off.runs_any(names) => {}
+            true => removed.push(one_off),
+            false => orphans.push(one_off),
+        }
+    }
+    match args.remove_orphans {
+        true => removed.append(&mut orphans),
+        false => warn_about_orphans(session, &orphans),
+    }
+
+    let lifecycle = Lifecycle::new(session, tracker, args.timeout.seconds);
+    lifecycle.remove_all(&removed).await?;
+    let is_empty =
+        |snapshot: &Snapshot<'_>| snapshot.workloads.is_empty() && snapshot.one_offs.is_empty();
+    let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
+    if tracker.read(is_empty)? {
+        // An interrupted command may have left pods, and the objects of a one-off pod, without an owner.
+        let (pods, services) = tracker.read(|snapshot| {
+            let pods = Vec::from_iter(snapshot.pods.iter().copied().cloned());
+            (pods, Vec::from_iter(snapshot.services().cloned()))
+        })?;
+        lifecycle.delete_and_wait(&pods).await?;
+        session
+            .delete_all(existing.iter().filter(|object| !is_claim(object)).chain(&services))
+            .await?;
+    } else {
+        prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
+    }
+    if args.volumes {
+        let mounted = references(removed.iter().map(Workload::value));
+        let claims =
+            existing.iter().filter(|object| is_claim(object) && is_deletable_volume(object, true));
+        let claims = claims.filter(|claim| names.is_empty() || mounted.contains(&reference(claim)));
+        delete_volumes(session, tracker, claims.collect()).await?;
+    } else {
+        for claim in anonymous_volumes(&existing, &removed) {
+            report_volume(session, claim, "Kept: `up` reuses it, and `up -V` empties it");
+        }
+    }
+    match args.rmi {
+        Some(which) => remove_images(&deployed, &removed, names, which).await,
+        None => Ok(()),
+    }
+}
+
+pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()> {
+    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
+    let Deployed { session, tracker, .. } = &deployed;
+    let mut removed = deployed.select(&args.services.names);
+    tracker.read(|snapshot| {
+        let has_exited =
+            |name: &str| snapshot.workload(name).is_some_and(|live| snapshot.has_exited(live));
+        removed.retain(|workload| args.stop || has_exited(workload.name()));
+    })?;
+    if removed.is_empty() {
+        ctx.io.note("No stopped containers");
+        return Ok(());
+    }
+    if !args.force {
+        ctx.io.print_err(format!(
+            "Going to remove {}. Are you sure? [y/N] ",
+            listed(session, &removed)
+        ));
+        if !matches!(ctx.io.read_line()?.trim(), "y" | "Y" | "yes") {
+            return Ok(());
+        }
+    }
+    Lifecycle::new(session, tracker, None).remove_all(&removed).await?;
+    let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
+    prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
+    match args.volumes {
+        true => delete_volumes(session, tracker, anonymous_volumes(&existing, &removed)).await,
+        false => Ok(()),
+    }
+}
+
+fn is_claim(object: &Value) -> bool {
+    object["kind"] == kinds::CLAIM.name
+}
+
+/// The claims among `objects` that hold the anonymous volumes of some workloads.
+pub fn anonymous_volumes<'a>(objects: &'a [Value], workloads: &[OwnedWorkload]) -> Vec<&'a Value> {
+    let mounted = references(workloads.iter().map(Workload::value));
+    let claims =
+        objects.iter().filter(|object| is_claim(object) && is_deletable_volume(object, false));
+    claims.filter(|claim| mounted.contains(&reference(claim))).collect()
+}
+
+/// Deletes those of the claims that no workload or pod uses, and waits until they are gone.
+pub async fn delete_volumes(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    claims: Vec<&Value>,
+) -> Result<()> {
+    let used = tracker.read(|snapshot| {
+        let workloads = snapshot.workloads.iter().map(|workload| workload.object);
+        references(workloads.chain(snapshot.pods.iter().copied()))
+    })?;
+    let (kept, claims): (Vec<_>, Vec<_>) =
+        claims.into_iter().partition(|claim| used.contains(&reference(claim)));
+    kept.iter().for_each(|claim| report_volume(session, claim, "Kept: it is still in use"));
+    session.delete_all(claims.iter().copied()).await?;
+    let remaining =
+        Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
+    for claim in claims {
+        let gone = remaining
+            .wait_for(|snapshot| snapshot.others.iter().all(|other| uid(other) != uid(claim)));
+        tokio::time::timeout(CLAIM_DELETION_TIMEOUT, gone).await.map_err(|_| {
+            Error::msg(format!(
+                "failed to delete the claim {}: a pod outside the project may use it",
+                name(claim)
+            ))
+        })??;
+        report_volume(session, claim, "Removed");
+    }
+    Ok(())
+}
+
+/// Stops sharing the images that were built for the services.
+async fn remove_images(
+    deployed: &Deployed<'_>,
+    removed: &[OwnedWorkload],
+    names: &[String],
+    which: RemoveImages,
+) -> Result<()> {
+    let session = &deployed.session;
+    let default_name =
+        |service: &str| format!("{}-{service}", session.project).to_ascii_lowercase();
+    let recorded = removed.iter().flat_map(|workload| &workload.record.services);
+    let mut images =
+        BTreeSet::from_iter(recorded.map(|service| (&service.name, service.image.clone())));
+    if let Some(project) = deployed.project.as_ref().filter(|_| names.is_empty()) {
+        images.extend(active_services(project).map(|service| {
+            let image = project.model["services"][service]["image"].as_str();
+            (service, image.map_or_else(|| default_name(service), Into::into))
+        }));
+    }
+    images.retain(|(service, image)| which == RemoveImages::All || *image == default_name(service));
+    for image in BTreeSet::from_iter(images.iter().map(|(_, image)| image)) {
+        let event = match rkube_kubectl_core::images::unpublish(session.ctx, image).await? {
+            true => "Removed",
+            false => "Skipped: it is not a built image",
+        };
+        session.report("Image", image, event);
+    }
+    Ok(())
+}
+
+fn listed(session: &Session<'_>, workloads: &[OwnedWorkload]) -> String {
+    let names = workloads
+        .iter()
+        .map(|workload| workload.container_name(&session.project, workload.owner(), 1));
+    super::session::printable(&Vec::from_iter(names).join(", "))
+}
+
+pub fn warn_about_orphans(session: &Session<'_>, orphans: &[OwnedWorkload]) {
+    if !orphans.is_empty() {
+        session.ctx.io.warn(&format!(
+            "found orphan containers ({}) for this project; use --remove-orphans to remove them",
+            listed(session, orphans)
+        ));
+    }
+}

@@ -1,0 +1,421 @@
+//! Pulls and builds the images of services: `compose build`, `pull` and `push`, and the first step of `up`.
+
+use super::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
+use super::exec::variables;
+use super::project::Checked;
+use super::session::Session;
+use futures::future::{join_all, try_join_all};
+use rkube_compose_planner::model::{self, Build, Service};
+use rkube_compose_planner::{Image, Model};
+use rkube_dockerfile::Network;
+use rkube_dockerfile::protocol::ExtraHost;
+use rkube_kubectl_core::build::{
+    self, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource,
+};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::images::{self, PullPolicy};
+use rkube_kubectl_core::simulation::Simulation;
+use rkube_report::plan::Topic;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// The images of some services.
+#[derive(Default)]
+pub struct Obtained {
+    /// Empty if the user may not inspect images.
+    pub by_service: BTreeMap<String, Image>,
+    /// The services whose images nodes pull from a registry.
+    pub pulled: BTreeSet<String>,
+}
+
+/// How an image is obtained.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Source {
+    Build,
+    /// Build the image if resolving it with this policy yields none.
+    BuildUnless(PullPolicy),
+    Resolve(PullPolicy),
+}
+
+/// How `up` obtains a service's image. As in Docker Compose, a buildable image with a name is pulled if possible.
+pub fn source(service: &Service, flags: ImageFlags) -> Source {
+    let can_build = service.build.is_some() && !flags.no_build;
+    let policy = match (flags.pull, service.pull_policy.unwrap_or_default()) {
+        _ if can_build && flags.build => return Source::Build,
+        (Pull::Policy, model::PullPolicy::Build) if can_build => return Source::Build,
+        _ if service.image.is_none() => PullPolicy::Never,
+        (Pull::Always, _) | (Pull::Policy, model::PullPolicy::Always) => PullPolicy::Always,
+        (Pull::Never, _) | (Pull::Policy, model::PullPolicy::Never) => PullPolicy::Never,
+        _ => PullPolicy::Missing,
+    };
+    if can_build { Source::BuildUnless(policy) } else { Source::Resolve(policy) }
+}
+
+/// Pulls and builds the images of services concurrently.
+pub async fn obtain(
+    session: &Session<'_>,
+    checked: &Checked,
+    services: &BTreeSet<String>,
+    flags: ImageFlags,
+) -> Result<Obtained> {
+    let (ctx, model) = (session.cluster(), &checked.model);
+    // Services may share an image, which only one of them needs to build.
+    let mut sources = BTreeMap::<String, (&str, Source)>::new();
+    for name in services {
+        let next = (name.as_str(), source(&model.services[name], flags));
+        let first = sources.entry(model.image_name(name)).or_insert(next);
+        if matches!(first.1, Source::Resolve(_)) && !matches!(next.1, Source::Resolve(_)) {
+            *first = next;
+        }
+    }
+    let resolved = async {
+        let node = build::choose_node(ctx).await?;
+        let all = sources
+            .iter()
+            .map(|(image, (_, source))| resolve(session, &node, image, *source, flags));
+        try_join_all(all).await
+    };
+    let found = match resolved.await {
+        Err(error)
+            if error.is_forbidden()
+                && sources.values().all(|(_, s)| *s == Source::Resolve(PullPolicy::Missing)) =>
+        {
+            ctx.io.warn(
+                "cannot inspect images without access to nodes and nodes/proxy: their HEALTHCHECK and VOLUME are \
+                 unknown, and a changed tag is not noticed",
+            );
+            return Ok(Obtained { pulled: services.clone(), ..Obtained::default() });
+        }
+        other => other?,
+    };
+    let missing = sources.values().zip(&found).filter(|(_, found)| found.is_none());
+    let missing = missing.filter(|_| session.simulation.is_none());
+    let missing = BTreeSet::from_iter(missing.map(|((service, _), _)| (*service).to_owned()));
+    let args = BuildArgs { quiet: flags.quiet_build, ..BuildArgs::default() };
+    let built = build_all(session, checked, missing, &args).await?;
+
+    let mut obtained = Obtained::default();
+    let found = BTreeMap::from_iter(sources.keys().zip(found));
+    for name in services {
+        let image = model.image_name(name);
+        let (builder, source) = sources[&image];
+        let Some(image) = found[&image].as_ref().or_else(|| built.get(builder)) else {
+            // Only a simulation lacks images.
+            obtained.pulled.extend(matches!(source, Source::Resolve(_)).then(|| name.clone()));
+            continue;
+        };
+        let images::Image { reference, id, config, shared, .. } = image.clone();
+        obtained.by_service.insert(name.clone(), Image { reference, digest: id, config });
+        obtained.pulled.extend((!shared).then(|| name.clone()));
+    }
+    Ok(obtained)
+}
+
+/// Finds an image without pulling or building it, and records which of the two `up` would do.
+async fn find_for_plan(
+    simulation: &Simulation<'_>,
+    node: &str,
+    image: &str,
+    source: Source,
+) -> Result<Option<images::Image>> {
+    let found = images::find(simulation.cluster, node, image).await?;
+    let action = match (source, &found) {
+        (Source::Resolve(PullPolicy::Never), None) => return Err(no_such_image(image)),
+        (Source::Build, _) | (Source::BuildUnless(PullPolicy::Never), None) => "built",
+        (Source::Resolve(PullPolicy::Always), _) | (Source::Resolve(_), None) => "pulled",
+        (Source::BuildUnless(PullPolicy::Always), _) | (_, None) => "pulled or built",
+        (_, Some(_)) => return Ok(found),
+    };
+    let consequence = match found {
+        Some(_) => "If it changes, its services are replaced.",
+        None => "Its HEALTHCHECK and VOLUME are unknown.",
+    };
+    simulation
+        .skip(Topic::Containers, format!("The image {image} would be {action}. {consequence}"));
+    Ok(found)
+}
+
+fn no_such_image(image: &str) -> Error {
+    Error::msg(format!("no such image: {image}; it may be neither pulled nor built"))
+}
+
+/// Finds or pulls an image. `None` means that it must be built.
+async fn resolve(
+    session: &Session<'_>,
+    node: &str,
+    image: &str,
+    source: Source,
+    flags: ImageFlags,
+) -> Result<Option<images::Image>> {
+    if let Some(simulation) = session.simulation {
+        return find_for_plan(simulation, node, image, source).await;
+    }
+    let (Source::BuildUnless(policy) | Source::Resolve(policy)) = source else { return Ok(None) };
+    let can_build = matches!(source, Source::BuildUnless(_));
+    if policy != PullPolicy::Always {
+        match images::find(session.ctx, node, image).await? {
+            None if policy == PullPolicy::Never && !can_build => return Err(no_such_image(image)),
+            None if policy == PullPolicy::Missing => {}
+            found => return Ok(found),
+        }
+    }
+    match pull_image(session, node, image, policy, flags.quiet_pull).await {
+        Err(Error::Message(cause)) if can_build => {
+            session.report("Image", image, &format!("Building it instead: {cause}"));
+            Ok(None)
+        }
+        pulled => pulled.map(Some),
+    }
+}
+
+async fn pull_image(
+    session: &Session<'_>,
+    node: &str,
+    image: &str,
+    policy: PullPolicy,
+    is_quiet: bool,
+) -> Result<images::Image> {
+    let report = |event| (!is_quiet).then(|| session.report("Image", image, event));
+    report("Pulling");
+    let pulled =
+        images::resolve(session.ctx, node, image, policy).await.map_err(|error| match error {
+            Error::Message(cause) if !cause.contains(image) => {
+                Error::msg(format!("failed to pull {image}: {cause}"))
+            }
+            other => other,
+        })?;
+    report("Pulled");
+    Ok(pulled)
+}
+
+/// The services whose images a service's build uses as contexts.
+fn base_services<'a>(model: &'a Model, service: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let contexts = model.services.get(service).and_then(|service| service.build.as_ref());
+    let contexts = contexts.into_iter().flat_map(|build| build.additional_contexts.values());
+    contexts.filter_map(|context| context.strip_prefix("service:"))
+}
+
+/// Groups the builds of `services` and of their base services, so that each group needs only earlier ones.
+pub fn build_order(model: &Model, mut services: BTreeSet<String>) -> Result<Vec<Vec<String>>> {
+    let mut unvisited = Vec::from_iter(services.iter().cloned());
+    while let Some(service) = unvisited.pop() {
+        let new = base_services(model, &service).filter(|base| services.insert((*base).to_owned()));
+        unvisited.extend(new.map(String::from));
+    }
+    let mut groups = Vec::new();
+    while !services.is_empty() {
+        let is_ready =
+            |service: &&String| !base_services(model, service).any(|base| services.contains(base));
+        let group = Vec::from_iter(services.iter().filter(is_ready).cloned());
+        if group.is_empty() {
+            let services = Vec::from_iter(services).join(", ");
+            return Err(Error::msg(format!(
+                "the additional_contexts of these services form a cycle: {services}"
+            )));
+        }
+        services.retain(|service| !group.contains(service));
+        groups.push(group);
+    }
+    Ok(groups)
+}
+
+/// Builds the images of services. All Dockerfiles are checked before the first build starts.
+async fn build_all(
+    session: &Session<'_>,
+    checked: &Checked,
+    services: BTreeSet<String>,
+    args: &BuildArgs,
+) -> Result<BTreeMap<String, images::Image>> {
+    let groups = build_order(&checked.model, services)?;
+    let mut options = BTreeMap::new();
+    for service in groups.iter().flatten() {
+        let progress = if args.quiet { Progress::Quiet } else { session.flags.progress };
+        let next = BuildOptions { progress, ..build_options(checked, service, args)? };
+        build::check(&next)?;
+        options.insert(service, next);
+    }
+    let mut built = BTreeMap::new();
+    for group in &groups {
+        let builds = group.iter().map(async |service| {
+            let image = build::build(session.ctx, &options[service]).await?;
+            if !args.quiet {
+                session.report("Image", &checked.model.image_name(service), "Built");
+            }
+            Ok::<_, Error>((service.clone(), image))
+        });
+        built.extend(try_join_all(builds).await?);
+    }
+    Ok(built)
+}
+
+fn build_options(checked: &Checked, name: &str, args: &BuildArgs) -> Result<BuildOptions> {
+    let failed =
+        |key: &str, problem: &str| checked.error_at(&["services", name, "build", key], problem);
+    let model = &checked.model;
+    let service = model.services.get(name);
+    let Some((service, build)) = service.zip(service.and_then(|service| service.build.as_ref()))
+    else {
+        return Err(Error::msg(format!(
+            "service {name:?} is used as a build context, but is disabled or has no build"
+        )));
+    };
+    let mut secrets = BTreeMap::new();
+    for secret in &build.secrets {
+        let content = checked.content("secrets", &secret.source, &model.secrets)?;
+        let content = content
+            .ok_or_else(|| failed("secrets", "a build secret needs `file` or `environment`"))?;
+        secrets.insert(
+            secret.target.clone().unwrap_or(secret.source.clone()),
+            SecretSource::Value(content),
+        );
+    }
+    let context = |(id, value): (&String, &String)| {
+        let image = value.strip_prefix("docker-image://").map(String::from);
+        let image = image
+            .or_else(|| value.strip_prefix("service:").map(|service| model.image_name(service)));
+        (
+            id.clone(),
+            image.map_or_else(|| ContextSource::Directory(value.into()), ContextSource::Image),
+        )
+    };
+    let host = |entry: &String| {
+        let (name, address) =
+            entry.split_once('=').ok_or_else(|| failed("extra_hosts", "expected HOST=ADDRESS"))?;
+        Ok(ExtraHost { name: name.into(), address: address.into() })
+    };
+    let mut build_args =
+        BTreeMap::from_iter(build.args.iter().filter_map(|(k, v)| Some((k.clone(), v.clone()?))));
+    build_args.extend(variables(&args.build_arg, "--build-arg")?);
+    Ok(BuildOptions {
+        context: build.context.clone().into(),
+        dockerfile: dockerfile(name, build),
+        tags: std::iter::once(model.image_name(name)).chain(build.tags.iter().cloned()).collect(),
+        target: build.target.clone(),
+        platform: service.platform.clone().or(build.platforms.first().cloned()),
+        args: build_args,
+        labels: build.labels.clone(),
+        secrets,
+        contexts: build.additional_contexts.iter().map(context).collect(),
+        no_cache: build.no_cache || args.no_cache,
+        no_cache_stages: build.no_cache_filter.clone(),
+        pull: build.pull || args.pull,
+        push: args.push && service.image.is_some(),
+        network: match build.network.as_deref() {
+            None | Some("default") => Network::Default,
+            Some("host") => Network::Host,
+            Some("none") => Network::None,
+            Some(_) => return Err(failed("network", "expected `default`, `host` or `none`")),
+        },
+        extra_hosts: build.extra_hosts.iter().map(host).collect::<Result<_>>()?,
+        prefix: name.into(),
+        ..BuildOptions::default()
+    })
+}
+
+fn dockerfile(service: &str, build: &Build) -> DockerfileSource {
+    match (&build.dockerfile_inline, build.dockerfile.as_deref()) {
+        (Some(text), _) => DockerfileSource::Inline {
+            name: format!("{service}.dockerfile_inline"),
+            text: text.clone(),
+        },
+        (None, None | Some("Dockerfile")) => DockerfileSource::Default,
+        (None, Some(path)) => DockerfileSource::Path(Path::new(&build.context).join(path)),
+    }
+}
+
+/// The project, and the services that a command for images names.
+async fn select<'a>(
+    ctx: &'a Context,
+    flags: &'a ProjectFlags,
+    names: &[String],
+    with_dependencies: bool,
+) -> Result<(Session<'a>, Checked, BTreeSet<String>)> {
+    let checked = Checked::load(ctx, flags, names)?;
+    let mut services = checked.select(names, with_dependencies);
+    services.retain(|service| with_dependencies || names.is_empty() || names.contains(service));
+    Ok((Session::new(ctx, flags, &checked.project.name).await?, checked, services))
+}
+
+pub async fn build(ctx: &Context, flags: &ProjectFlags, args: &BuildArgs) -> Result<()> {
+    let (session, checked, mut services) =
+        select(ctx, flags, &args.services.names, args.with_dependencies).await?;
+    services.retain(|service| checked.model.services[service].build.is_some());
+    if services.is_empty() {
+        ctx.io.warn("no services to build");
+        return Ok(());
+    }
+    build_all(&session, &checked, services, args).await.map(drop)
+}
+
+pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Result<()> {
+    let (session, checked, services) =
+        select(ctx, flags, &args.services.names, args.include_deps).await?;
+    let model = &checked.model;
+    let builders = model.services.iter().filter(|(_, service)| service.build.is_some());
+    let buildable = BTreeSet::from_iter(builders.map(|(name, _)| model.image_name(name)));
+    let mut wanted = BTreeSet::new();
+    for name in &services {
+        let service = &checked.model.services[name];
+        let is_local = matches!(
+            service.pull_policy,
+            Some(model::PullPolicy::Never | model::PullPolicy::Build)
+        );
+        let is_ignored = |image: &String| args.ignore_buildable && buildable.contains(image);
+        match &service.image {
+            Some(image) if !is_local && !is_ignored(image) => _ = wanted.insert(image),
+            _ if args.quiet => {}
+            _ => session.report("Service", name, "Skipped: no image to pull"),
+        }
+    }
+    let node = build::choose_node(ctx).await?;
+    let policy = if args.policy == "missing" { PullPolicy::Missing } else { PullPolicy::Always };
+    let results =
+        join_all(wanted.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)))
+            .await;
+    let is_optional =
+        wanted.iter().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
+    summarize(ctx, results.into_iter().map(Result::err).zip(is_optional))
+}
+
+pub async fn push(ctx: &Context, flags: &ProjectFlags, args: &PushArgs) -> Result<()> {
+    let (session, checked, services) =
+        select(ctx, flags, &args.services.names, args.include_deps).await?;
+    let report = |kind: &str, name: &str, event: &str| {
+        (!args.quiet).then(|| session.report(kind, name, event))
+    };
+    let mut tags = BTreeSet::new();
+    for name in &services {
+        let service = &checked.model.services[name];
+        match service.image.as_ref().zip(service.build.as_ref()) {
+            Some((image, build)) => tags.extend(std::iter::once(image).chain(&build.tags)),
+            None => _ = report("Service", name, "Skipped: it needs both `build` and `image`"),
+        }
+    }
+    let node = build::choose_node(ctx).await?;
+    let pushes = tags.iter().map(async |tag| {
+        let image = images::find(ctx, &node, tag).await?;
+        let image = image
+            .ok_or_else(|| Error::msg(format!("no such image: {tag}; run `compose build`")))?;
+        report("Image", tag, "Pushing");
+        images::push(ctx, &node, &image.digest, tag).await?;
+        report("Image", tag, "Pushed");
+        Ok(())
+    });
+    summarize(
+        ctx,
+        join_all(pushes).await.into_iter().map(|result| (result.err(), args.ignore_push_failures)),
+    )
+}
+
+/// Combines errors. Those marked as optional become warnings.
+fn summarize(ctx: &Context, outcomes: impl Iterator<Item = (Option<Error>, bool)>) -> Result<()> {
+    let mut errors = Vec::new();
+    for (error, is_optional) in outcomes {
+        match error {
+            Some(error) if is_optional => ctx.io.warn(&error.unprefixed()),
+            error => errors.extend(error),
+        }
+    }
+    Error::collect(errors)
+}

@@ -1,0 +1,73 @@
+//! `rkubectl compose`: runs a Compose project with the commands of Docker Compose.
+//!
+//! The crates `rkube-compose-loader` and `rkube-compose-planner` turn the files into objects. Here, [`state`],
+//! [`conditions`] and [`decide`] are pure: they compare those objects with the cluster's. [`rollout`] and [`lifecycle`]
+//! execute the result, and wait on the watches of a [`tracker::Tracker`].
+
+mod args;
+mod attach;
+mod binds;
+mod conditions;
+mod config;
+mod control;
+mod decide;
+mod down;
+mod exec;
+mod file_sync;
+mod images;
+mod lifecycle;
+mod logs;
+mod objects;
+mod order;
+mod ports;
+mod project;
+mod ps;
+mod rollout;
+mod run;
+mod session;
+mod state;
+#[cfg(test)]
+mod tests;
+mod tracker;
+mod up;
+mod wait;
+mod watch;
+
+pub use args::{ComposeArgs, PlanArgs, shadow_global_flags};
+pub use project::service_names;
+
+use args::{PlanVerb, Verb};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::simulation::Simulation;
+
+pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
+    let flags = &args.project;
+    match &args.verb {
+        Verb::Up(args) => up::up(ctx, flags, args).await,
+        Verb::Watch(args) => up::watch(ctx, flags, args).await,
+        Verb::Down(args) => down::down(ctx, flags, args).await,
+        Verb::Rm(args) => down::rm(ctx, flags, args).await,
+        Verb::Ps(args) => ps::ps(ctx, flags, args).await,
+        Verb::Ls(args) => ps::ls(ctx, args).await,
+        Verb::Port(args) => ports::port(ctx, flags, args).await,
+        Verb::Logs(args) => logs::logs(ctx, flags, args).await,
+        Verb::Exec(args) => exec::exec(ctx, flags, args).await,
+        Verb::Run(args) => run::run(ctx, flags, args).await,
+        Verb::Build(args) => images::build(ctx, flags, args).await,
+        Verb::Pull(args) => images::pull(ctx, flags, args).await,
+        Verb::Push(args) => images::push(ctx, flags, args).await,
+        Verb::Start(args) => control::start(ctx, flags, args).await,
+        Verb::Stop(args) => control::stop(ctx, flags, &args.services, args.timeout.seconds).await,
+        Verb::Kill(services) => control::stop(ctx, flags, services, Some(0)).await,
+        Verb::Restart(args) => control::restart(ctx, flags, args).await,
+        Verb::Config(args) => config::config(ctx, flags, args),
+        Verb::Convert(args) => config::convert(ctx, flags, args),
+    }
+}
+
+/// Runs a command on the copy of a plan.
+pub async fn simulate(simulation: &Simulation<'_>, args: &PlanArgs) -> Result<()> {
+    let PlanVerb::Up(up) = &args.verb;
+    up::simulate(simulation, &args.project, up).await
+}

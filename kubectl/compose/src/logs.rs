@@ -1,0 +1,349 @@
+//! `compose logs`, and the merged logs of an attached `up`.
+
+use super::args::{LogsArgs, PrefixFlags, ProjectFlags};
+use super::project::Deployed;
+use super::session::{Session, printable};
+use super::state::{Container, OwnedWorkload, Snapshot, container_status, is_terminal, last_exit};
+use super::tracker::Tracker;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use rkube_api::object::{name, number, uid};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Longer lines are printed in parts.
+const MAX_LINE_BYTES: usize = 1 << 20;
+/// The delay before the log of a running container is requested again.
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// ANSI colors of the prefixes.
+const COLORS: [u8; 5] = [36, 33, 32, 35, 34];
+
+pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Result<()> {
+    let names = &args.services.names;
+    if args.index.is_some() && names.len() != 1 {
+        return Err(Error::msg("--index requires exactly one service"));
+    }
+    let start = parse_tail(&args.tail)?;
+    let time =
+        |text: &Option<String>| text.as_deref().map(|text| parse_time(text, ctx.now())).transpose();
+    let (since, until) = (time(&args.since)?, time(&args.until)?);
+    let deployed = Deployed::find(ctx, flags, names).await?;
+    let workloads = deployed.select(names);
+    let services =
+        workloads.iter().flat_map(|workload| &workload.record.services).map(|s| s.name.clone());
+    let services =
+        BTreeSet::from_iter(services.filter(|name| names.is_empty() || names.contains(name)));
+    if let Some(index) =
+        args.index.filter(|&index| workloads.iter().all(|w| index == 0 || index > w.replicas()))
+    {
+        return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
+    }
+    let mut printer =
+        Printer { since, until, ..Printer::new(&deployed.session, args.prefix, args.timestamps) };
+    printer.align(&workloads, &services);
+    let is_wanted = |container: &Container<'_>| {
+        services.contains(&container.service.name)
+            && args.index.is_none_or(|index| index == container.number)
+    };
+    let tracker = &deployed.tracker;
+    let start_of = |container: &Container<'_>| is_wanted(container).then_some(start);
+    let sources =
+        tracker.read(|snapshot| printer.sources(snapshot, &start_of, &BTreeSet::new()))?;
+    if !args.follow || until.is_some_and(|until| until <= ctx.now()) {
+        let mut errors = Vec::new();
+        for mut source in sources {
+            errors.extend(printer.print_attempts(&mut source, false).await.err());
+        }
+        return Error::collect(errors);
+    }
+    // `--tail` applies to the pods that exist now.
+    let is_new = |container: &Container<'_>| {
+        sources.iter().all(|s| container.pod.map(uid) != Some(&s.key.0))
+    };
+    let start_of = |c: &Container<'_>| {
+        start_of(c).map(|start| if is_new(c) { Start::Beginning } else { start })
+    };
+    let finished = CancellationToken::new();
+    let all_exited = async {
+        let is_over = |s: &Snapshot<'_>| {
+            s.workloads.iter().all(|w| !w.runs_any(&services) || s.has_exited(w))
+        };
+        loop {
+            tracker.wait_for(is_over).await?;
+            // Another command may be restarting or replacing the services.
+            tokio::time::sleep(RECONNECT_DELAY).await;
+            if tracker.read(is_over)? {
+                finished.cancel();
+                return Ok(());
+            }
+        }
+    };
+    let following = async {
+        tokio::try_join!(all_exited, printer.follow(tracker, start_of, &finished)).map(drop)
+    };
+    match until.and_then(|until| Duration::try_from(until.duration_since(ctx.now())).ok()) {
+        Some(remaining) => tokio::time::timeout(remaining, following).await.unwrap_or(Ok(())),
+        None => following.await,
+    }
+}
+
+/// Where the printing of a log begins.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Start {
+    Beginning,
+    /// This many lines before the end.
+    Tail(u64),
+}
+
+fn parse_tail(text: &str) -> Result<Start> {
+    match text.parse::<i64>() {
+        Ok(lines) => Ok(u64::try_from(lines).map_or(Start::Beginning, Start::Tail)),
+        Err(_) if text == "all" => Ok(Start::Beginning),
+        Err(_) => Err(Error::msg(format!(
+            "invalid value {text:?} for --tail: expected a number or `all`; to select a namespace, use --namespace"
+        ))),
+    }
+}
+
+/// Parses an age, an RFC 3339 time, a local date or time, or seconds since 1970.
+fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
+    let age =
+        || now.checked_sub(rkube_kubectl_core::duration::parse(text).filter(|_| text != "0")?).ok();
+    let seconds = || Timestamp::from_second(text.parse().ok()?).ok();
+    let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
+    age().or_else(seconds).or_else(|| text.parse().ok()).or_else(local).ok_or_else(|| {
+        Error::msg(format!("invalid time {text:?}: expected an age such as 42m, or a time such as 2026-01-02T13:23:37Z"))
+    })
+}
+
+/// The log of one container of one pod, and how much of it has been printed.
+struct Source {
+    /// The pod's UID and the container's name in the pod.
+    key: (String, String),
+    pod: String,
+    label: String,
+    color: u8,
+    start: Start,
+    restarts: i64,
+    position: Option<Position>,
+}
+
+/// Prints logs line by line, each line with the name of its container.
+pub struct Printer<'a> {
+    session: &'a Session<'a>,
+    flags: PrefixFlags,
+    timestamps: bool,
+    since: Option<Timestamp>,
+    until: Option<Timestamp>,
+    width: Cell<usize>,
+    /// The labels in the order of their first use, which determines their colors.
+    labels: RefCell<Vec<String>>,
+}
+
+impl<'a> Printer<'a> {
+    pub fn new(session: &'a Session<'a>, flags: PrefixFlags, timestamps: bool) -> Self {
+        let (width, labels) = (Cell::default(), RefCell::default());
+        Printer { session, flags, timestamps, since: None, until: None, width, labels }
+    }
+
+    /// Widens the prefixes to fit the containers of some services.
+    pub fn align(&mut self, workloads: &[OwnedWorkload], services: &BTreeSet<String>) {
+        for workload in workloads {
+            for service in
+                workload.record.services.iter().filter(|service| services.contains(&service.name))
+            {
+                self.label(&workload.container_name(
+                    &self.session.project,
+                    service,
+                    workload.replicas(),
+                ));
+            }
+        }
+    }
+
+    /// A container's name without the project's, and its color.
+    fn label(&self, container: &str) -> (String, u8) {
+        let label = printable(
+            container.strip_prefix(&format!("{}-", self.session.project)).unwrap_or(container),
+        );
+        self.width.set(self.width.get().max(label.len()));
+        let mut labels = self.labels.borrow_mut();
+        let position = labels.iter().position(|known| *known == label).unwrap_or_else(|| {
+            labels.push(label.clone());
+            labels.len() - 1
+        });
+        (label, COLORS[position % COLORS.len()])
+    }
+
+    /// The logs of the containers that have started, except `known` ones.
+    fn sources(
+        &self,
+        snapshot: &Snapshot<'_>,
+        start: &impl Fn(&Container<'_>) -> Option<Start>,
+        known: &BTreeSet<(String, String)>,
+    ) -> Vec<Source> {
+        let source = |container: &Container<'_>| {
+            let pod = container.pod.filter(|_| container.id().is_some())?;
+            let key = (uid(pod).to_owned(), container.service.container.clone());
+            let start = start(container).filter(|_| !known.contains(&key))?;
+            let (label, color) = self.label(&container.name(&self.session.project));
+            let (pod, restarts) = (name(pod).to_owned(), container.restarts());
+            Some(Source { key, pod, label, color, start, restarts, position: None })
+        };
+        snapshot.all_containers().iter().filter_map(source).collect()
+    }
+
+    /// Follows the containers for which `start` returns a position, including those of later pods. After `finished` is
+    /// cancelled, returns as soon as their logs have ended.
+    pub async fn follow(
+        &self,
+        tracker: &Tracker,
+        start: impl Fn(&Container<'_>) -> Option<Start>,
+        finished: &CancellationToken,
+    ) -> Result<()> {
+        let (mut known, mut streams) =
+            (BTreeSet::<(String, String)>::new(), FuturesUnordered::new());
+        loop {
+            let added = tracker
+                .until(|s| Some(self.sources(s, &start, &known)).filter(|new| !new.is_empty()));
+            let added = tokio::select! {
+                biased;
+                added = added => added?,
+                Some(result) = streams.next() => Result::map(result, |()| Vec::new())?,
+                () = finished.cancelled(), if streams.is_empty() => return Ok(()),
+            };
+            tracker.read(|snapshot| known.retain(|(pod, _)| snapshot.pod(pod).is_some()))?;
+            for source in added {
+                known.insert(source.key.clone());
+                streams.push(self.follow_container(tracker, source));
+            }
+        }
+    }
+
+    /// Follows a container through its restarts, until its pod terminates.
+    async fn follow_container(&self, tracker: &Tracker, mut source: Source) -> Result<()> {
+        let (pod, container) = source.key.clone();
+        let mut reported = None;
+        loop {
+            match self.print_attempts(&mut source, true).await {
+                Err(error) if error.is_forbidden() => return Err(error),
+                // The pod may be gone, or its node unreachable. The pod's status decides what happens next.
+                _ => {}
+            }
+            let has_ended = |snapshot: &Snapshot<'_>| {
+                snapshot.pod(&pod).is_none_or(|pod| {
+                    let status = container_status(pod, &container);
+                    status["state"]["running"].is_null()
+                        || number(&status["restartCount"]) > source.restarts
+                })
+            };
+            if tokio::time::timeout(RECONNECT_DELAY, tracker.wait_for(has_ended)).await.is_err() {
+                continue;
+            }
+            let exit = tracker.read(|s| {
+                s.pod(&pod).map(|pod| last_exit(container_status(pod, &container)).clone())
+            })?;
+            if let Some(exit) =
+                exit.filter(|exit| exit.is_object() && reported.as_ref() != Some(exit))
+            {
+                let text = format!("{} exited with code {}", source.label, exit["exitCode"]);
+                self.session.ctx.io.print_raw(self.colored(&source, printable(&text)) + "\n");
+                reported = Some(exit);
+            }
+            let restarted = tracker.until(|snapshot| {
+                let Some(pod) = snapshot.pod(&pod) else { return Some(None) };
+                match number(&container_status(pod, &container)["restartCount"]) {
+                    restarts if restarts > source.restarts => Some(Some(restarts)),
+                    _ => is_terminal(pod).then_some(None),
+                }
+            });
+            match restarted.await? {
+                Some(restarts) => source.restarts = restarts,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Prints the unread lines of a container's previous attempt, which a node keeps, and of its current one.
+    async fn print_attempts(&self, source: &mut Source, follow: bool) -> Result<()> {
+        if source.restarts > 0 && (source.start == Start::Beginning || source.position.is_some()) {
+            // The node may have removed that log.
+            drop(self.print(source, "previous", true).await);
+        }
+        self.print(source, "follow", follow).await
+    }
+
+    async fn print(&self, source: &mut Source, option: &str, is_set: bool) -> Result<()> {
+        let request = logs::Request {
+            namespace: &self.session.namespace,
+            pod: &source.pod,
+            container: &source.key.1,
+            instance: (option, is_set),
+            position: source.position,
+            since: self.since,
+            tail: match (source.start, source.position) {
+                (Start::Tail(lines), None) => Some(lines),
+                _ => None,
+            },
+            long_lines: LongLines::Split(MAX_LINE_BYTES),
+        };
+        let (mut response, mut is_shown) = (request.send(self.session.http).await?, true);
+        while let Some(lines) = response.next().await? {
+            let mut output = Vec::new();
+            for line in lines.into_iter().filter(|line| line.novelty != Novelty::Repeated) {
+                if let Some(time) = line.time {
+                    source.position = Some(Position::advance(source.position, time));
+                    is_shown = self.since.is_none_or(|since| time >= since)
+                        && self.until.is_none_or(|until| time <= until);
+                }
+                if is_shown {
+                    output.extend(
+                        [self.prefix(source, line.time).as_bytes(), &line.text, b"\n"].concat(),
+                    );
+                }
+            }
+            self.session.ctx.io.print_raw(output);
+        }
+        Ok(())
+    }
+
+    fn prefix(&self, source: &Source, time: Option<Timestamp>) -> String {
+        let time =
+            time.filter(|_| self.timestamps).map(|time| format!("{time:.9} ")).unwrap_or_default();
+        match self.flags.no_log_prefix {
+            true => time,
+            false => {
+                self.colored(source, format!("{:1$}  | ", source.label, self.width.get())) + &time
+            }
+        }
+    }
+
+    fn colored(&self, source: &Source, text: String) -> String {
+        match self.session.uses_color() && !self.flags.no_color {
+            true => format!("\x1b[{}m{text}\x1b[0m", source.color),
+            false => text,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_may_be_ages_timestamps_or_seconds() {
+        let now: Timestamp = "2026-01-02T13:00:00Z".parse().unwrap();
+        let parse = |text| parse_time(text, now).map(|time| time.to_string()).ok();
+        assert_eq!(parse("42m").unwrap(), "2026-01-02T12:18:00Z");
+        assert_eq!(parse("2026-01-02T13:23:37+01:00").unwrap(), "2026-01-02T12:23:37Z");
+        assert_eq!(parse("60").unwrap(), "1970-01-01T00:01:00Z");
+        assert!(parse("2026-01-02").is_some() && parse("yesterday").is_none());
+    }
+}

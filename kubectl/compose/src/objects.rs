@@ -1,0 +1,171 @@
+//! Applies and prunes the objects around the workloads, and keeps commands away from objects of other owners.
+
+use super::binds;
+use super::decide::{pod_of, reference, unused};
+use super::session::{Session, annotation, kind_named, kind_of};
+use super::tracker::Tracker;
+use futures::future::try_join_all;
+use rkube_api::kinds::{self, Kind};
+use rkube_api::object::{is_terminating, list, name};
+use rkube_compose_planner::{External, labels};
+use rkube_kubectl_core::error::{Error, Result};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeSet;
+
+/// The kinds of a project's objects that the tracker does not watch.
+pub const SUPPORTING_KINDS: [Kind; 4] =
+    [kinds::SECRET, kinds::CONFIG_MAP, kinds::NETWORK_POLICY, kinds::CLAIM];
+
+/// An annotation with a hash of the object as it was last applied, so that an unchanged object needs no request.
+pub const APPLIED_HASH: &str = "compose.rkube.dev/applied-hash";
+
+/// What is known about the project's namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Namespace {
+    Missing,
+    /// It was created for the project.
+    Own,
+    /// It was created otherwise, or cannot be read.
+    Foreign,
+}
+
+impl Namespace {
+    pub async fn read(session: &Session<'_>) -> Result<Self> {
+        match session.get(kinds::NAMESPACE, &session.namespace).await {
+            Ok(None) => Ok(Namespace::Missing),
+            Ok(Some(object)) if is_terminating(&object) => Err(Error::msg(format!(
+                "the namespace {} is being deleted; try again when it is gone",
+                session.namespace
+            ))),
+            Ok(Some(object)) if session.owns(&object) => Ok(Namespace::Own),
+            Err(error) if !error.is_forbidden() => Err(error),
+            _ => Ok(Namespace::Foreign),
+        }
+    }
+
+    /// Rejects a foreign namespace, unless the user has chosen it now or earlier. A directory's name must not be enough
+    /// to give a project access to the Secrets and network of another application.
+    pub async fn check(self, session: &Session<'_>, has_objects: bool) -> Result<()> {
+        let namespace = &session.namespace;
+        if self != Namespace::Foreign || has_objects || session.ctx.namespace().await? == *namespace
+        {
+            return Ok(());
+        }
+        Err(Error::msg(format!(
+            "the namespace {namespace} was not created for this project; confirm it with --namespace {namespace}, \
+             or choose another project name with -p"
+        )))
+    }
+}
+
+/// Rejects planned objects whose names are taken by objects outside the project.
+pub async fn check_ownership(
+    session: &Session<'_>,
+    planned: &[Value],
+    own: &[Value],
+) -> Result<()> {
+    let own = BTreeSet::from_iter(own.iter().map(reference));
+    let checks =
+        planned.iter().filter(|object| !own.contains(&reference(object))).map(async |object| {
+            match session.get(kind_of(object)?, name(object)).await? {
+                Some(other) if !session.owns(&other) => Err(Error::msg(format!(
+                    "{} exists in the namespace {} and does not belong to the project {}",
+                    rkube_why::object::shown(object),
+                    session.namespace,
+                    session.project
+                ))),
+                _ => Ok(()),
+            }
+        });
+    try_join_all(checks).await.map(drop)
+}
+
+/// Checks that the user has created the objects of `external` volumes, secrets and configs.
+pub async fn check_external(session: &Session<'_>, external: &[External]) -> Result<()> {
+    let checks = external.iter().map(async |External { kind, name, key }| {
+        let what = format!("the external {kind} {name} in the namespace {}", session.namespace);
+        let object = session.get(kind_named(kind)?, name).await?;
+        let object =
+            object.ok_or_else(|| Error::msg(format!("{what} does not exist; create it first")))?;
+        match key
+            .as_ref()
+            .filter(|key| object["data"][key].is_null() && object["binaryData"][key].is_null())
+        {
+            Some(key) => Err(Error::msg(format!("{what} has no key {key:?}"))),
+            None => Ok(()),
+        }
+    });
+    try_join_all(checks).await.map(drop)
+}
+
+/// Creates the namespace, unless another command has done so.
+pub async fn create_namespace(session: &Session<'_>, planned: &Value) -> Result<()> {
+    match session.create(planned).await {
+        Ok(_) => session.report("Namespace", &session.namespace, "Created"),
+        Err(error) if error.is_already_exists() => {}
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Whether an object is a claim, or has pods with claims of their own.
+pub fn needs_storage_class(object: &Value) -> bool {
+    let mut volumes = list(&pod_of(object)["spec"]["volumes"]).iter();
+    object["kind"] == kinds::CLAIM.name || volumes.any(|volume| volume["ephemeral"].is_object())
+}
+
+/// The planned objects that are missing or differ, each with its hash. An existing claim is never changed.
+pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
+    let mut changed = Vec::new();
+    for object in planned {
+        let hash = format!("{:x}", Sha256::digest(object.to_string()));
+        match existing.iter().find(|other| reference(other) == reference(object)) {
+            Some(other) if is_terminating(other) => {
+                let shown = rkube_why::object::shown(other);
+                return Err(Error::msg(format!(
+                    "{shown} is being deleted; try again when it is gone"
+                )));
+            }
+            Some(other) if other["kind"] == kinds::CLAIM.name => {}
+            Some(other) if annotation(other, APPLIED_HASH) == Some(&hash) => {}
+            _ => {
+                let mut object = object.clone();
+                object["metadata"]["annotations"][APPLIED_HASH] = json!(hash);
+                changed.push(object);
+            }
+        }
+    }
+    Ok(changed)
+}
+
+/// Applies objects concurrently. `workloads` are the Deployments, Jobs and pods that will be created afterwards.
+pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value]) -> Result<()> {
+    if objects.iter().chain(workloads.iter().copied()).any(needs_storage_class) {
+        binds::ensure_directory_class(session.ctx).await?;
+    }
+    try_join_all(objects.iter().map(|object| session.apply(object))).await?;
+    for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
+        report_volume(session, claim, "Created");
+    }
+    Ok(())
+}
+
+pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
+    session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
+}
+
+/// Deletes the objects that [`unused`] selects among `existing` and the tracker's Services.
+pub async fn prune(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    existing: &[Value],
+    planned: &[Value],
+    current: &BTreeSet<&str>,
+) -> Result<()> {
+    let unused = tracker.read(|snapshot| {
+        let all = existing.iter().chain(snapshot.services());
+        Vec::from_iter(unused(all, planned, current, snapshot).into_iter().cloned())
+    })?;
+    session.delete_all(&unused).await
+}

@@ -1,0 +1,285 @@
+//! Published ports: conflicts, their release while a service is stopped, and the addresses at which they answer.
+
+use super::args::{PortArgs, ProjectFlags};
+use super::objects::APPLIED_HASH;
+use super::project::Deployed;
+use super::session::{Session, annotation, label};
+use super::state::{OwnedWorkload, Snapshot, State};
+use super::tracker::Tracker;
+use rkube_api::balancer;
+use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
+use rkube_api::kinds::{self};
+use rkube_api::object::{list, name, text};
+use rkube_compose_planner::model::Protocol;
+use rkube_compose_planner::{PublishedPort, labels};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+/// How long the load balancer may take to accept a port, and `rkube up` to forward it.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An annotation on the Service of a stopped workload: the fields of its spec that made it a load balancer.
+const RELEASED_SPEC: &str = "compose.rkube.dev/released-spec";
+const BALANCER_FIELDS: [&str; 5] = [
+    "type",
+    "loadBalancerClass",
+    "loadBalancerSourceRanges",
+    "allocateLoadBalancerNodePorts",
+    "externalTrafficPolicy",
+];
+
+/// The Services that hold ports of the nodes, as `NAMESPACE/NAME`.
+pub type Holders = BTreeMap<(u16, Protocol), String>;
+
+fn is_balancer(service: &Value) -> bool {
+    service["spec"]["type"] == "LoadBalancer"
+}
+
+fn ingress(service: &Value) -> &[Value] {
+    list(&service["status"]["loadBalancer"]["ingress"])
+}
+
+fn ports_of(service: &Value) -> impl Iterator<Item = (u16, Protocol)> {
+    list(&service["spec"]["ports"]).iter().filter_map(|port| {
+        Some((
+            u16::deserialize(&port["port"]).ok()?,
+            Protocol::deserialize(&port["protocol"]).ok()?,
+        ))
+    })
+}
+
+/// The ports that load balancers outside the project hold on the nodes. If the user may not list them, the load
+/// balancer reports a conflict later, in [`await_balancers`].
+pub async fn holders(session: &Session<'_>) -> Result<Holders> {
+    let services = match session.http.get(&kinds::SERVICE.collection("")).await {
+        Err(error) if error.is_forbidden() => return Ok(Holders::new()),
+        other => kinds::SERVICE.items(other?),
+    };
+    let mut holders = Holders::new();
+    for service in &services {
+        let namespace = text(&service["metadata"]["namespace"]);
+        let is_own = namespace == session.namespace && session.owns(service);
+        if !is_own
+            && is_balancer(service)
+            && ingress(service).iter().any(|entry| entry["ipMode"] == "Proxy")
+        {
+            holders.extend(
+                ports_of(service).map(|port| (port, format!("{namespace}/{}", name(service)))),
+            );
+        }
+    }
+    Ok(holders)
+}
+
+/// Rejects the ports that other applications hold.
+pub fn check(workloads: &[OwnedWorkload], holders: &Holders) -> Result<()> {
+    let conflicts = published(workloads).filter_map(|(service, port)| {
+        let holder = holders.get(&(port.published, port.protocol))?;
+        Some(Error::msg(format!(
+            "failed to publish port {}/{} of service {service:?}: port is already allocated by the Service {holder}",
+            port.published, port.protocol
+        )))
+    });
+    Error::collect(conflicts.collect())
+}
+
+fn published(workloads: &[OwnedWorkload]) -> impl Iterator<Item = (&str, &PublishedPort)> {
+    let owners =
+        workloads.iter().filter(|workload| workload.replicas() > 0).map(OwnedWorkload::owner);
+    owners.flat_map(|owner| owner.ports.iter().map(|port| (owner.name.as_str(), port)))
+}
+
+/// Waits until the load balancers among `applied` have an address. Fails if their ports are in use.
+pub async fn await_balancers(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    applied: &[Value],
+) -> Result<()> {
+    if session.simulation.is_some() {
+        return Ok(());
+    }
+    for wanted in applied.iter().filter(|object| is_balancer(object)) {
+        // `Err` holds the load balancer's objection, if it has one.
+        let status = |snapshot: &Snapshot<'_>| {
+            let mut services = snapshot.services();
+            let live = services
+                .find(|s| name(s) == name(wanted) && is_balancer(s))
+                .unwrap_or(&Value::Null);
+            let mut conditions = list(&live["status"]["conditions"]).iter();
+            match conditions.find(|c| c["type"] == balancer::CONDITION && c["status"] == "False") {
+                None if !ingress(live).is_empty() => Ok(()),
+                objection => Err(objection.map(|condition| text(&condition["message"]).to_owned())),
+            }
+        };
+        // A conflict may be brief, when two services swap their ports.
+        drop(tokio::time::timeout(PUBLISH_TIMEOUT, tracker.wait_for(|s| status(s).is_ok())).await);
+        let shown = format!("service/{} in the namespace {}", name(wanted), session.namespace);
+        match tracker.read(status)? {
+            Ok(()) => {}
+            Err(Some(cause)) => {
+                return Err(Error::msg(format!("failed to publish the ports of {shown}: {cause}")));
+            }
+            Err(None) => session
+                .ctx
+                .io
+                .warn(&format!("no load balancer has assigned an address to {shown} yet")),
+        }
+    }
+    Ok(())
+}
+
+fn services_of(tracker: &Tracker, workload: &str) -> Result<Vec<Value>> {
+    tracker.read(|s| {
+        s.services().filter(|s| label(s, labels::SERVICE) == Some(workload)).cloned().collect()
+    })
+}
+
+/// Frees the published ports of a stopped workload for other projects, as Docker does.
+pub async fn release(session: &Session<'_>, tracker: &Tracker, workload: &str) -> Result<()> {
+    for service in services_of(tracker, workload)?.iter().filter(|service| is_balancer(service)) {
+        let saved =
+            Value::from_iter(BALANCER_FIELDS.map(|field| (field, service["spec"][field].clone())));
+        let mut spec = Value::from_iter(BALANCER_FIELDS.map(|field| (field, Value::Null)));
+        spec["type"] = "ClusterIP".into();
+        let annotations = json!({RELEASED_SPEC: saved.to_string(), APPLIED_HASH: null});
+        session
+            .patch(service, json!({"metadata": {"annotations": annotations}, "spec": spec}))
+            .await?;
+        let is_released =
+            |s: &Snapshot<'_>| !s.services().any(|s| name(s) == name(service) && is_balancer(s));
+        tracker.wait_for(is_released).await?;
+    }
+    Ok(())
+}
+
+/// Undoes [`release`].
+pub async fn reclaim(session: &Session<'_>, tracker: &Tracker, workload: &str) -> Result<()> {
+    for service in services_of(tracker, workload)?.iter().filter(|service| !is_balancer(service)) {
+        let Some(saved) = annotation(service, RELEASED_SPEC) else { continue };
+        let spec: Value = serde_json::from_str(saved).map_err(|error| {
+            Error::msg(format!("failed to parse the annotation {RELEASED_SPEC}: {error}"))
+        })?;
+        let patch = json!({"metadata": {"annotations": {RELEASED_SPEC: null}}, "spec": spec});
+        await_balancers(session, tracker, session.patch(service, patch).await?.as_slice()).await?;
+    }
+    Ok(())
+}
+
+/// The ports that `rkube up` forwards from `localhost`; null in any other cluster.
+pub struct Forwarded(Value);
+
+impl Forwarded {
+    pub async fn read(session: &Session<'_>) -> Result<Self> {
+        let (namespace, name) = LOCALHOST_PORTS;
+        match session.http.get(&format!("{}/{name}", kinds::CONFIG_MAP.collection(namespace))).await
+        {
+            Err(error) if error.is_not_found() || error.is_forbidden() => {
+                Ok(Forwarded(Value::Null))
+            }
+            other => other.map(Forwarded),
+        }
+    }
+
+    /// Like [`Forwarded::read`], but waits briefly for the given ports.
+    async fn read_with(session: &Session<'_>, ports: &[&PublishedPort]) -> Result<Self> {
+        let is_complete =
+            |forwarded: &Forwarded| ports.iter().all(|port| forwarded.port(port).is_some());
+        let current = Forwarded::read(session).await?;
+        if current.0.is_null() || is_complete(&current) {
+            return Ok(current);
+        }
+        let (namespace, name) = LOCALHOST_PORTS;
+        let path = format!(
+            "{}?fieldSelector=metadata.name%3D{name}",
+            kinds::CONFIG_MAP.collection(namespace)
+        );
+        let complete = async {
+            let tracker = Tracker::of(session.http, &[(kinds::CONFIG_MAP, path)]).await?;
+            tracker
+                .until(|s| s.others.first().map(|&map| Forwarded(map.clone())).filter(is_complete))
+                .await
+        };
+        match tokio::time::timeout(PUBLISH_TIMEOUT, complete).await {
+            Ok(Ok(forwarded)) => Ok(forwarded),
+            _ => Forwarded::read(session).await,
+        }
+    }
+
+    fn port(&self, port: &PublishedPort) -> Option<u16> {
+        text(&self.0["data"][localhost_key(port.published, port.protocol.as_str())]).parse().ok()
+    }
+
+    /// The addresses at which a published port answers.
+    pub fn addresses(&self, snapshot: &Snapshot<'_>, port: &PublishedPort) -> Vec<SocketAddr> {
+        if let Some(number) = self.port(port) {
+            return vec![(Ipv4Addr::LOCALHOST, number).into()];
+        }
+        let has_port = |s: &&Value| {
+            is_balancer(s) && ports_of(s).any(|p| p == (port.published, port.protocol))
+        };
+        let entries = snapshot.services().filter(has_port).flat_map(ingress);
+        let addresses = entries.filter_map(|entry| text(&entry["ip"]).parse::<IpAddr>().ok());
+        port.host_ip.into_iter().chain(addresses).map(|ip| (ip, port.published).into()).collect()
+    }
+}
+
+/// Prints where the ports of workloads are reachable.
+pub async fn report(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    workloads: &[OwnedWorkload],
+) -> Result<()> {
+    let ports = Vec::from_iter(published(workloads).map(|(_, port)| port));
+    if ports.is_empty() || session.simulation.is_some() {
+        return Ok(());
+    }
+    let forwarded = Forwarded::read_with(session, &ports).await?;
+    for (service, port) in published(workloads) {
+        let addresses = tracker.read(|snapshot| forwarded.addresses(snapshot, port))?;
+        let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(", ");
+        let place = match forwarded.port(port) {
+            Some(number) if number == port.published => format!("localhost:{number}"),
+            Some(number) => {
+                format!("localhost:{number}, because port {} is unavailable there", port.published)
+            }
+            None if port.host_ip.is_some() => format!("{addresses} on the container's node"),
+            None if addresses.is_empty() => {
+                format!("port {} of a pending load balancer", port.published)
+            }
+            None => addresses,
+        };
+        session.report(
+            "Service",
+            service,
+            &format!("Published {}/{} at {place}", port.target, port.protocol),
+        );
+    }
+    Ok(())
+}
+
+/// `compose port`
+pub async fn port(ctx: &Context, flags: &ProjectFlags, args: &PortArgs) -> Result<()> {
+    let PortArgs { service, private_port, protocol } = args;
+    let deployed = Deployed::find(ctx, flags, std::slice::from_ref(service)).await?;
+    let forwarded = Forwarded::read(&deployed.session).await?;
+    let address = deployed.tracker.read(|snapshot| {
+        let containers = snapshot.all_containers();
+        let running =
+            containers.iter().find(|c| c.service.name == *service && c.state() == State::Running);
+        let running = running.ok_or_else(|| format!("service {service:?} is not running"))?;
+        let ports = running.service.ports.iter();
+        let ports = ports
+            .filter(|port| port.target == *private_port && port.protocol.to_string() == *protocol);
+        let address = ports.flat_map(|port| forwarded.addresses(snapshot, port)).next();
+        address.ok_or_else(|| {
+            format!("service {service:?} does not publish port {private_port}/{protocol}")
+        })
+    })?;
+    ctx.io.line(address.map_err(Error::msg)?.to_string());
+    Ok(())
+}

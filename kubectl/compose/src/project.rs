@@ -1,0 +1,211 @@
+//! Finds the project that a command refers to: in its files, or by name in the cluster.
+
+use super::args::ProjectFlags;
+use super::session::Session;
+use super::state::OwnedWorkload;
+use super::tracker::Tracker;
+use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
+use rkube_compose_planner::model::FileSource;
+use rkube_compose_planner::{Inputs, Model, check};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::Path;
+
+/// Converts an error of the loader or the planner.
+pub fn invalid(error: impl Display) -> Error {
+    Error::msg(error.to_string())
+}
+
+pub fn no_such_service(name: &str) -> Error {
+    Error::msg(format!("no such service: {name}"))
+}
+
+/// The loader's options. The profiles of `services` are enabled.
+pub fn options(flags: &ProjectFlags, services: &[String]) -> Result<Options> {
+    let variables = std::env::vars_os();
+    let variables =
+        variables.filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    Ok(Options {
+        files: flags.file.clone(),
+        project_name: flags.project_name.clone(),
+        project_directory: flags.project_directory.clone(),
+        env_files: flags.env_file.clone(),
+        profiles: flags.profile.clone(),
+        services: services.to_vec(),
+        environment: variables.collect(),
+        working_dir: std::env::current_dir().map_err(|error| {
+            Error::msg(format!("failed to find the working directory: {error}"))
+        })?,
+    })
+}
+
+/// Loads the project and prints its warnings.
+pub fn load(ctx: &Context, flags: &ProjectFlags, services: &[String]) -> Result<Project> {
+    let project = loader::load(&options(flags, services)?, &Disk).map_err(invalid)?;
+    project.warnings.iter().for_each(|warning| ctx.io.warn(warning));
+    Ok(project)
+}
+
+/// The names of the services whose profiles are enabled.
+pub fn active_services(project: &Project) -> impl Iterator<Item = &String> {
+    project.model["services"].as_object().into_iter().flat_map(|services| services.keys())
+}
+
+fn is_defined(project: &Project, service: &str) -> bool {
+    project.model["services"].get(service).is_some()
+        || project.disabled_services.contains_key(service)
+}
+
+/// The names of all services, for shell completion; empty if the project cannot be loaded.
+pub fn service_names(file: Option<&str>) -> Vec<String> {
+    let file = Vec::from_iter(file.filter(|file| *file != "-").map(Into::into));
+    let flags = ProjectFlags { file, profile: vec!["*".into()], ..ProjectFlags::default() };
+    let project = options(&flags, &[]).ok().and_then(|options| loader::load(&options, &Disk).ok());
+    project.iter().flat_map(active_services).cloned().collect()
+}
+
+/// A project whose keys are all supported.
+pub struct Checked {
+    pub project: Project,
+    pub model: Model,
+}
+
+impl Checked {
+    pub fn load(ctx: &Context, flags: &ProjectFlags, services: &[String]) -> Result<Self> {
+        let project = load(ctx, flags, services)?;
+        let checked = check(&project).map_err(invalid)?;
+        checked.warnings.iter().for_each(|warning| ctx.io.warn(&warning.to_string()));
+        Ok(Checked { project, model: checked.model })
+    }
+
+    /// The named services, or all if there are none, with those that share their pods.
+    pub fn select(&self, names: &[String], with_dependencies: bool) -> BTreeSet<String> {
+        match names {
+            [] => self.model.services.keys().cloned().collect(),
+            names => self.model.select(names.iter().map(String::as_str), with_dependencies),
+        }
+    }
+
+    pub fn defines(&self, service: &str) -> bool {
+        is_defined(&self.project, service)
+    }
+
+    /// Whether a variable of the environment or of `.env` is true.
+    pub fn is_enabled(&self, variable: &str) -> bool {
+        let value = self.project.environment.get(variable).map(|value| value.to_lowercase());
+        matches!(value.as_deref(), Some("1" | "t" | "true" | "y" | "yes"))
+    }
+
+    /// The planner's inputs with the contents of the secrets and configs that `services` mount.
+    pub fn inputs(&self, services: &BTreeSet<String>) -> Result<Inputs> {
+        let mut inputs = Inputs { services: Some(services.clone()), ..Inputs::default() };
+        for service in services.iter().filter_map(|name| self.model.services.get(name)) {
+            for (section, sources, references, contents) in [
+                ("secrets", &self.model.secrets, &service.secrets, &mut inputs.secrets),
+                ("configs", &self.model.configs, &service.configs, &mut inputs.configs),
+            ] {
+                for key in references.iter().map(|reference| &reference.source) {
+                    contents.extend(
+                        self.content(section, key, sources)?.map(|bytes| (key.clone(), bytes)),
+                    );
+                }
+            }
+        }
+        Ok(inputs)
+    }
+
+    /// The content of a secret or config that comes from a file or a variable.
+    pub fn content(
+        &self,
+        section: &str,
+        key: &str,
+        sources: &BTreeMap<String, FileSource>,
+    ) -> Result<Option<Vec<u8>>> {
+        let failed = |problem: String| self.error_at(&[section, key], &problem);
+        match sources.get(key).filter(|source| !source.external) {
+            Some(FileSource { file: Some(file), .. }) => {
+                let bytes = Disk.read(Path::new(file));
+                bytes.map(Some).map_err(|error| failed(format!("failed to read {file}: {error}")))
+            }
+            Some(FileSource { environment: Some(variable), .. }) => {
+                let value = self.project.content_from_environment(section, key);
+                let value =
+                    value.ok_or_else(|| failed(format!("the variable {variable} is not set")))?;
+                Ok(Some(value.into()))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// An error with the file and line of a key.
+    pub fn error_at(&self, path: &[&str], problem: &str) -> Error {
+        let location = self.project.location(path).map(|at| format!("{at}: ")).unwrap_or_default();
+        Error::msg(format!("{location}{}: {problem}", path.join(".")))
+    }
+}
+
+/// A project in the cluster, for the commands that need no Compose file.
+pub struct Deployed<'a> {
+    pub session: Session<'a>,
+    pub tracker: Tracker,
+    /// The workloads when the command began.
+    pub workloads: Vec<OwnedWorkload>,
+    /// Absent if only the project's name was given.
+    pub project: Option<Project>,
+}
+
+impl<'a> Deployed<'a> {
+    /// Connects to the project, and checks that `services` exist in it.
+    pub async fn find(
+        ctx: &'a Context,
+        flags: &'a ProjectFlags,
+        services: &[String],
+    ) -> Result<Self> {
+        let options = options(flags, services)?;
+        let has_only_name = flags.project_name.is_some() && flags.file.is_empty();
+        let project = (!has_only_name)
+            .then(|| loader::load(&Options { services: Vec::new(), ..options.clone() }, &Disk));
+        let (name, project) = match project {
+            Some(Ok(project)) => (project.name.clone(), Some(project)),
+            // A file with an error is reported, but COMPOSE_PROJECT_NAME needs no file.
+            Some(Err(error)) if error.location.is_some() || !flags.file.is_empty() => {
+                return Err(invalid(error));
+            }
+            // No file or variable can override the name, so none is read.
+            None if flags.env_file.is_empty() && flags.project_name.as_deref() != Some("") => {
+                let options = Options { environment: Default::default(), ..options };
+                (loader::project_name(&options, &Memory::default()).map_err(invalid)?, None)
+            }
+            _ => (loader::project_name(&options, &Disk).map_err(invalid)?, None),
+        };
+        let session = Session::new(ctx, flags, &name).await?;
+        let tracker = Tracker::start(&session).await?;
+        let workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
+        for name in services {
+            let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
+            if !is_deployed && !project.as_ref().is_some_and(|project| is_defined(project, name)) {
+                return Err(no_such_service(name));
+            }
+        }
+        Ok(Deployed { session, tracker, workloads, project })
+    }
+
+    /// The workloads of the named services. Without names, those that the Compose file enables, or all if there is no
+    /// file.
+    pub fn select(&self, names: &[String]) -> Vec<OwnedWorkload> {
+        let is_selected = |workload: &&OwnedWorkload| match (names, &self.project) {
+            ([], None) => true,
+            ([], Some(project)) => workload.runs_any(active_services(project)),
+            (names, _) => workload.runs_any(names),
+        };
+        self.workloads.iter().filter(is_selected).cloned().collect()
+    }
+
+    /// Whether the Compose file defines none of a workload's services.
+    pub fn is_orphan(&self, workload: &OwnedWorkload) -> bool {
+        let mut services = workload.record.services.iter();
+        self.project.as_ref().is_some_and(|project| !services.any(|s| is_defined(project, &s.name)))
+    }
+}

@@ -1,0 +1,254 @@
+//! `compose ps` and `ls`.
+
+use super::args::{LsArgs, ProjectFlags, PsArgs};
+use super::ports::Forwarded;
+use super::project::Deployed;
+use super::session::{annotation, label, printable};
+use super::state::{Container, Snapshot, State, last_exit};
+use jiff::Timestamp;
+use rkube_api::kinds::{self, Kind};
+use rkube_api::object::{list, name, text};
+use rkube_compose_planner::labels;
+use rkube_kubectl_core::client::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::gotemplate::GoTemplate;
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+const DEFAULT_FORMAT: &str = "table {{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}";
+const MAX_COMMAND_CHARS: usize = 20;
+
+/// A container, with the fields of Docker Compose's JSON format.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Row {
+    /// The name of the pod.
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    image: String,
+    command: String,
+    project: String,
+    service: String,
+    created_at: String,
+    running_for: String,
+    state: &'static str,
+    status: String,
+    health: &'static str,
+    exit_code: i64,
+    ports: String,
+    publishers: Vec<Value>,
+    node: String,
+}
+
+pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()> {
+    let names = &args.selected.names;
+    let deployed = Deployed::find(ctx, flags, names).await?;
+    let forwarded = Forwarded::read(&deployed.session).await?;
+    let states = Vec::from_iter(args.status.iter().chain(&args.filter));
+    let mut rows = deployed.tracker.read(|snapshot| {
+        let mut containers = snapshot.all_containers();
+        containers.extend(
+            snapshot.one_offs.iter().filter(|_| args.all).flat_map(|pod| snapshot.containers(pod)),
+        );
+        containers.retain(|container| names.is_empty() || names.contains(&container.service.name));
+        containers.retain(|container| match container.state() {
+            state if !states.is_empty() => states.iter().any(|wanted| *wanted == state.as_str()),
+            state => args.all || !matches!(state, State::Exited(_)),
+        });
+        let project = &deployed.session.project;
+        Vec::from_iter(
+            containers
+                .iter()
+                .map(|c| row(snapshot, c, project, &forwarded, args.no_trunc, ctx.now())),
+        )
+    })?;
+    rows.sort_by(|a, b| a.name.cmp(&b.name));
+    if args.quiet || args.services {
+        let words = rows.iter().map(|row| if args.quiet { &row.id } else { &row.service });
+        BTreeSet::from_iter(words.filter(|word| !word.is_empty()))
+            .iter()
+            .for_each(|word| ctx.io.line(printable(word)));
+        return Ok(());
+    }
+    ctx.io.print(
+        render(&rows, &args.format)
+            .map_err(|error| Error::msg(format!("invalid --format: {error}")))?,
+    );
+    Ok(())
+}
+
+fn row(
+    snapshot: &Snapshot<'_>,
+    container: &Container<'_>,
+    project: &str,
+    forwarded: &Forwarded,
+    is_complete: bool,
+    now: Timestamp,
+) -> Row {
+    let (pod, state) = (container.pod.unwrap_or(&Value::Null), container.state());
+    let mut command = container.service.command.join(" ");
+    if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
+        command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
+    }
+    let ports = container.service.ports.iter().filter(|_| !matches!(state, State::Exited(_)));
+    let ports = Vec::from_iter(
+        ports.filter_map(|port| Some((*forwarded.addresses(snapshot, port).first()?, port))),
+    );
+    let created =
+        &container.pod.unwrap_or(container.workload.value())["metadata"]["creationTimestamp"];
+    Row {
+        id: name(pod).into(),
+        name: printable(&container.name(project)),
+        image: printable(&container.service.image),
+        command: format!("{command:?}"),
+        project: project.into(),
+        service: printable(&container.service.name),
+        created_at: text(created).into(),
+        running_for: format!("{} ago", age(created, now)),
+        state: state.as_str(),
+        status: status(container, now),
+        health: container.health(now).unwrap_or_default(),
+        exit_code: container.exit_code().filter(|_| state != State::Running).unwrap_or(0),
+        ports: Vec::from_iter(ports.iter().map(|(at, port)| format!("{at}->{}/{}", port.target, port.protocol))).join(", "),
+        publishers: Vec::from_iter(ports.iter().map(|(at, port)| {
+            json!({"URL": at.ip(), "PublishedPort": at.port(), "TargetPort": port.target, "Protocol": port.protocol})
+        })),
+        node: text(&pod["spec"]["nodeName"]).into(),
+    }
+}
+
+/// The column STATUS, such as `Up 3 minutes (healthy)`.
+pub fn status(container: &Container<'_>, now: Timestamp) -> String {
+    let status = container.status();
+    let since_exit = age(&last_exit(status)["finishedAt"], now);
+    match container.state() {
+        State::Running => {
+            let uptime = age(&status["state"]["running"]["startedAt"], now);
+            match container.health(now) {
+                None => format!("Up {uptime}"),
+                Some("starting") => format!("Up {uptime} (health: starting)"),
+                Some(health) => format!("Up {uptime} ({health})"),
+            }
+        }
+        State::Restarting(code) => format!("Restarting ({code}) {since_exit} ago"),
+        State::Exited(Some(code)) => format!("Exited ({code}) {since_exit} ago"),
+        State::Exited(None) => "Exited".into(),
+        State::Created => {
+            let conditions =
+                container.pod.map(|pod| list(&pod["status"]["conditions"])).unwrap_or_default();
+            let unschedulable =
+                conditions.iter().find(|condition| condition["reason"] == "Unschedulable");
+            match text(&unschedulable.unwrap_or(&status["state"]["waiting"])["reason"]) {
+                "" => "Created".into(),
+                reason => format!("Created ({})", printable(reason)),
+            }
+        }
+    }
+}
+
+/// The time since a timestamp, in Docker's words.
+fn age(timestamp: &Value, now: Timestamp) -> String {
+    const HOUR: i64 = 3600;
+    const DAY: i64 = 24 * HOUR;
+    let seconds =
+        text(timestamp).parse().map_or(0, |time: Timestamp| now.duration_since(time).as_secs());
+    match seconds {
+        ..1 => "Less than a second".into(),
+        1 => "1 second".into(),
+        2..60 => format!("{seconds} seconds"),
+        60..120 => "About a minute".into(),
+        120..HOUR => format!("{} minutes", seconds / 60),
+        _ if seconds < 2 * HOUR => "About an hour".into(),
+        _ if seconds < 2 * DAY => format!("{} hours", seconds / HOUR),
+        _ if seconds < 14 * DAY => format!("{} days", seconds / DAY),
+        _ => format!("{} weeks", seconds / (7 * DAY)),
+    }
+}
+
+fn render(rows: &[Row], format: &str) -> Result<String, String> {
+    let rows = rows.iter().map(|row| json!(row));
+    let format = match format {
+        "json" => return Ok(rows.map(|row| format!("{row}\n")).collect()),
+        "table" => DEFAULT_FORMAT,
+        other if other.contains("{{") => other,
+        other => return Err(format!("expected table, json or a template, not {other:?}")),
+    };
+    let columns = format.strip_prefix("table ");
+    let mut template =
+        GoTemplate::parse(&columns.unwrap_or(format).replace("\\t", "\t").replace("\\n", "\n"))?;
+    template.strict = true;
+    let mut header = json!(Row::default());
+    for (field, title) in header.as_object_mut().into_iter().flatten() {
+        *title = json!(if field == "RunningFor" { "CREATED".into() } else { field.to_uppercase() });
+    }
+    let lines = columns
+        .map(|_| header)
+        .into_iter()
+        .chain(rows)
+        .map(|row| Ok(template.render(&row)? + "\n"));
+    let text = lines.collect::<Result<String, String>>()?;
+    Ok(if columns.is_some() { align(&text, TABLE) } else { text })
+}
+
+/// Lists the projects of all namespaces, or of the one that `--namespace` selects.
+pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
+    let http = ctx.http().await?;
+    let fetch = async |kind: Kind| {
+        let path = format!(
+            "{}?labelSelector={}",
+            kind.collection(ctx.flags.namespace.as_deref().unwrap_or_default()),
+            escape(labels::PROJECT)
+        );
+        match http.get(&path).await {
+            Err(error) if kind == kinds::NAMESPACE && error.is_forbidden() => Ok(Vec::new()),
+            list => list.map(|list| kind.items(list)),
+        }
+    };
+    let kinds = [kinds::NAMESPACE, kinds::DEPLOYMENT, kinds::JOB, kinds::POD];
+    let objects = futures::future::try_join_all(kinds.map(fetch)).await?.concat();
+    let (namespaces, objects): (Vec<_>, Vec<_>) =
+        objects.iter().partition(|object| object["kind"] == "Namespace");
+    let mut projects = BTreeMap::<_, Vec<&Value>>::new();
+    for object in objects {
+        let project = label(object, labels::PROJECT).unwrap_or_default();
+        // The label is a hash if the name is not a DNS label.
+        let namespace =
+            namespaces.iter().find(|namespace| label(namespace, labels::PROJECT) == Some(project));
+        let project =
+            namespace.and_then(|namespace| annotation(namespace, labels::NAME)).unwrap_or(project);
+        projects
+            .entry((printable(project), text(&object["metadata"]["namespace"])))
+            .or_default()
+            .push(object);
+    }
+    let mut rows = Vec::new();
+    for ((project, namespace), objects) in projects {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for container in Snapshot::new(objects).map_err(Error::msg)?.all_containers() {
+            *counts.entry(container.state().as_str()).or_default() += 1;
+        }
+        counts.retain(|state, _| args.all || *state != "exited");
+        if !counts.is_empty() {
+            let status =
+                Vec::from_iter(counts.iter().map(|(state, count)| format!("{state}({count})")));
+            rows.push((project, status.join(", "), namespace));
+        }
+    }
+    if args.quiet {
+        rows.iter().for_each(|(project, ..)| ctx.io.line(project));
+    } else if args.format == "json" {
+        let rows = rows.iter().map(|(name, status, namespace)| json!({"Name": name, "Status": status, "Namespace": namespace}));
+        ctx.io.line(Value::from_iter(rows).to_string());
+    } else {
+        let lines: String = rows
+            .iter()
+            .map(|(name, status, namespace)| format!("{name}\t{status}\t{namespace}\n"))
+            .collect();
+        ctx.io.print(align(&format!("NAME\tSTATUS\tNAMESPACE\n{lines}"), TABLE));
+    }
+    Ok(())
+}

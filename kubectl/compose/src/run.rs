@@ -1,0 +1,253 @@
+//! `compose run`.
+
+use super::args::{ProjectFlags, RunArgs, WaitFlags};
+use super::conditions::Goal;
+use super::exec::{streams, variables};
+use super::project::{self, Checked};
+use super::rollout::{Request, Rollout};
+use super::session::Session;
+use super::state::{OwnedWorkload, Workload, container_status, is_terminal, last_exit};
+use super::wait::wait;
+use super::{attach, ports, up};
+use rkube_api::kinds::{self};
+use rkube_api::object::{name, uid};
+use rkube_compose_loader::{Memory, Options};
+use rkube_compose_planner::OneOff;
+use rkube_compose_planner::model::{MountKind, Service};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
+use rkube_kubectl_core::platform::interrupted;
+use rkube_kubectl_core::resource;
+use rkube_kubectl_core::stream::Streams;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::hash::{BuildHasher, RandomState};
+
+pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<()> {
+    if args.service_ports && !args.publish.is_empty() {
+        return Err(Error::msg("--service-ports cannot be combined with --publish"));
+    }
+    if args.rm && args.process.detach {
+        return Err(Error::msg(
+            "--rm cannot be combined with --detach; `compose down` removes the container",
+        ));
+    }
+    if args.images.build && args.images.no_build {
+        return Err(Error::msg("--no-build cannot be combined with --build"));
+    }
+    let service = args.process.service().to_owned();
+    let checked = Checked::load(ctx, flags, std::slice::from_ref(&service))?;
+    let streams = streams(ctx, &args.process, String::new());
+    let dependencies = checked.model.services[&service].depends_on.keys().filter(|_| !args.no_deps);
+    let one_off = one_off(&checked, flags, args, &streams)?;
+    let request = Request {
+        services: checked.model.select(dependencies.map(String::as_str), true),
+        images: args.images,
+        remove_orphans: args.remove_orphans,
+        one_off: Some(one_off.clone()),
+        ..Request::default()
+    };
+    let session = Session::new(ctx, flags, &checked.project.name).await?;
+    let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    let (pod, owned) = rollout.planned.one_off.as_ref().expect("the request has a one-off pod");
+    if session.get(kinds::POD, pod.name()).await?.is_some() {
+        return Err(Error::msg(format!("the container name {:?} is already in use", pod.name())));
+    }
+    rollout.execute(WaitFlags::default()).await?;
+    rollout.lifecycle().await_dependencies(pod, &rollout.planned.workloads).await?;
+
+    let image = rollout
+        .images
+        .by_service
+        .get(&service)
+        .map_or(&Value::Null, |image| &image.config["config"]);
+    let names =
+        checked.model.services[&service].environment.keys().chain(one_off.environment.keys());
+    let gated =
+        attach::gated(&pod.value()["spec"]["containers"][0], image, names.map(String::as_str));
+    let streams = Streams { container: pod.owner().container.clone(), ..streams };
+    let mut run = Run { session: &session, rollout: &rollout, pod: None, owned: Vec::new() };
+    let result = tokio::select! {
+        result = run.execute(pod, owned, gated.filter(|_| !args.process.detach), args, &streams) => Some(result),
+        () = interrupted() => None,
+    };
+    let stopped = match &result {
+        None => up::stop(&session, &rollout.tracker, &request, run.pod.as_slice()).await,
+        Some(_) => Ok(()),
+    };
+    let cleaned = run.clean_up(args).await;
+    result.unwrap_or(stopped.and(Err(Error::Exit(INTERRUPTED)))).and(cleaned)
+}
+
+fn one_off(
+    checked: &Checked,
+    flags: &ProjectFlags,
+    args: &RunArgs,
+    streams: &Streams,
+) -> Result<OneOff> {
+    let (process, parsed) = (&args.process, parse_like_a_file(flags, args)?);
+    let named = parsed.volumes.iter().filter(|mount| mount.kind == MountKind::Volume);
+    if let Some(volume) = named
+        .filter_map(|mount| mount.source.as_ref())
+        .find(|v| !checked.model.volumes.contains_key(*v))
+    {
+        return Err(Error::msg(format!(
+            "invalid value for --volume: no service of the project uses the volume {volume:?}"
+        )));
+    }
+    let label = |text: &String| {
+        let pair = text.split_once('=').map(|(name, value)| (name.into(), value.into()));
+        pair.ok_or_else(|| {
+            Error::msg(format!("invalid value {text:?} for --label: expected NAME=VALUE"))
+        })
+    };
+    Ok(OneOff {
+        service: process.service().into(),
+        id: args
+            .name
+            .clone()
+            .unwrap_or_else(|| format!("{:08x}", RandomState::new().hash_one(()) as u32)),
+        is_named: args.name.is_some(),
+        entrypoint: args.entrypoint.as_ref().map(|_| parsed.entrypoint.unwrap_or_default()),
+        command: Some(process.command().to_vec()).filter(|command| !command.is_empty()),
+        environment: variables(&process.env, "--env")?,
+        labels: args.label.iter().map(label).collect::<Result<_>>()?,
+        user: process.container_user.clone(),
+        working_dir: process.workdir.clone(),
+        cap_add: args.cap_add.clone(),
+        cap_drop: args.cap_drop.clone(),
+        volumes: parsed.volumes,
+        tty: streams.tty,
+        stdin: streams.stdin,
+        service_ports: args.service_ports,
+        ports: parsed.ports,
+    })
+}
+
+/// Parses `--entrypoint`, `--publish` and `--volume` with the loader, because they have the short syntax of a file.
+fn parse_like_a_file(flags: &ProjectFlags, args: &RunArgs) -> Result<Service> {
+    let Options { working_dir, mut environment, .. } = project::options(flags, &[])?;
+    environment.retain(|name, _| !name.starts_with("COMPOSE_"));
+    let sources = args.volume.iter().filter_map(|mount| Some(mount.split_once(':')?.0));
+    let volumes =
+        sources.filter(|source| !source.starts_with('.') && !source.contains(['/', '\\', '~']));
+    let file = json!({
+        "name": "run",
+        "services": {"run": {"image": "run", "entrypoint": args.entrypoint, "ports": args.publish, "volumes": args.volume}},
+        "volumes": serde_json::Map::from_iter(volumes.map(|name| (name.to_owned(), Value::Null))),
+    });
+    let files =
+        Memory::new([(working_dir.join("compose.yaml"), file.to_string().replace('$', "$$"))]);
+    let project = rkube_compose_loader::load(
+        &Options { working_dir, environment, ..Options::default() },
+        &files,
+    );
+    let project = project.map_err(|error| {
+        Error::msg(format!("invalid flag: {}", error.message.replace("services.run.", "")))
+    })?;
+    Service::deserialize(&project.model["services"]["run"]).map_err(project::invalid)
+}
+
+/// A one-off pod, and what has been created for it so far.
+struct Run<'a> {
+    session: &'a Session<'a>,
+    rollout: &'a Rollout<'a>,
+    pod: Option<OwnedWorkload>,
+    owned: Vec<Value>,
+}
+
+impl Run<'_> {
+    async fn execute(
+        &mut self,
+        planned: &OwnedWorkload,
+        owned: &[Value],
+        gated: Option<Value>,
+        args: &RunArgs,
+        streams: &Streams,
+    ) -> Result<()> {
+        let (session, tracker) = (self.session, &self.rollout.tracker);
+        for object in owned {
+            self.owned.push(session.create(object).await?);
+        }
+        ports::await_balancers(session, tracker, &self.owned).await?;
+        let (pod, is_gated) = self.start_gated(planned, gated).await?;
+        // The garbage collector cleans up if this process does not.
+        let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": uid(pod.value())}]);
+        for object in &self.owned {
+            session.patch(object, json!({"metadata": {"ownerReferences": owner}})).await?;
+        }
+        ports::report(session, tracker, std::slice::from_ref(&pod)).await?;
+        if args.process.detach {
+            session.ctx.io.line(pod.name());
+            return Ok(());
+        }
+        let info = resource::from_item(&session.ctx.resource("pods").await?, pod.value().clone());
+        match is_gated {
+            true => attach::through_gate(session, &info, streams).await?,
+            false => attach::through_log(session, &info, streams).await?,
+        }
+        tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_none_or(is_terminal)).await?;
+        match self.exit(&pod)?["exitCode"].as_i64() {
+            Some(0) => Ok(()),
+            Some(code) => Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
+            None => Err(Error::msg(format!(
+                "the pod {} was deleted before its exit code was known",
+                pod.name()
+            ))),
+        }
+    }
+
+    /// Starts the pod with the gated container, or as planned if that is absent or the image has no shell. Also returns
+    /// whether the pod has the gate.
+    async fn start_gated(
+        &mut self,
+        planned: &OwnedWorkload,
+        gated: Option<Value>,
+    ) -> Result<(OwnedWorkload, bool)> {
+        if let Some(container) = gated {
+            let mut object = planned.value().clone();
+            object["spec"]["containers"][0] = container;
+            let error = match self.start(&object).await {
+                Ok(pod) => return Ok((pod, true)),
+                Err(error) => error,
+            };
+            match &self.pod {
+                Some(pod) if self.exit(pod)?["reason"] == "StartError" => {
+                    self.rollout.lifecycle().remove(pod).await?
+                }
+                _ => return Err(error),
+            }
+        }
+        Ok((self.start(planned.value()).await?, false))
+    }
+
+    async fn start(&mut self, object: &Value) -> Result<OwnedWorkload> {
+        let tracker = &self.rollout.tracker;
+        let pod = Workload::new(self.session.create(object).await?).map_err(Error::msg)?;
+        self.pod = Some(pod.clone());
+        tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_some()).await?;
+        wait(self.session, tracker, &pod, &pod.owner().name, Goal::Started).await?;
+        Ok(pod)
+    }
+
+    /// The record of the container's exit; null if there is none.
+    fn exit(&self, pod: &OwnedWorkload) -> Result<Value> {
+        self.rollout.tracker.read(|snapshot| {
+            let live = snapshot.pod(uid(pod.value())).unwrap_or(&Value::Null);
+            last_exit(container_status(live, &pod.owner().container)).clone()
+        })
+    }
+
+    /// Deletes the pod if `--rm` requests that or it never started, and frees what only a running pod needs.
+    async fn clean_up(&self, args: &RunArgs) -> Result<()> {
+        if let Some(pod) = &self.pod {
+            let live = self.session.get(kinds::POD, name(pod.value())).await?.unwrap_or_default();
+            match live["status"]["phase"].as_str() {
+                Some("Running") if !args.rm => return Ok(()),
+                Some("Succeeded" | "Failed") if !args.rm => {}
+                _ => self.rollout.lifecycle().remove(pod).await?,
+            }
+        }
+        self.session.delete_all(&self.owned).await
+    }
+}

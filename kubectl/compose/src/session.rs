@@ -1,0 +1,154 @@
+//! One project in one namespace: requests for its objects, and progress output.
+
+use super::args::{Ansi, ProjectFlags};
+use rkube_api::kinds::{self, Kind};
+use rkube_api::object::{name, text, uid};
+use rkube_compose_planner::{labels, names};
+use rkube_kubectl_core::build::Progress;
+use rkube_kubectl_core::client::{Http, PatchType, escape};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::simulation::Simulation;
+use serde_json::{Value, json};
+
+const FIELD_MANAGER: &str = "rkubectl-compose";
+
+/// The `Accept` header of a list without the contents of its objects.
+const ACCEPT_METADATA: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// The kind of an object or of a reference.
+pub fn kind_named(name: &str) -> Result<Kind> {
+    let found = kinds::ALL.iter().find(|kind| kind.name == name);
+    found.copied().ok_or_else(|| Error::msg(format!("unexpected kind {name:?}")))
+}
+
+pub fn kind_of(object: &Value) -> Result<Kind> {
+    kind_named(text(&object["kind"]))
+}
+
+pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["labels"][key].as_str()
+}
+
+pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
+}
+
+/// Turns NotFound into `None`.
+pub fn found(result: Result<Value>) -> Result<Option<Value>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The namespace of a project: that of `--namespace`, or else one with the project's name. The namespace of the
+/// kubeconfig's context is not used, because projects would collide in it.
+pub fn namespace_of(ctx: &Context, project: &str) -> String {
+    ctx.flags.namespace.clone().unwrap_or_else(|| names::namespace(project))
+}
+
+/// The connection to one project in the cluster.
+pub struct Session<'a> {
+    pub ctx: &'a Context,
+    pub http: &'a Http,
+    pub flags: &'a ProjectFlags,
+    pub project: String,
+    pub namespace: String,
+    /// Set if `ctx` is the copy of a plan. Nothing is then pulled, built or uploaded, and no container is waited for.
+    pub simulation: Option<&'a Simulation<'a>>,
+}
+
+impl<'a> Session<'a> {
+    pub async fn new(ctx: &'a Context, flags: &'a ProjectFlags, project: &str) -> Result<Self> {
+        let (http, namespace) = (ctx.http().await?, namespace_of(ctx, project));
+        Ok(Session { ctx, http, flags, project: project.to_owned(), namespace, simulation: None })
+    }
+
+    /// The real cluster, whose nodes have the images and the files.
+    pub fn cluster(&self) -> &'a Context {
+        self.simulation.map_or(self.ctx, |simulation| simulation.cluster)
+    }
+
+    /// Whether an object belongs to the project.
+    pub fn owns(&self, object: &Value) -> bool {
+        label(object, labels::PROJECT) == Some(&names::label_value(&self.project))
+    }
+
+    pub fn path(&self, kind: Kind, name: &str) -> String {
+        kind.path(&self.namespace, name)
+    }
+
+    pub fn path_of(&self, object: &Value) -> Result<String> {
+        Ok(self.path(kind_of(object)?, name(object)))
+    }
+
+    /// The path that lists the project's objects of a kind.
+    pub fn list_path(&self, kind: Kind) -> String {
+        let selector = escape(&labels::project_selector(&self.project));
+        format!("{}?labelSelector={selector}", kind.collection(&self.namespace))
+    }
+
+    /// Lists the metadata of the project's objects of several kinds.
+    pub async fn list_metadata(&self, kinds: &[Kind]) -> Result<Vec<Value>> {
+        let lists = kinds.iter().map(async |&kind| {
+            Ok::<_, Error>(
+                kind.items(self.http.get_as(&self.list_path(kind), ACCEPT_METADATA).await?),
+            )
+        });
+        Ok(futures::future::try_join_all(lists).await?.concat())
+    }
+
+    pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>> {
+        found(self.http.get(&self.path(kind, name)).await)
+    }
+
+    pub async fn create(&self, object: &Value) -> Result<Value> {
+        let collection = kind_of(object)?.collection(&self.namespace);
+        self.http.post(&format!("{collection}?fieldManager={FIELD_MANAGER}"), object).await
+    }
+
+    /// Creates or updates an object with server-side apply.
+    pub async fn apply(&self, object: &Value) -> Result<Value> {
+        let path = format!("{}?fieldManager={FIELD_MANAGER}&force=true", self.path_of(object)?);
+        self.http.patch(&path, PatchType::Apply, object).await
+    }
+
+    /// Sends a merge patch, unless the object is gone. It never changes a later object of the same name.
+    pub async fn patch(&self, object: &Value, mut patch: Value) -> Result<Option<Value>> {
+        patch["metadata"]["uid"] = uid(object).into();
+        found(self.http.patch(&self.path_of(object)?, PatchType::Merge, &patch).await)
+    }
+
+    /// Deletes an object, unless it is gone. It never deletes a later object of the same name.
+    pub async fn delete_with(&self, object: &Value, mut options: Value) -> Result<()> {
+        options["preconditions"]["uid"] = uid(object).into();
+        match self.http.delete(&self.path_of(object)?, &options).await {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes objects concurrently.
+    pub async fn delete_all(&self, objects: impl IntoIterator<Item = &Value>) -> Result<()> {
+        let deletions = objects.into_iter().map(|object| self.delete_with(object, json!({})));
+        futures::future::try_join_all(deletions).await.map(drop)
+    }
+
+    /// Prints a line of progress on stderr, such as ` Container shop-web-1  Started`.
+    pub fn report(&self, kind: &str, name: &str, event: &str) {
+        if self.flags.progress != Progress::Quiet && self.simulation.is_none() {
+            self.ctx.io.note(printable(&format!(" {kind} {name}  {event}")));
+        }
+    }
+
+    pub fn uses_color(&self) -> bool {
+        self.flags.ansi == Ansi::Always || (self.flags.ansi == Ansi::Auto && self.ctx.io.color)
+    }
+}
+
+/// Replaces the control characters, which a terminal would interpret, in text from the cluster.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

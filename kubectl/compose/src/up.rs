@@ -1,0 +1,364 @@
+//! `compose up` and `watch`.
+
+use super::args::{ImageFlags, ProjectFlags, UpArgs, WaitFlags, WatchArgs};
+use super::decide::Recreate;
+use super::lifecycle::Lifecycle;
+use super::logs::{Printer, Start};
+use super::project::{Checked, no_such_service};
+use super::rollout::{Planned, Request, Rollout, locate_binds};
+use super::session::{Session, label};
+use super::state::{Container, OwnedWorkload, Snapshot, State};
+use super::tracker::Tracker;
+use super::{ports, watch};
+use rkube_api::object::uid;
+use rkube_compose_planner::model::Condition;
+use rkube_compose_planner::{Plan, labels};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
+use rkube_kubectl_core::platform::interrupted;
+use rkube_kubectl_core::simulation::Simulation;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// How long a workload may be absent while another command replaces it.
+const REPLACEMENT_DELAY: Duration = Duration::from_secs(1);
+
+pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()> {
+    check_flags(args).map_err(Error::msg)?;
+    let checked = Checked::load(ctx, flags, &args.services.names)?;
+    let request = request(&checked, args)?;
+    let session = Session::new(ctx, flags, &checked.project.name).await?;
+    let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    match args.detach || args.wait.wait {
+        true => rollout.execute(args.wait).await,
+        false => attached(&session, &checked, &request, &rollout, args).await,
+    }
+}
+
+/// Runs `up --detach` on the copy of a plan.
+pub async fn simulate(
+    simulation: &Simulation<'_>,
+    flags: &ProjectFlags,
+    args: &UpArgs,
+) -> Result<()> {
+    check_flags(args).map_err(Error::msg)?;
+    let checked = Checked::load(simulation.cluster, flags, &args.services.names)?;
+    let request = request(&checked, args)?;
+    let session = Session::new(&simulation.copy, flags, &checked.project.name).await?;
+    let session = Session { simulation: Some(simulation), ..session };
+    let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    simulation.while_settling(rollout.execute(WaitFlags::default())).await
+}
+
+pub fn check_flags(args: &UpArgs) -> Result<(), String> {
+    let detach = ("--detach", args.detach);
+    let wait = ("--wait", args.wait.wait);
+    let on_exit = ("--abort-on-container-exit", args.abort_on_container_exit);
+    let on_failure = ("--abort-on-container-failure", args.abort_on_container_failure);
+    let attach = ("--attach", !args.attach.is_empty());
+    let dependencies = ("--attach-dependencies", args.attach_dependencies);
+    let (no_build, watch) = (("--no-build", args.images.no_build), ("--watch", args.watch));
+    let attached = [
+        on_exit,
+        on_failure,
+        attach,
+        dependencies,
+        watch,
+        ("--exit-code-from", args.exit_code_from.is_some()),
+    ];
+    let recreating = [
+        ("--force-recreate", args.force_recreate),
+        ("--always-recreate-deps", args.always_recreate_deps),
+        ("--renew-anon-volumes", args.renew_anon_volumes),
+    ];
+    let rules: [(_, &[_]); 6] = [
+        (detach, &attached),
+        (wait, &attached),
+        (("--no-recreate", args.no_recreate), &recreating),
+        (no_build, &[("--build", args.images.build), watch]),
+        (on_exit, &[on_failure]),
+        (attach, &[dependencies]),
+    ];
+    for ((flag, _), others) in rules.into_iter().filter(|((_, is_set), _)| *is_set) {
+        if let Some((other, _)) = others.iter().find(|(_, is_set)| *is_set) {
+            return Err(format!("{flag} cannot be combined with {other}"));
+        }
+    }
+    match args.wait.wait_timeout > 0 && !args.wait.wait {
+        true => Err("--wait-timeout requires --wait".into()),
+        false => Ok(()),
+    }
+}
+
+fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
+    let services = checked.select(&args.services.names, !args.no_deps);
+    if services.is_empty() {
+        return Err(Error::msg("no service selected"));
+    }
+    let scaled = args.scale.iter().map(|(name, _)| name);
+    if let Some(name) = scaled.chain(&args.no_attach).find(|name| !checked.defines(name)) {
+        return Err(no_such_service(name));
+    }
+    if let Some(name) =
+        args.attach.iter().chain(&args.exit_code_from).find(|name| !services.contains(*name))
+    {
+        return Err(Error::msg(format!("service {name:?} is not among the services to start")));
+    }
+    let named = checked.select(&args.services.names, false);
+    let recreate = |service: &String| match named.contains(service) {
+        _ if args.no_recreate => Recreate::Never,
+        true if args.force_recreate || args.renew_anon_volumes => Recreate::Always,
+        false if args.always_recreate_deps => Recreate::Always,
+        _ => Recreate::IfChanged,
+    };
+    Ok(Request {
+        recreate: services.iter().map(|service| (service.clone(), recreate(service))).collect(),
+        services,
+        scale: args.scale.iter().cloned().collect(),
+        images: ImageFlags { build: args.images.build || args.watch, ..args.images },
+        remove_orphans: args.remove_orphans,
+        renew_anonymous_volumes: args.renew_anon_volumes,
+        timeout: args.timeout.seconds,
+        one_off: None,
+    })
+}
+
+/// The services whose logs `up` shows.
+fn attached_services(checked: &Checked, request: &Request, args: &UpArgs) -> BTreeSet<String> {
+    let mut services = match args.attach_dependencies {
+        true => request.services.clone(),
+        false => checked.select(&args.services.names, false),
+    };
+    services.retain(|name| checked.model.services[name].attach != Some(false));
+    if !args.attach.is_empty() {
+        services = args.attach.iter().cloned().collect();
+    }
+    services.retain(|name| !args.no_attach.contains(name));
+    services
+}
+
+/// Why an attached `up` ends.
+enum Ending {
+    AllExited,
+    /// A container has exited with this code.
+    Aborted(i64),
+    Interrupted,
+}
+
+/// Executes a rollout while showing logs, until the services exit or the user stops them.
+async fn attached(
+    session: &Session<'_>,
+    checked: &Checked,
+    request: &Request,
+    rollout: &Rollout<'_>,
+    args: &UpArgs,
+) -> Result<()> {
+    let tracker = &rollout.tracker;
+    let services = attached_services(checked, request, args);
+    // Earlier output is not repeated, and pods that are about to be replaced are not shown.
+    let (earlier_pods, earlier_ids) = tracker.read(|snapshot| {
+        let is_kept = |workload| {
+            rollout.steps.iter().any(|s| s.keeps_pods() && Some(s.workload.name()) == workload)
+        };
+        let pods = snapshot
+            .pods
+            .iter()
+            .map(|pod| (uid(pod).to_owned(), is_kept(label(pod, labels::SERVICE))));
+        let containers = snapshot.all_containers();
+        let ids = containers.iter().filter_map(|container| container.id().map(String::from));
+        (BTreeMap::from_iter(pods), BTreeSet::from_iter(ids))
+    })?;
+    let start = |container: &Container<'_>| match container
+        .pod
+        .and_then(|pod| earlier_pods.get(uid(pod)))
+    {
+        _ if container.workload.is_one_off() || !services.contains(&container.service.name) => None,
+        None => Some(Start::Beginning),
+        Some(&is_kept) => is_kept.then_some(Start::Tail(0)),
+    };
+    let mut printer = Printer::new(session, args.prefix, args.timestamps);
+    printer.align(&rollout.planned.workloads, &services);
+    let finished = CancellationToken::new();
+    let control = async {
+        let running = async {
+            rollout.execute(WaitFlags::default()).await?;
+            let ending = until_end(session, tracker, checked, request, args, &earlier_ids);
+            if !args.watch {
+                return ending.await;
+            }
+            let watching =
+                watch_files(session, checked, request, &args.services.names, &rollout.planned.plan);
+            tokio::select! {
+                ending = ending => ending,
+                result = watching => result.map(|()| Ending::Interrupted),
+            }
+        };
+        let ending = tokio::select! {
+            ending = running => ending?,
+            () = interrupted() => Ending::Interrupted,
+        };
+        let code = finish(session, request, args, ending).await?;
+        finished.cancel();
+        Ok::<_, Error>(code)
+    };
+    let (code, ()) = tokio::try_join!(control, printer.follow(tracker, start, &finished))?;
+    match u8::try_from(code).unwrap_or(1) {
+        0 => Ok(()),
+        code => Err(Error::Exit(code)),
+    }
+}
+
+async fn until_end(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    checked: &Checked,
+    request: &Request,
+    args: &UpArgs,
+    earlier_ids: &BTreeSet<String>,
+) -> Result<Ending> {
+    let on_failure = args.abort_on_container_failure;
+    let on_exit = !on_failure && (args.abort_on_container_exit || args.exit_code_from.is_some());
+    // A service that others wait for to complete is expected to exit.
+    let dependencies =
+        request.services.iter().flat_map(|name| &checked.model.services[name].depends_on);
+    let awaited =
+        dependencies.filter(|(_, dependency)| dependency.condition == Condition::Completed);
+    let awaited = BTreeSet::from_iter(awaited.map(|(name, _)| name));
+    let aborting = |container: &Container<'_>| {
+        let name = &container.service.name;
+        let is_earlier = container.id().is_some_and(|id| earlier_ids.contains(id));
+        let code =
+            container.exit_code().filter(|_| !is_earlier || container.state() != State::Running)?;
+        let is_expected =
+            code == 0 && awaited.contains(name) && args.exit_code_from.as_ref() != Some(name);
+        let aborts = (on_exit && !is_expected) || (on_failure && code != 0);
+        (aborts && request.services.contains(name))
+            .then(|| (container.name(&session.project), code))
+    };
+    let is_over = |snapshot: &Snapshot<'_>| {
+        let mut workloads =
+            snapshot.workloads.iter().filter(|workload| workload.runs_any(&request.services));
+        !args.watch && workloads.all(|workload| snapshot.has_exited(workload))
+    };
+    loop {
+        let event =
+            tracker.until(|snapshot| match snapshot.all_containers().iter().find_map(aborting) {
+                None => is_over(snapshot).then_some(None),
+                exit => Some(exit),
+            });
+        if let Some((name, code)) = event.await? {
+            session.report("Container", &name, "Exited: aborting");
+            return Ok(Ending::Aborted(code));
+        }
+        let is_deployed = |snapshot: &Snapshot<'_>| {
+            request
+                .services
+                .iter()
+                .all(|name| snapshot.workloads.iter().any(|w| w.service(name).is_some()))
+        };
+        if !tracker.read(is_deployed)? {
+            tokio::time::sleep(REPLACEMENT_DELAY).await;
+        }
+        if tracker.read(is_over)? {
+            return Ok(Ending::AllExited);
+        }
+    }
+}
+
+/// Stops the services, and returns the exit code of `up`.
+async fn finish(
+    session: &Session<'_>,
+    request: &Request,
+    args: &UpArgs,
+    ending: Ending,
+) -> Result<i64> {
+    // A new list includes a workload whose creation was interrupted.
+    let tracker = Tracker::start(session).await?;
+    let mut workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
+    workloads.retain(|workload| workload.runs_any(&request.services));
+    let code = match ending {
+        Ending::AllExited => {
+            for workload in &workloads {
+                ports::release(session, &tracker, workload.name()).await?;
+            }
+            0
+        }
+        Ending::Aborted(code) => {
+            stop(session, &tracker, request, &workloads).await.map(|()| code)?
+        }
+        Ending::Interrupted => {
+            session.ctx.io.note("Gracefully stopping... (press Ctrl+C again to force)");
+            return stop(session, &tracker, request, &workloads).await.map(|()| INTERRUPTED.into());
+        }
+    };
+    let Some(service) = &args.exit_code_from else { return Ok(code) };
+    let code = tracker.read(|snapshot| {
+        let containers = snapshot.all_containers();
+        containers.iter().find(|container| container.service.name == *service)?.exit_code()
+    })?;
+    code.ok_or_else(|| Error::msg(format!("service {service:?} was stopped without an exit code")))
+}
+
+/// Stops workloads. An interrupt ends their grace periods, and another one ends the wait.
+pub async fn stop(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    request: &Request,
+    workloads: &[OwnedWorkload],
+) -> Result<()> {
+    let lifecycle = Lifecycle::new(session, tracker, request.timeout);
+    let interrupts = async {
+        interrupted().await;
+        session.ctx.io.note("Killing the containers...");
+        lifecycle.force.cancel();
+        interrupted().await;
+    };
+    tokio::select! {
+        result = lifecycle.stop_all(workloads) => result,
+        () = interrupts => Err(Error::Exit(INTERRUPTED)),
+    }
+}
+
+/// `compose watch`. Unlike `up --watch`, it shows no logs and leaves the services running.
+pub async fn watch(ctx: &Context, flags: &ProjectFlags, args: &WatchArgs) -> Result<()> {
+    let names = &args.services.names;
+    let checked = Checked::load(ctx, flags, names)?;
+    let services = checked.select(names, true);
+    let images = ImageFlags { build: true, quiet_build: args.quiet, ..ImageFlags::default() };
+    let request = Request { services, images, ..Request::default() };
+    let session = Session::new(ctx, flags, &checked.project.name).await?;
+    let plan = if args.no_up {
+        let mut inputs = checked.inputs(&request.services)?;
+        inputs.binds = locate_binds(&session, &checked, false).await?;
+        Planned::new(&session, &checked, &inputs, None)?.plan
+    } else {
+        let rollout = Rollout::prepare(&session, &checked, &request).await?;
+        rollout.execute(WaitFlags::default()).await?;
+        rollout.planned.plan
+    };
+    tokio::select! {
+        result = watch_files(&session, &checked, &request, names, &plan) => result,
+        () = interrupted() => Ok(()),
+    }
+}
+
+async fn watch_files(
+    session: &Session<'_>,
+    checked: &Checked,
+    request: &Request,
+    services: &[String],
+    plan: &Plan,
+) -> Result<()> {
+    let rebuild = async |service: &str| {
+        let services = checked.model.select([service], false);
+        let request = Request {
+            services,
+            recreate: BTreeMap::new(),
+            renew_anonymous_volumes: false,
+            ..request.clone()
+        };
+        Rollout::prepare(session, checked, &request).await?.execute(WaitFlags::default()).await
+    };
+    watch::watch(session.ctx, watch::Watch { model: &checked.model, plan, services }, rebuild).await
+}

@@ -1,0 +1,148 @@
+//! Acts on the running containers of a service: copies files, runs a command, restarts.
+
+use crate::binds::wait_for;
+use crate::file_sync::{self, Route, Transfer};
+use http::Method;
+use rkube_api::object::{is_finished, list, name, text};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::stream::{self, Streams};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// How long a container may take to start, after the previous one has stopped.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The containers of a service.
+pub struct Containers<'a> {
+    pub namespace: &'a str,
+    /// The label selector of their pods.
+    pub selector: String,
+    /// The container's name in each pod.
+    pub name: &'a str,
+}
+
+/// The state of a service's pods.
+#[derive(Debug, PartialEq)]
+pub enum Pods {
+    Running(Vec<Value>),
+    /// The container has exited in these pods, so it cannot receive files.
+    Exited(Vec<Value>),
+    Absent,
+}
+
+/// Classifies the pods of a service; `None` while a container is starting.
+fn classify(pods: &[Value], container: &str) -> Option<Pods> {
+    let (mut running, mut exited, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+    for pod in pods.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()) {
+        let state = &status(pod, container)["state"];
+        if is_finished(pod) {
+            finished.push(pod.clone());
+        } else if state["running"].is_object() {
+            running.push(pod.clone());
+        } else if state["terminated"].is_object()
+            || state["waiting"]["reason"] == "CrashLoopBackOff"
+        {
+            exited.push(pod.clone());
+        } else {
+            return None;
+        }
+    }
+    // A Job keeps the pods of its earlier attempts.
+    Some(match (exited.is_empty(), running.is_empty(), finished.is_empty()) {
+        (true, false, _) => Pods::Running(running),
+        (true, true, true) => Pods::Absent,
+        _ => Pods::Exited(exited),
+    })
+}
+
+fn status<'a>(pod: &'a Value, container: &str) -> &'a Value {
+    let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
+    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
+}
+
+impl Containers<'_> {
+    fn collection(&self) -> String {
+        format!("/api/v1/namespaces/{}/pods", self.namespace)
+    }
+
+    async fn wait<T>(
+        &self,
+        ctx: &Context,
+        limit: Duration,
+        decide: impl Fn(&[Value]) -> Option<T>,
+    ) -> Result<T> {
+        let collection = self.collection();
+        let waiting = wait_for(ctx.http().await?, &collection, &self.selector, decide);
+        tokio::time::timeout(limit, waiting).await.unwrap_or_else(|_| {
+            Err(Error::msg(format!("the container did not start within {} s", limit.as_secs())))
+        })
+    }
+
+    /// The pods, once none is starting. If `are_expected`, it also waits for them to be created.
+    pub async fn pods(&self, ctx: &Context, are_expected: bool) -> Result<Pods> {
+        let decide = |pods: &[Value]| {
+            classify(pods, self.name).filter(|pods| !are_expected || *pods != Pods::Absent)
+        };
+        self.wait(ctx, START_TIMEOUT, decide).await
+    }
+
+    pub async fn delete(&self, ctx: &Context, pod: &Value) -> Result<()> {
+        let path = format!("{}/{}", self.collection(), name(pod));
+        match ctx.http().await?.delete(&path, &json!({})).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn route(&self, pod: &Value, prefix: &[&str]) -> Route {
+        let segments = [prefix, &[self.namespace, name(pod), self.name]].concat();
+        Route::new(text(&pod["spec"]["nodeName"]), &segments)
+    }
+
+    pub async fn copy(&self, ctx: &Context, pod: &Value, transfers: &[Transfer]) -> Result<()> {
+        file_sync::send(ctx, &self.route(pod, &["files", "containers"]), transfers, |_, _| {}).await
+    }
+
+    /// Restarts the container in its pod, with its writable layer, and waits until it has started.
+    pub async fn restart(&self, ctx: &Context, pod: &Value) -> Result<()> {
+        self.route(pod, &["restart"]).send(ctx.http().await?, Method::POST, Vec::new()).await?;
+        let count = |pod: &Value| status(pod, self.name)["restartCount"].as_u64();
+        let is_restarted = |pods: &[Value]| {
+            let current = pods.iter().find(|current| name(current) == name(pod));
+            current.is_none_or(|current| count(current) > count(pod)).then_some(())
+        };
+        let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or_default();
+        self.wait(ctx, START_TIMEOUT + Duration::from_secs(grace), is_restarted).await
+    }
+
+    /// Runs a command and prints its output.
+    pub async fn exec(&self, ctx: &Context, pod: &Value, command: &[String]) -> Result<()> {
+        let mut info =
+            rkube_kubectl_core::resource::bare(ctx, ctx.resource("pods").await?, name(pod)).await?;
+        info.namespace = Some(self.namespace.to_owned());
+        let streams =
+            Streams { container: self.name.to_owned(), quiet: true, ..Streams::default() };
+        stream::join(ctx, stream::start(ctx, &info, Some(command), &streams).await?, &streams).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn service_is_running_unless_a_container_is_starting_or_has_exited() {
+        let pod = |phase: &str, state: Value| json!({"status": {"phase": phase, "containerStatuses": [{"name": "c", "state": state}]}});
+        let running = pod("Running", json!({"running": {}}));
+        let crashing = pod("Running", json!({"waiting": {"reason": "CrashLoopBackOff"}}));
+        let failed = pod("Failed", json!({"terminated": {}}));
+        let classify =
+            |pods: &[&Value]| classify(&Vec::from_iter(pods.iter().copied().cloned()), "c");
+        assert_eq!(classify(&[]), Some(Pods::Absent));
+        assert_eq!(classify(&[&running, &pod("Pending", Value::Null)]), None);
+        assert_eq!(classify(&[&failed, &running]), Some(Pods::Running(vec![running.clone()])));
+        assert_eq!(classify(&[&running, &crashing]), Some(Pods::Exited(vec![crashing.clone()])));
+        assert_eq!(classify(&[&failed]), Some(Pods::Exited(Vec::new())));
+    }
+}

@@ -1,0 +1,277 @@
+//! Resolves resource types. Built-in types need no request; all others use API discovery.
+
+use crate::client::Http;
+use crate::error::{Error, Result};
+use rkube_api::object::{list, text};
+use serde_json::Value;
+
+/// A resource type, as API discovery reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ApiResource {
+    /// Empty for the core group.
+    pub group: String,
+    /// For example `v1`.
+    pub version: String,
+    /// For example `deployments`.
+    pub plural: String,
+    /// For example `deployment`.
+    pub singular: String,
+    /// For example `Deployment`.
+    pub kind: String,
+    /// For example `deploy`.
+    pub short_names: Vec<String>,
+    /// For example `all`.
+    pub categories: Vec<String>,
+    pub namespaced: bool,
+    /// The supported verbs.
+    pub verbs: Vec<String>,
+}
+
+impl ApiResource {
+    /// The `apiVersion`, such as `v1` or `apps/v1`.
+    pub fn api_version(&self) -> String {
+        rkube_api::meta::api_version(&self.group, &self.version)
+    }
+
+    /// The URL prefix of the group version, such as `/api/v1` or `/apis/apps/v1`.
+    pub fn base(&self) -> String {
+        if self.group.is_empty() {
+            format!("/api/{}", self.version)
+        } else {
+            format!("/apis/{}/{}", self.group, self.version)
+        }
+    }
+
+    /// The plural name with its group: `deployments.apps`, or `pods` in the core group.
+    pub fn qualified(&self) -> String {
+        with_group(&self.plural, &self.group)
+    }
+
+    /// An object's name as commands print it: `deployment.apps/web`.
+    pub fn named(&self, name: &str) -> String {
+        format!("{}/{name}", with_group(&self.kind.to_lowercase(), &self.group))
+    }
+
+    /// The URL path of the collection; `None` selects all namespaces.
+    pub fn collection(&self, namespace: Option<&str>) -> String {
+        match namespace {
+            Some(ns) if self.namespaced => {
+                format!("{}/namespaces/{}/{}", self.base(), crate::client::escape(ns), self.plural)
+            }
+            _ => format!("{}/{}", self.base(), self.plural),
+        }
+    }
+
+    /// The URL path of one object.
+    pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
+        format!("{}/{}", self.collection(namespace), crate::client::escape(name))
+    }
+
+    fn has_name(&self, name: &str) -> bool {
+        self.plural == name || self.singular == name || self.short_names.iter().any(|s| s == name)
+    }
+}
+
+fn with_group(name: &str, group: &str) -> String {
+    if group.is_empty() { name.into() } else { format!("{name}.{group}") }
+}
+
+/// The built-in types, which need no discovery.
+pub fn well_known() -> impl Iterator<Item = ApiResource> {
+    rkube_api::registry::builtin().kinds.iter().map(|k| ApiResource {
+        group: k.group.clone(),
+        version: k.version.clone(),
+        plural: k.plural.clone(),
+        singular: k.singular.clone(),
+        kind: k.kind.clone(),
+        short_names: k.short_names.clone(),
+        categories: k.categories.clone(),
+        namespaced: k.namespaced,
+        verbs: k.verbs.clone(),
+    })
+}
+
+/// The types that a CustomResourceDefinition serves. Empty for any other object.
+pub fn defined_by(object: &Value) -> Vec<ApiResource> {
+    if object["kind"] != "CustomResourceDefinition" {
+        return Vec::new();
+    }
+    let (spec, names) = (&object["spec"], &object["spec"]["names"]);
+    let versions = list(&spec["versions"]).iter();
+    let resource = |version: &Value| ApiResource {
+        group: string(&spec["group"]),
+        version: string(&version["name"]),
+        plural: string(&names["plural"]),
+        singular: string(&names["singular"]),
+        kind: string(&names["kind"]),
+        namespaced: spec["scope"] == "Namespaced",
+        ..ApiResource::default()
+    };
+    versions.filter(|version| version["served"] == true).map(resource).collect()
+}
+
+/// Finds a resource by what a user typed: `pods`, `po`, `deployments.apps`, `deploy.v1.apps`, `Pod`.
+pub fn find(resources: &[ApiResource], typed: &str) -> Option<ApiResource> {
+    let typed = typed.to_lowercase();
+    let exact = resources.iter().find(|r| r.has_name(&typed));
+    if let Some(found) = exact {
+        return Some(found.clone());
+    }
+    let (name, rest) = typed.split_once('.')?;
+    let is_match = |r: &&ApiResource| {
+        let with_version = format!("{}.{}", r.version, r.group);
+        r.has_name(name)
+            && (rest == r.group
+                || rest == with_version.trim_end_matches('.')
+                || r.group.starts_with(&format!("{rest}.")))
+    };
+    resources.iter().find(is_match).cloned()
+}
+
+/// Discovers all resources of a server, with the preferred version of each first.
+pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
+    const ACCEPT_AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
+    let mut found = Vec::new();
+    for root in ["/api", "/apis"] {
+        let response = http.get_as(root, ACCEPT_AGGREGATED).await?;
+        if response["kind"] == "APIGroupDiscoveryList" {
+            for group in list(&response["items"]) {
+                aggregated_group(group, &mut found);
+            }
+        } else {
+            for (group, version) in group_versions(&response) {
+                discover_version(http, &group, &version, &mut found).await?;
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn string(value: &Value) -> String {
+    text(value).to_owned()
+}
+
+fn texts(value: &Value) -> Vec<String> {
+    list(value).iter().map(string).collect()
+}
+
+fn aggregated_group(group: &Value, found: &mut Vec<ApiResource>) {
+    for version in list(&group["versions"]) {
+        for r in list(&version["resources"]) {
+            found.push(ApiResource {
+                group: string(&group["metadata"]["name"]),
+                version: string(&version["version"]),
+                plural: string(&r["resource"]),
+                singular: string(&r["singularResource"]),
+                kind: string(&r["responseKind"]["kind"]),
+                short_names: texts(&r["shortNames"]),
+                categories: texts(&r["categories"]),
+                namespaced: r["scope"] == "Namespaced",
+                verbs: texts(&r["verbs"]),
+            });
+        }
+    }
+}
+
+/// Group and version of an `APIVersions` or `APIGroupList`, preferred versions first.
+fn group_versions(response: &Value) -> Vec<(String, String)> {
+    if response["kind"] == "APIVersions" {
+        return texts(&response["versions"]).into_iter().map(|v| (String::new(), v)).collect();
+    }
+    let mut all = Vec::new();
+    for group in list(&response["groups"]) {
+        let name = string(&group["name"]);
+        let preferred = string(&group["preferredVersion"]["version"]);
+        all.push((name.clone(), preferred.clone()));
+        for v in list(&group["versions"]).iter().map(|v| string(&v["version"])) {
+            if v != preferred {
+                all.push((name.clone(), v));
+            }
+        }
+    }
+    all
+}
+
+async fn discover_version(
+    http: &Http,
+    group: &str,
+    version: &str,
+    found: &mut Vec<ApiResource>,
+) -> Result<()> {
+    let group_version =
+        ApiResource { group: group.into(), version: version.into(), ..Default::default() };
+    let response = match http.get(&group_version.base()).await {
+        Ok(response) => response,
+        // One broken aggregated API must not hide the others.
+        Err(Error::Status(_)) => return Ok(()),
+        Err(other) => return Err(other),
+    };
+    for r in list(&response["resources"]) {
+        let name = string(&r["name"]);
+        if name.contains('/') {
+            continue;
+        }
+        let singular = match string(&r["singularName"]) {
+            s if s.is_empty() => string(&r["kind"]).to_lowercase(),
+            s => s,
+        };
+        found.push(ApiResource {
+            plural: name,
+            singular,
+            kind: string(&r["kind"]),
+            short_names: texts(&r["shortNames"]),
+            categories: texts(&r["categories"]),
+            namespaced: r["namespaced"] == true,
+            verbs: texts(&r["verbs"]),
+            ..group_version.clone()
+        });
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn deployments() -> ApiResource {
+        ApiResource {
+            group: "apps".into(),
+            version: "v1".into(),
+            plural: "deployments".into(),
+            singular: "deployment".into(),
+            kind: "Deployment".into(),
+            short_names: vec!["deploy".into()],
+            namespaced: true,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn resources_are_found_by_any_of_their_names() {
+        let all = [deployments()];
+        for typed in ["deploy", "deployment", "Deployments", "deployments.apps", "deploy.v1.apps"] {
+            assert!(find(&all, typed).is_some(), "{typed}");
+        }
+        for typed in ["dep", "deployments.batch", "deployments.v2.apps"] {
+            assert!(find(&all, typed).is_none(), "{typed}");
+        }
+    }
+
+    #[test]
+    fn paths_and_printed_names_include_the_group() {
+        let d = deployments();
+        assert_eq!(d.path(Some("t"), "web"), "/apis/apps/v1/namespaces/t/deployments/web");
+        assert_eq!(d.collection(None), "/apis/apps/v1/deployments");
+        assert_eq!(d.named("web"), "deployment.apps/web");
+    }
+
+    #[test]
+    fn table_of_kinds_matches_the_registry() {
+        for kind in rkube_api::kinds::ALL.iter().filter(|k| !k.api_version.starts_with("gateway."))
+        {
+            let known =
+                well_known().find(|r| r.kind == kind.name && r.api_version() == kind.api_version);
+            assert_eq!(kind.collection("shop"), known.expect(kind.name).collection(Some("shop")));
+        }
+    }
+}

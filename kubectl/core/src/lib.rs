@@ -1,0 +1,39 @@
+//! The client library of rkubectl's commands, Compose and the console.
+//!
+//! A [`context::Context`] holds the flags, the streams and the connection ([`client`]). [`resource`] and [`manifest`]
+//! turn arguments and files into objects, and [`printers`] prints them. Objects stay `serde_json::Value` throughout, so
+//! unknown fields are preserved.
+
+pub mod annotation;
+pub mod apply;
+pub mod at;
+pub mod build;
+pub mod change;
+pub mod client;
+pub mod context;
+pub mod deletion;
+pub mod diagnosis;
+pub mod discovery;
+pub mod duration;
+pub mod edit;
+pub mod error;
+pub mod error_positions;
+mod fetch;
+pub mod flags;
+pub mod images;
+pub mod io;
+pub mod kubeconfig;
+pub mod kustomize;
+pub mod logs;
+pub mod manifest;
+pub mod plan_text;
+pub mod platform;
+pub mod pods;
+pub mod prerequisites;
+pub mod printers;
+pub mod progress;
+pub mod resource;
+pub mod simulation;
+pub mod stream;
+pub mod threeway;
+pub mod values;
