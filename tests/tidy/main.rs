@@ -4,6 +4,7 @@
 mod commit;
 mod imports;
 mod install_script;
+mod keys;
 mod language;
 mod layers;
 mod links;
@@ -324,6 +325,24 @@ fn all_sources() -> Vec<PathBuf> {
     sources(&root(), &mut found);
     assert!(found.len() > 50, "the sources are not where they should be");
     found
+}
+
+/// The relative path and the code of each file that is not a test, without its test module.
+fn product_sources() -> impl Iterator<Item = (PathBuf, String)> {
+    all_sources().into_iter().filter_map(|path| {
+        let relative = path.strip_prefix(root()).unwrap().to_owned();
+        let is_test = |part: &str| {
+            ["tests", "testing", "sim", "fuzz"]
+                .iter()
+                .any(|word| part.trim_end_matches(".rs").ends_with(word))
+        };
+        if relative.iter().any(|part| is_test(&part.to_string_lossy())) {
+            return None;
+        }
+        let mut code = std::fs::read_to_string(&path).unwrap();
+        code.truncate(code.find("#[cfg(test)]\nmod tests {").unwrap_or(code.len()));
+        Some((relative, code))
+    })
 }
 
 #[test]
