@@ -216,7 +216,7 @@ mod tests {
     fn claim(spec: Value) -> PersistentVolumeClaim {
         let mut all = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "",
             "resources": {"requests": {"storage": "5Gi"}}});
-        crate::patch::merge::apply(&mut all, &spec);
+        crate::patch::merge(&mut all, &spec);
         let object = json!({"metadata": {"name": "c", "namespace": "n", "uid": "u"}, "spec": all});
         serde_json::from_value(object).unwrap()
     }
@@ -225,7 +225,7 @@ mod tests {
         let mut object = json!({"metadata": {"name": name, "labels": {"disk": "ssd"}},
             "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}},
             "status": {"phase": "Available"}});
-        crate::patch::merge::apply(&mut object, &more);
+        crate::patch::merge(&mut object, &more);
         serde_json::from_value(object).unwrap()
     }
 

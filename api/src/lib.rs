@@ -4,6 +4,7 @@
 //! [`registry`] entry. Decoding, defaulting, validation, patches, tables, OpenAPI and protobuf are all derived from
 //! those two. This crate uses no clock, randomness, async or files: callers pass in times and UIDs.
 
+pub mod accounts;
 pub mod affinity;
 pub mod amounts;
 pub mod authority;

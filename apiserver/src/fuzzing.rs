@@ -104,9 +104,9 @@ pub fn patches(bytes: &[u8]) {
         let _ = schema::check(schema, pod(), patched, FieldValidation::Ignore);
     }
     let mut once = object();
-    merge::apply(&mut once, &patch);
+    merge(&mut once, &patch);
     let mut twice = once.clone();
-    merge::apply(&mut twice, &patch);
+    merge(&mut twice, &patch);
     assert_eq!(once, twice, "merging is idempotent");
 }
 

@@ -1,5 +1,6 @@
 //! The URL of a page, and links to other pages.
 
+use crate::app::AppType;
 use percent_encoding::percent_decode_str;
 use rkube_api::uri::escape;
 use rkube_why::ObjectRef;
@@ -73,12 +74,7 @@ impl Route {
 
     /// A link to the most useful page about an object: its application if it is a workload or a pod.
     pub fn link_to(&self, object: &ObjectRef) -> String {
-        let is_application = matches!(
-            (object.api_version.as_str(), object.kind.as_str()),
-            ("apps/v1", "Deployment" | "StatefulSet" | "DaemonSet" | "ReplicaSet")
-                | ("batch/v1", "Job" | "CronJob")
-                | ("v1", "Pod")
-        );
+        let is_application = AppType::of(&object.api_version, &object.kind).is_some();
         self.link_in(if is_application { "apps" } else { "objects" }, object)
     }
 }

@@ -182,7 +182,7 @@ impl State {
             patch::strategic::apply(schema, pod, old.clone(), patch).unwrap()
         } else {
             let mut new = old.clone();
-            patch::merge::apply(&mut new, patch);
+            patch::merge(&mut new, patch);
             new
         };
         let kept = if status { ["spec", "metadata"].as_slice() } else { &["status"] };

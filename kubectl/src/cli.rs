@@ -342,26 +342,10 @@ fn suggestions(args: &[String], typed: &str) -> Vec<String> {
     let mut near: Vec<String> = here
         .get_subcommands()
         .map(|c| c.get_name().to_owned())
-        .filter(|name| distance(name, typed) <= 2 || name.starts_with(typed))
+        .filter(|name| strsim::levenshtein(name, typed) <= 2 || name.starts_with(typed))
         .collect();
     near.sort();
     near
-}
-
-/// The Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut above_left = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let change = above_left + usize::from(x != *y);
-            above_left = row[j + 1];
-            row[j + 1] = change.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[b.len()]
 }
 
 /// The command names on a command line, such as `rkubectl rollout status`.

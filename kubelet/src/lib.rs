@@ -41,7 +41,6 @@ mod plugins;
 pub mod pod;
 mod pods;
 pub mod processes;
-pub mod programs;
 mod push;
 mod recorder;
 mod rooted;

@@ -4,7 +4,7 @@
 //! containerd creates a container with the runtime of its sandbox, so a pod keeps its runtime when the choice changes.
 
 use crate::cgroup::Cgroups;
-use crate::programs::{self, RUN_TIMEOUT, Version, parse_version};
+use rkube_process::programs::{self, RUN_TIMEOUT, Version, parse_version};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::fs::OpenOptionsExt;

@@ -74,7 +74,7 @@ struct Expected {
 }
 
 fn patched(mut object: Value, patch: Option<&Value>) -> Value {
-    merge::apply(&mut object, patch.unwrap_or(&json!({})));
+    merge(&mut object, patch.unwrap_or(&json!({})));
     object
 }
 

@@ -139,7 +139,7 @@ impl<'a> Run<'a> {
         };
         if step.verb == Verb::Update {
             body = self.current.clone();
-            merge::apply(&mut body, &step.body);
+            merge(&mut body, &step.body);
         }
         if method != "PATCH" || matches!(step.verb, Verb::Apply | Verb::ForceApply) {
             body["metadata"]["name"] = self.sequence.name.as_str().into();

@@ -3,7 +3,7 @@
 use crate::finding::Finding;
 use crate::programs;
 use crate::setup::{Nodes, Setup};
-use rkube_kubelet::programs::{Version, parse_version};
+use rkube_process::programs::{Version, parse_version};
 use std::fs::read_to_string;
 
 /// The first release with overlayfs in user namespaces and mature cgroup v2 delegation.

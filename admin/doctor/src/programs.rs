@@ -4,8 +4,8 @@ use crate::finding::Finding;
 use crate::setup::{Nodes, Setup};
 use rkube_kubelet::Cgroups;
 use rkube_kubelet::oci_runtime::{self, Choice};
-use rkube_kubelet::programs::{self, Version, parse_version};
 use rkube_net::cni;
+use rkube_process::programs::{self, Version, parse_version};
 use std::path::{Path, PathBuf};
 
 const SUBJECT: &str = "programs";

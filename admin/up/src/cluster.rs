@@ -208,7 +208,7 @@ impl Cluster {
 
     /// Prints the suggested next commands.
     pub fn print_welcome(&self) {
-        let found = in_path("rkubectl") && in_path("rkube");
+        let found = ["rkubectl", "rkube"].into_iter().all(rkube_process::programs::exists);
         let demo = std::path::absolute("manifests").ok();
         let demo = demo.filter(|dir| dir.join("ingress.yaml").exists());
         let count = self.nodes.len();
@@ -351,11 +351,6 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
             slirp.kill().await;
         }
     }
-}
-
-fn in_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
 /// Whether rkubectl finds the kubeconfig by default: it is at the default path and the user has no other.

@@ -12,6 +12,7 @@ use crate::error::{ApiError, Cause, Reason};
 use crate::json_scan::Scanner;
 use crate::meta::LAST_APPLIED;
 use crate::meta::{self, GroupVersionKind};
+use crate::object;
 use crate::schema::{Schema, TypeId, make_explicit};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -535,8 +536,8 @@ fn full_name(gvk: &GroupVersionKind) -> String {
 fn untyped(config: &Value, why: &str) -> ApiError {
     let text = |key: &str| config.get(key).and_then(Value::as_str).unwrap_or("");
     let gvk = GroupVersionKind::new(text("apiVersion"), text("kind"));
-    let name = crate::meta::metadata_str(config, "name");
-    let namespace = crate::meta::metadata_str(config, "namespace");
+    let name = object::name(config);
+    let namespace = object::namespace(config);
     let full = full_name(&gvk);
     ApiError::new(
         Reason::Unknown,

@@ -103,7 +103,7 @@ proptest! {
         let (schema, pod) = pod();
         for merged in [strategically(&object, &patch), {
             let mut merged = object.clone();
-            merge::apply(&mut merged, &patch);
+            merge(&mut merged, &patch);
             merged
         }] {
             prop_assert!(schema::check(schema, pod, merged, FieldValidation::Strict).is_ok());

@@ -7,10 +7,11 @@ pub mod json;
 #[cfg(test)]
 mod laws;
 pub mod managed;
-pub mod merge;
 pub mod strategic;
 pub mod structured;
 pub mod twins;
+
+pub use json_patch::merge;
 
 pub use apply::{Writer, ignore_new_times, track_update};
 

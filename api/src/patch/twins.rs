@@ -99,7 +99,7 @@ impl List<'_> {
             for (key, _) in previous.filter(|(key, _)| item.get(key).is_none()) {
                 new.as_object_mut().map(|new| new.remove(key));
             }
-            merge::apply(&mut new, item);
+            merge(&mut new, item);
             new
         });
         let is_known = |id: &String| known.contains_key(id) || before.contains_key(id);

@@ -1,5 +1,6 @@
 //! Helpers to read and default the fields of a JSON object. As in Go, an empty string and null count as unset.
 
+use crate::object;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -189,7 +190,7 @@ pub(super) fn same_field(a: &Value, b: &Value, key: &str) -> bool {
 
 /// The cell of the `Name` column.
 pub(super) fn name_cell(object: &Value) -> Value {
-    crate::meta::metadata_str(object, "name").into()
+    object::name(object).into()
 }
 
 #[cfg(test)]

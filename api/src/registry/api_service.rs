@@ -6,7 +6,7 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
-use crate::meta::metadata_str;
+use crate::object;
 use jiff::Timestamp;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::APIService;
 use serde_json::Value;
@@ -34,7 +34,7 @@ struct ApiServiceRules;
 fn body(errors: &mut ErrorList, object: &Value) {
     let spec = get(object, "spec").cloned().unwrap_or_default();
     let (group, version) = (text(&spec, "group"), text(&spec, "version"));
-    let (required, name) = (format!("{version}.{group}"), metadata_str(object, "name"));
+    let (required, name) = (format!("{version}.{group}"), object::name(object));
     if name != required {
         let root = Path::root("metadata");
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");

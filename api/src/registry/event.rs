@@ -6,7 +6,8 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Conversion, Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
-use crate::meta::{metadata_str, str_at};
+use crate::meta::str_at;
+use crate::object;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use serde_json::{Map, Value};
@@ -182,7 +183,7 @@ impl EventRules {
 
     /// An event must be in its object's namespace, or in `default` or `kube-system` for a cluster-scoped object.
     fn namespaces_agree(&self, errors: &mut ErrorList, event: &Value) {
-        let own = metadata_str(event, "namespace");
+        let own = object::namespace(event);
         let about = text(self.get(event, "involvedObject"), "namespace");
         let agree = match about {
             "" => matches!(own, "" | "default" | "kube-system"),

@@ -5,6 +5,7 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::rules::{Rules, condition, spec};
 use super::{Kind, names};
+use crate::object;
 use jiff::Timestamp;
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
 use serde_json::{Value, json};
@@ -72,7 +73,7 @@ fn check_schema(errors: &mut ErrorList, object: &Value) {
         let detail = format!("must not be greater than {MAX_PRECEDENCE}");
         errors.invalid(&path, precedence, detail);
     }
-    let name = crate::meta::metadata_str(object, "name");
+    let name = object::name(object);
     if precedence == 1 && name != "exempt" {
         errors.invalid(
             &path,
@@ -213,7 +214,7 @@ fn default_level(object: &mut Value) {
 
 fn check_level(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
-    let name = crate::meta::metadata_str(object, "name");
+    let name = object::name(object);
     let (limited, exempt) = (get(spec, "limited"), get(spec, "exempt"));
     match text(spec, "type") {
         "Exempt" => {

@@ -12,7 +12,7 @@ use super::workload::{
     template_cells,
 };
 use super::{Kind, metadata, names, pod};
-use crate::meta::metadata_str;
+use crate::object;
 use crate::object::is_terminating;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
@@ -101,7 +101,7 @@ fn default(job: &mut Value) {
 
 /// Adds the generated pod labels and selector that are unique to this Job.
 fn identify(job: &mut Value) {
-    let (name, uid) = (metadata_str(job, "name").to_owned(), metadata_str(job, "uid").to_owned());
+    let (name, uid) = (object::name(job).to_owned(), object::uid(job).to_owned());
     let Some(spec) = existing(job, "spec") else { return };
     if spec["manualSelector"] != true && !uid.is_empty() {
         let labels = child(spec, "template")
@@ -160,7 +160,7 @@ fn generated_selector(errors: &mut ErrorList, job: &Value) {
         return;
     }
     let Some(selector) = get(spec, "selector") else { return };
-    let (name, uid) = (metadata_str(job, "name"), metadata_str(job, "uid"));
+    let (name, uid) = (object::name(job), object::uid(job));
     let metadata = Path::root("metadata");
     if uid.is_empty() {
         return errors.required(&metadata.field("uid"), "");

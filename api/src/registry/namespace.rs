@@ -6,7 +6,8 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
-use crate::meta::{metadata_str, str_at};
+use crate::meta::str_at;
+use crate::object;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
@@ -41,7 +42,7 @@ impl Strategy for NamespaceRules {
         if let Some(status) = existing(object, "status") {
             default_to(status, "phase", "Active");
         }
-        let name = metadata_str(object, "name").to_owned();
+        let name = object::name(object).to_owned();
         if name.is_empty() {
             return;
         }

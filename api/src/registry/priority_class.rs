@@ -6,7 +6,7 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
-use crate::meta::metadata_str;
+use crate::object;
 use jiff::Timestamp;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use serde_json::Value;
@@ -47,7 +47,7 @@ pub(super) fn entries() -> Vec<Kind> {
 struct PriorityClassRules;
 
 fn body(errors: &mut ErrorList, object: &Value) {
-    let (name, value) = (metadata_str(object, "name"), int(object, "value").unwrap_or(0));
+    let (name, value) = (object::name(object), int(object, "value").unwrap_or(0));
     if name.starts_with("system-") {
         if let Some(why) = system_class_error(name, value, flag(object, "globalDefault")) {
             let root = Path::root("metadata");

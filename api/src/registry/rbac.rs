@@ -6,6 +6,7 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::{Kind, Strategy, Target, metadata, names};
 use crate::error::FieldError;
+use crate::object;
 use crate::object::list;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
@@ -240,7 +241,7 @@ pub fn gather(role: &Value, roles: &[Value]) -> Option<Value> {
     for selector in selectors {
         let selector = LabelSelector::from_value(selector).ok()?;
         let chosen = roles.iter().filter(|other| {
-            crate::meta::metadata_str(other, "name") != crate::meta::metadata_str(role, "name")
+            object::name(other) != object::name(role)
                 && selector.matches(&other["metadata"]["labels"])
         });
         for rule in chosen.flat_map(|other| list(&other["rules"]).iter()) {

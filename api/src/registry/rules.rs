@@ -6,6 +6,7 @@ use super::field::{ErrorList, NameRule};
 use super::{Column, Strategy, Target, access, index, metadata, names};
 use crate::error::FieldError;
 use crate::meta::metadata_str;
+use crate::object;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
@@ -152,7 +153,7 @@ impl Strategy for Applied {
         let cell = |source: &Source| match source {
             Source::Name => {
                 let suffix = (self.rules.name_suffix)(object);
-                format!("{}{suffix}", metadata_str(object, "name")).into()
+                format!("{}{suffix}", object::name(object)).into()
             }
             Source::Age => age_cell(object, now),
             Source::Created => metadata_str(object, "creationTimestamp").into(),
@@ -200,7 +201,7 @@ pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
 
 /// The warning for a name that is used in pod hostnames but is not a DNS label.
 pub(super) fn name_warning(object: &Value) -> Option<String> {
-    let wrong = names::first(names::dns_label(metadata_str(object, "name")))?;
+    let wrong = names::first(names::dns_label(object::name(object)))?;
     Some(format!(
         "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{wrong}]"
     ))

@@ -13,7 +13,7 @@ use super::workload::{
     replica_bounds, selects_template,
 };
 use super::{Kind, metadata, names, pod, volume};
-use crate::meta::metadata_str;
+use crate::object;
 use crate::percent;
 use crate::selector::LabelSelector;
 use jiff::Timestamp;
@@ -154,7 +154,7 @@ fn check(errors: &mut ErrorList, object: &Value) {
 fn with_claims(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let claims: Vec<String> = items(&spec, "volumeClaimTemplates")
-        .map(|(_, claim)| metadata_str(claim, "name").to_owned())
+        .map(|(_, claim)| object::name(claim).to_owned())
         .filter(|name| !name.is_empty())
         .collect();
     let Some(pod) = child(&mut spec, "template").and_then(|t| child(t, "spec")) else {

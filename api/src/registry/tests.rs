@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::error::ApiError;
-use crate::meta::{metadata_str, split_api_version};
+use crate::meta::split_api_version;
+use crate::object;
 use crate::schema;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -32,7 +33,7 @@ fn defaults_match_kube_apiserver() {
     assert!(pairs.len() > 15);
     for pair in pairs {
         let stored = create(pair["sent"].clone());
-        let name = metadata_str(&stored, "name").to_owned();
+        let name = object::name(&stored).to_owned();
         assert_eq!(stored, pair["stored"], "{} {name}", stored["kind"]);
         let errors = kind_of(&stored).strategy.validate(&with_namespace(stored));
         assert_eq!(errors, [], "{} {name}", pair["sent"]["kind"]);
@@ -59,7 +60,7 @@ fn validation_errors_match_upstream() {
             assert_eq!(errors, [], "{}", case["case"]);
             continue;
         }
-        let name = metadata_str(&object, "name");
+        let name = object::name(&object);
         let error = ApiError::invalid(&kind.group, &kind.kind, name, &errors);
         assert_eq!(error.message, case["message"].as_str().unwrap(), "{}", case["case"]);
         assert_eq!(error.to_status()["details"]["causes"], case["causes"], "{}", case["case"]);

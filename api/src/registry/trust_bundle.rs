@@ -6,7 +6,7 @@ use super::field::{ErrorList, Path};
 use super::print::or_none;
 use super::rules::{Rules, spec};
 use super::{Kind, certificate, names};
-use crate::meta::metadata_str;
+use crate::object;
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ pub(super) fn entries() -> Vec<Kind> {
 }
 
 fn check(errors: &mut ErrorList, object: &Value) {
-    let (name, signer) = (metadata_str(object, "name"), text(spec(object), "signerName"));
+    let (name, signer) = (object::name(object), text(spec(object), "signerName"));
     errors.each(&Path::root("metadata").field("name"), name, name_errors(name, signer));
     if !signer.is_empty() {
         certificate::signer(errors, &SPEC.field("signerName"), signer);

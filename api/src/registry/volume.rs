@@ -10,6 +10,7 @@ use super::print::or_unset;
 use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names, pod};
 use crate::claims::{NO_SOURCES, OLD_CLASS};
+use crate::object;
 use crate::object::is_terminating;
 use crate::quantity::Quantity;
 use jiff::Timestamp;
@@ -88,7 +89,7 @@ fn volume() -> Kind {
                 "Recycle" => vec![RECYCLE_DEPRECATED.into()],
                 _ => Vec::new(),
             },
-            selectable: |volume| vec![crate::meta::metadata_str(volume, "name").into()],
+            selectable: |volume| vec![object::name(volume).into()],
             ..Rules::default()
         })
 }
@@ -312,7 +313,7 @@ fn claim() -> Kind {
             check: |errors, claim| validate_claim_spec(errors, &SPEC, spec(claim)),
             check_change: changed_claim,
             cells: claim_cells,
-            selectable: |claim| vec![crate::meta::metadata_str(claim, "name").into()],
+            selectable: |claim| vec![object::name(claim).into()],
             ..Rules::default()
         })
 }

@@ -3,6 +3,7 @@
 use crate::context::Cx;
 use crate::identity::Identity;
 use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::patch::managed;
 use rkube_api::registry::Kind;
 use rkube_api::schema::TypeId;
@@ -121,7 +122,7 @@ impl<'a> Attributes<'a> {
             kind: kind.kind.clone(),
         };
         let named = match cx.info.name.is_empty() || !cx.info.named {
-            true => metadata_str(&object, "name"),
+            true => object::name(&object),
             false => cx.info.name.as_str(),
         };
         let name = named.to_owned();

@@ -6,7 +6,7 @@ use crate::authz::{Attributes, Authorizer};
 use crate::certificates::{CLIENT_SIGNER, PLURAL, bundle, parse, signer};
 use crate::context::Cx;
 use crate::identity::MASTERS;
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::registry::certificate::CERTIFICATES;
 use rkube_api::registry::{Kind, Target};
 use rkube_api::{ApiError, FieldError};
@@ -20,7 +20,7 @@ const BUNDLES: &str = "clustertrustbundles";
 ///
 /// 422 if the request cannot be parsed, 403 if it is for a client certificate in `system:masters`.
 pub fn admit_create(cx: &Cx, csr: &mut Value) -> Result<(), ApiError> {
-    let name = metadata_str(csr, "name").to_owned();
+    let name = object::name(csr).to_owned();
     let spec = &mut csr["spec"];
     spec["username"] = cx.identity.user.as_str().into();
     spec["groups"] = json!(cx.identity.groups);
@@ -72,7 +72,7 @@ pub fn admit_update(
         return Ok(());
     }
     let why = format!("user not permitted to {verb} requests with signerName {name:?}");
-    Err(ApiError::forbidden(CERTIFICATES, PLURAL, metadata_str(old, "name"), why))
+    Err(ApiError::forbidden(CERTIFICATES, PLURAL, object::name(old), why))
 }
 
 /// Whether the user may perform `verb` on the signer, or on all signers of its domain.
@@ -108,7 +108,7 @@ pub fn admit_bundle(
     if (kind.group.as_str(), kind.plural.as_str()) != (CERTIFICATES, BUNDLES) {
         return Ok(());
     }
-    let (name, signer) = (metadata_str(new, "name"), signer(new));
+    let (name, signer) = (object::name(new), signer(new));
     let is_gc_update = old.is_some_and(|old| only_gc_fields_differ(new, old));
     if !signer.is_empty() && !is_gc_update && !may(authorizer, cx, "attest", signer) {
         let why = format!("user not permitted to attest for signerName {signer:?}");

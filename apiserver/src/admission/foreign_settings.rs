@@ -4,7 +4,7 @@ use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use rkube_api::coredns::{CONFIG_MAP, Custom};
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::{ApiError, balancer};
 use rkube_store::Key;
 
@@ -17,7 +17,7 @@ impl Plugin for ForeignSettings {
     }
 
     fn handles(&self, a: &Attributes<'_>) -> bool {
-        let name = || (metadata_str(&a.object, "namespace"), metadata_str(&a.object, "name"));
+        let name = || (object::namespace(&a.object), object::name(&a.object));
         matches!(a.operation, Operation::Create | Operation::Update)
             && (a.is_main("", "configmaps") && name() == CONFIG_MAP
                 || a.is_main("", "services") && a.object["spec"]["type"] == "LoadBalancer")

@@ -8,7 +8,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::context::Cx;
 use rkube_api::ApiError;
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use rkube_store::Precondition;
@@ -95,7 +95,7 @@ pub fn node_restriction(
     old: Option<&Value>,
 ) -> Result<(), ApiError> {
     let Some(node) = cx.identity.node_name() else { return Ok(()) };
-    let name = metadata_str(new, "name");
+    let name = object::name(new);
     let forbidden = |why: String| Err(ApiError::forbidden(&kind.group, &kind.plural, name, why));
     let kind_key = (kind.group.as_str(), kind.plural.as_str());
     let is_named_after_node = matches!(

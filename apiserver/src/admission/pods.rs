@@ -99,7 +99,7 @@ pub fn use_service_account(view: &View, namespace: &str, pod: &mut Value) -> Res
         return Err(ApiError::forbidden(
             "",
             "pods",
-            rkube_api::meta::metadata_str(pod, "name"),
+            object::name(pod),
             format!(
                 "error looking up service account {namespace}/{account}: serviceaccount {account:?} not found"
             ),

@@ -8,7 +8,7 @@ use super::service_families;
 use crate::address_range::{Range, service_cidrs};
 use crate::config::ApiServerConfig;
 use rkube_api::family::{Family, OfFamily};
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::{ApiError, FieldError};
 use rkube_store::{Key, Object, Precondition, View};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ pub fn allocate(
     old: Option<&Value>,
     attempt: usize,
 ) -> Result<Vec<Precondition>, ApiError> {
-    let name = metadata_str(service, "name").to_owned();
+    let name = object::name(service).to_owned();
     let invalid = |error: FieldError| ApiError::invalid("", "Service", &name, &[error]);
     let mut wanted = Vec::new();
     let kind = service["spec"]["type"].as_str().unwrap_or("ClusterIP").to_owned();

@@ -10,6 +10,7 @@ use crate::rest::{self, metadata};
 use crate::storage::origin::Origin;
 use jiff::Timestamp;
 use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::registry::{Kind, crd};
 use rkube_api::{ApiError, Reason};
 use rkube_store::{Header, NewObject, Object, Precondition, Scope, View, Write};
@@ -52,7 +53,7 @@ impl Round<'_> {
         let (mut draining, mut failed) = (Vec::new(), false);
         let all = definitions(self.view);
         for definition in &all {
-            let name = metadata_str(definition, "name");
+            let name = object::name(definition);
             let terminating = !metadata_str(definition, "deletionTimestamp").is_empty();
             let done = match terminating {
                 true => self.finalize(definition).await,
@@ -89,7 +90,7 @@ impl Round<'_> {
         if !finalizers.contains(&crd::CLEANUP_FINALIZER) {
             return Ok(true);
         }
-        let resource = metadata_str(definition, "name");
+        let resource = object::name(definition);
         let scope = Scope::all(resource);
         let objects: Vec<Arc<Object>> = self.view.range(&scope, None).collect();
         if !objects.is_empty() {
@@ -164,7 +165,7 @@ impl Round<'_> {
 
     fn context(&self, definition: &Value) -> Result<(Cx, &'static Kind), ApiError> {
         let mut cx = Cx::own(KIND, "")?.in_term(Some(self.term));
-        cx.info.name = metadata_str(definition, "name").to_owned();
+        cx.info.name = object::name(definition).to_owned();
         Ok((cx, self.api.kind(KIND)?))
     }
 }
@@ -191,9 +192,9 @@ fn taken(api: &Core, definition: &Value, all: &[Value]) -> crd::Names {
     for kind in api.registry.kinds.iter().filter(|k| *group == *k.group) {
         taken.add_kind(kind);
     }
-    let name = metadata_str(definition, "name");
+    let name = object::name(definition);
     for other in all {
-        if other["spec"]["group"] == *group && metadata_str(other, "name") != name {
+        if other["spec"]["group"] == *group && object::name(other) != name {
             taken.add_accepted(other);
         }
     }

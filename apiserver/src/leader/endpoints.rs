@@ -132,7 +132,7 @@ fn legacy_endpoints(addresses: &[SocketAddr]) -> Value {
 }
 
 async fn put(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
-    let name = rkube_api::meta::metadata_str(wanted, "name").to_owned();
+    let name = rkube_api::object::name(wanted).to_owned();
     let old = api.storage.fresh_view().await?.get(&Key::new(STORE_RESOURCE, NAMESPACE, &name));
     let old = old.and_then(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     if let Some(old) = &old
@@ -153,7 +153,7 @@ async fn put_as(
     wanted: &Value,
 ) -> Result<(), ApiError> {
     ensure(api, term, resource, NAMESPACE, wanted.clone()).await?;
-    let name = rkube_api::meta::metadata_str(wanted, "name");
+    let name = rkube_api::object::name(wanted);
     amend(api, term, resource, (NAMESPACE, name), &|new| {
         for field in fields {
             new[field] = wanted[field].clone();

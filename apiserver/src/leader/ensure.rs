@@ -16,7 +16,7 @@ pub async fn ensure(
     object: Value,
 ) -> Result<(), ApiError> {
     let kind = api.kind(resource)?;
-    let name = rkube_api::meta::metadata_str(&object, "name");
+    let name = rkube_api::object::name(&object);
     if api.storage.view().get(&object::key_of(kind, namespace, name)).is_some() {
         return Ok(());
     }

@@ -12,7 +12,6 @@ use crate::leader::ensure::ensure;
 use crate::{object, rest};
 use futures::future::try_join_all;
 use rkube_api::ApiError;
-use rkube_api::meta::metadata_str;
 use rkube_api::object::{list, text};
 use rkube_api::registry::rbac::RBAC;
 use serde_json::Value;
@@ -63,7 +62,7 @@ pub async fn establish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
 async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
     let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
     let resource = (RBAC, "v1", plural.as_str());
-    let (namespace, name) = (metadata_str(wanted, "namespace"), metadata_str(wanted, "name"));
+    let (namespace, name) = (rkube_api::object::namespace(wanted), rkube_api::object::name(wanted));
     let kind = api.kind((RBAC, "v1", &plural))?;
     let key = object::key_of(kind, namespace, name);
     let Some(object) = api.storage.view().get(&key) else {

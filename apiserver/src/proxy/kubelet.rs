@@ -22,7 +22,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::uri::escape;
 use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER, PodDiagnostics};
 use rkube_store::Key;
@@ -106,7 +106,7 @@ fn target(cx: &Cx, pod: &Value, is_deleted: bool) -> Result<Option<(String, Stri
         )));
     }
     let place = format!("{}/{}", info.namespace, info.name);
-    let uid = escape(metadata_str(pod, "uid"));
+    let uid = escape(object::uid(pod));
     let path = match info.subresource.as_str() {
         "log" if info.rest == PodDiagnostics::SEGMENT && !is_deleted => {
             format!("/diagnostics/{uid}")
@@ -156,7 +156,7 @@ fn pod(api: &Core, info: &crate::http::request_info::RequestInfo) -> Result<Valu
 /// The fields of a pod by which a client selects a container's log. The permission for `pods/log` covers no others.
 fn container_names(pod: &Value) -> Value {
     let mut names =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": metadata_str(pod, "name")}});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": object::name(pod)}});
     if let Some(default) = pod["metadata"]["annotations"].get(DEFAULT_CONTAINER) {
         names["metadata"]["annotations"][DEFAULT_CONTAINER] = default.clone();
     }

@@ -219,7 +219,7 @@ pub fn patched(schema: &Schema, id: TypeId, patch: &Patch, old: Value) -> Result
         }
         Patch::Merge { value: patch, .. } => {
             let mut value = old;
-            merge::apply(&mut value, patch);
+            merge(&mut value, patch);
             Ok(value)
         }
         Patch::Strategic { value: patch, .. } => twins::apply(schema, id, old, patch),

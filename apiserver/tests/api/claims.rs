@@ -27,7 +27,7 @@ fn claim(name: &str, spec: Value) -> Value {
     let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"],
             "storageClassName": "", "resources": {"requests": {"storage": "5Gi"}}}});
-    rkube_api::patch::merge::apply(&mut claim["spec"], &spec);
+    rkube_api::patch::merge(&mut claim["spec"], &spec);
     claim
 }
 

@@ -18,10 +18,11 @@ use crate::node::Sandbox;
 use crate::snapshot::Snapshot;
 use crate::task::blocking;
 use crate::tree::{Directory, Tree};
-use crate::users::{Accounts, User};
+use crate::users::Accounts;
 use anyhow::{Context as _, Result, bail, ensure};
 use mounts::{Mounts, SECRET_VARIABLES};
 use output::Lines;
+use rkube_api::accounts::User;
 use rkube_cri::config::{
     ContainerConfig, ContainerMetadata, ImageSpec, Int64Value, KeyValue, Mount, PodSandboxConfig,
 };

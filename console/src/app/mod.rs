@@ -165,12 +165,16 @@ impl<'a> Owner<'a> {
         let owner = controller(object)?;
         let ty = AppType::of(text(&owner["apiVersion"]), text(&owner["kind"]))?;
         let name = text(&owner["name"]);
-        let hash = object["metadata"]["labels"]["pod-template-hash"].as_str();
-        Some(match hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-')) {
+        Some(match deployment_of(name, &object["metadata"]["labels"]) {
             Some(name) if ty == AppType::ReplicaSet => Owner { ty: AppType::Deployment, name },
             _ => Owner { ty, name },
         })
     }
+}
+
+/// The name of the Deployment that has created a ReplicaSet, given the labels of one of its pods.
+pub fn deployment_of<'a>(replica_set: &'a str, labels: &Value) -> Option<&'a str> {
+    replica_set.strip_suffix(labels["pod-template-hash"].as_str()?)?.strip_suffix('-')
 }
 
 /// The object of an application, or of one service of a Compose project.

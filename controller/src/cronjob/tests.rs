@@ -21,7 +21,7 @@ fn view(spec: Value, status: Value, jobs: Vec<Value>) -> View {
             "jobTemplate": {"metadata": {"labels": {"a": "b"}}, "spec": {"template": {}}}},
         "status": status,
     });
-    rkube_api::patch::merge::apply(&mut cron["spec"], &spec);
+    rkube_api::patch::merge(&mut cron["spec"], &spec);
     let jobs = jobs.into_iter().map(|job| Arc::new(from_value(job).unwrap())).collect();
     View { cron: Arc::new(from_value(cron).unwrap()), jobs, changed: None }
 }

@@ -247,7 +247,7 @@ fn job(spec: Value) -> Value {
             "metadata": {"labels": labels},
             "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a:1"}]}}},
     });
-    rkube_api::patch::merge::apply(&mut job["spec"], &spec);
+    rkube_api::patch::merge(&mut job["spec"], &spec);
     job
 }
 

@@ -24,7 +24,7 @@ fn view(spec: Value, status: Value, pods: Vec<Value>) -> View {
                 "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "a:1"}]}}},
         "status": status,
     });
-    rkube_api::patch::merge::apply(&mut job["spec"], &spec);
+    rkube_api::patch::merge(&mut job["spec"], &spec);
     let pods: Vec<Arc<Pod>> = pods.into_iter().map(|p| Arc::new(from_value(p).unwrap())).collect();
     let taken = pods.iter().filter_map(|pod| pod.metadata.name.clone()).collect();
     View { job: Arc::new(from_value(job).unwrap()), pods, taken, is_namespace_terminating: false }
@@ -142,7 +142,7 @@ fn success_criteria_met_precedes_complete() {
     let status = json!({"conditions": [met], "uncountedTerminatedPods": {"succeeded": ["a"]}});
     assert_eq!(summarize(first), [json!({"record": status}), json!({"untrack": ["a"]})]);
     let mut status = started();
-    rkube_api::patch::merge::apply(
+    rkube_api::patch::merge(
         &mut status,
         &json!({"conditions": [met],
         "uncountedTerminatedPods": {"succeeded": ["a"]}}),
@@ -255,7 +255,7 @@ fn terminating_namespace_releases_pods_held_for_replacements() {
     for more in [json!({}), json!({"suspend": true}), json!({"parallelism": 0})] {
         let mut spec =
             json!({"completions": 1, "completionMode": "Indexed", "backoffLimitPerIndex": 2});
-        rkube_api::patch::merge::apply(&mut spec, &more);
+        rkube_api::patch::merge(&mut spec, &more);
         let kept =
             with(of_index(0, "a", "Failed"), "/metadata/deletionTimestamp", json!(time(NOW)));
         let mut view = view(spec, started(), vec![kept]);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const THEN: &str = "2026-01-01T00:00:00Z";
 
 fn patched<T: DeserializeOwned>(mut object: Value, patch: Value) -> Arc<T> {
-    rkube_api::patch::merge::apply(&mut object, &patch);
+    rkube_api::patch::merge(&mut object, &patch);
     serde_json::from_value(object).unwrap()
 }
 

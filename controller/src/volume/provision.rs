@@ -324,7 +324,7 @@ mod tests {
                 "finalizers": ["other"], "annotations": {PROVISIONER: LOCAL_PROVISIONER}},
             "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local",
                 "resources": {"requests": {"storage": "5Gi"}}}});
-        merge::apply(&mut claim, &more);
+        merge(&mut claim, &more);
         let class = json!({"metadata": {"name": "local"}, "provisioner": LOCAL_PROVISIONER,
             "volumeBindingMode": "WaitForFirstConsumer"});
         View {

@@ -16,7 +16,7 @@ fn claim(more: Value) -> Arc<PersistentVolumeClaim> {
         "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "",
             "resources": {"requests": {"storage": "5Gi"}}},
         "status": {"phase": "Pending"}});
-    merge::apply(&mut object, &more);
+    merge(&mut object, &more);
     serde_json::from_value(object).unwrap()
 }
 
@@ -24,7 +24,7 @@ fn volume(name: &str, more: Value) -> Arc<PersistentVolume> {
     let mut object = json!({"metadata": {"name": name, "uid": format!("uid-{name}")},
         "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "6Gi"}},
         "status": {"phase": "Available"}});
-    merge::apply(&mut object, &more);
+    merge(&mut object, &more);
     serde_json::from_value(object).unwrap()
 }
 
@@ -270,7 +270,7 @@ mod of_volumes {
     }
 
     fn with(mut one: Value, other: Value) -> Value {
-        merge::apply(&mut one, &other);
+        merge(&mut one, &other);
         one
     }
 

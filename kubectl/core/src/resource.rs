@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::discovery::{self, ApiResource};
 use crate::error::{Error, Result};
 use crate::manifest::{self, FileFlags, Manifest};
+use rkube_api::object;
 use serde_json::Value;
 
 /// An object that a command operates on.
@@ -207,8 +208,8 @@ async fn resolve(ctx: &Context, manifest: Manifest, defined: &[ApiResource]) -> 
     let text = |field: &str| object[field].as_str().unwrap_or("").to_owned();
     let (api_version, kind) = (text("apiVersion"), text("kind"));
     check_name_types(&manifest)?;
-    let name = rkube_api::meta::metadata_str(&object, "name").to_owned();
-    let own = rkube_api::meta::metadata_str(&object, "namespace").to_owned();
+    let name = object::name(&object).to_owned();
+    let own = object::namespace(&object).to_owned();
     let resource = match defined.iter().find(|r| r.kind == kind && r.api_version() == api_version) {
         Some(resource) => resource.clone(),
         None => ctx
@@ -265,7 +266,7 @@ pub async fn from_object(ctx: &Context, object: Value, dry_run: bool) -> Result<
     if let Some(namespace) = &namespace {
         object["metadata"]["namespace"] = namespace.clone().into();
     }
-    let name = rkube_api::meta::metadata_str(&object, "name").to_owned();
+    let name = object::name(&object).to_owned();
     Ok(Info { resource, namespace, name, object, manifest: None })
 }
 

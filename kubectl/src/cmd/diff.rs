@@ -1,6 +1,7 @@
 //! `diff`: shows what apply would change, using a server-side dry run and `diff -u -N`.
 
 use futures::StreamExt;
+use rkube_api::object;
 use rkube_kubectl_core::annotation::{CONFLICT_RETRIES, patch_for, unannotated};
 use rkube_kubectl_core::apply::prune::candidates;
 use rkube_kubectl_core::change::ValidateFlag;
@@ -90,7 +91,7 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
                 write(&live, &info, now)?;
             }
             write(&merged, &info, &then)?;
-            let uid = rkube_api::meta::metadata_str(&then, "uid").to_owned();
+            let uid = object::uid(&then).to_owned();
             applied.push((info, uid));
         }
         if args.prune {

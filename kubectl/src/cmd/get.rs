@@ -2,6 +2,7 @@
 
 use futures::StreamExt;
 use rkube_api::jsonpath::{Template, relaxed};
+use rkube_api::object;
 use rkube_api::quantity::Quantity;
 use rkube_kubectl_core::at::AtFlag;
 use rkube_kubectl_core::client::{JSON, TABLE, request_timeout};
@@ -492,7 +493,7 @@ impl WatchOutput {
             ctx.io.print("---\n");
         }
         self.printed += 1;
-        let name = target.resource.named(rkube_api::meta::metadata_str(&object, "name"));
+        let name = target.resource.named(object::name(&object));
         let text = format.render(&args.output.shown(object), &name)?;
         ctx.io.print_raw(text.unwrap_or_default());
         Ok(())

@@ -1,9 +1,10 @@
 //! Checks the host prerequisites for starting pods. The container runtime reports ready even if they are missing.
 
 use crate::context::Context;
-use crate::{overlay, programs};
+use crate::overlay;
 use rkube_api::family::Family;
 use rkube_net::cni;
+use rkube_process::programs;
 
 /// Checks cgroups, the OCI runtime, the CNI plugins and overlayfs. The error states the cause and the remedy.
 pub async fn check(context: &Context) -> Result<(), String> {

@@ -2,11 +2,12 @@
 //!
 //! The checks repeat those of the API server, because a pod may be older than they are.
 
-use super::accounts::Accounts;
+use super::accounts;
 use super::actions::Job;
 use super::security::{must_be_non_root, verify_non_root, with_image_user};
 use super::volumes::image::with_files;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use rkube_api::accounts::Accounts;
 use rkube_api::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
 use rkube_cri::config::{
     ContainerConfig, Device, Int64Value, LinuxContainerSecurityContext, SupplementalGroupsPolicy,
@@ -35,7 +36,7 @@ impl Job {
         let accounts = match needs_accounts(&options) {
             true => {
                 let (runtime, dir) = (context.runtime.as_ref(), context.config.pod_dir(&uid));
-                with_files(runtime, &dir, &uid, &spec.name, image, Accounts::read)
+                with_files(runtime, &dir, &uid, &spec.name, image, accounts::read)
                     .await
                     .map_err(invalid)?
             }
@@ -65,7 +66,9 @@ fn set_user(
         if security.run_as_user.is_some() || security.run_as_group.is_some() {
             return Err("the user conflicts with runAsUser or runAsGroup".into());
         }
-        let user = accounts.user(text)?;
+        let (user, group) =
+            Account::parse_user(text).map_err(|why| format!("user {text:?} {why}"))?;
+        let user = accounts.user(user, group).map_err(|error| error.to_string())?;
         if non_root && user.uid == 0 {
             return Err(format!("user {text:?} is root, which breaks non-root policy"));
         }
@@ -78,7 +81,10 @@ fn set_user(
         security.set_supplemental_groups_policy(SupplementalGroupsPolicy::Strict);
     }
     for group in &options.groups {
-        security.supplemental_groups.push(accounts.group(group)?.into());
+        let group = Account::parse(group).map_err(|why| format!("group {group:?} {why}"))?;
+        security
+            .supplemental_groups
+            .push(accounts.gid(group).map_err(|error| error.to_string())?.into());
     }
     Ok(())
 }
@@ -97,9 +103,15 @@ fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>, String>
 
 #[cfg(test)]
 mod tests {
-    use super::super::accounts::tests::accounts;
     use super::*;
     use serde_json::{Value, json};
+
+    fn accounts() -> Accounts {
+        Accounts {
+            passwd: "toor:x:0:0\napp:x:1000:100".into(),
+            group: "video:x:44:app\napps:x:45:".into(),
+        }
+    }
 
     fn options(options: Value) -> ContainerOptions {
         serde_json::from_value(options).unwrap()

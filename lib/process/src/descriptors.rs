@@ -35,18 +35,13 @@ pub fn limit() -> usize {
 /// Builds a command that runs with the limit this process started with. Containers inherit the limit, and some old
 /// programs close every possible descriptor or cannot handle more than 1024.
 pub fn command(program: &str) -> Command {
-    let Some((soft, hard)) = INHERITED.get().filter(|_| is_in_path(program)) else {
+    let Some((soft, hard)) = INHERITED.get().filter(|_| crate::programs::exists(program)) else {
         // Spawning a missing binary directly gives a proper `NotFound` error.
         return Command::new(program);
     };
     let mut command = Command::new("prlimit");
     command.arg(format!("--nofile={soft}:{hard}")).arg(program);
     command
-}
-
-fn is_in_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
 /// Whether an error means that descriptors, or the kernel memory for them, are exhausted. The operation can succeed

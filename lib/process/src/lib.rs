@@ -20,6 +20,7 @@ pub mod listener;
 pub mod metrics;
 #[cfg(target_os = "linux")]
 pub mod oom;
+pub mod programs;
 pub mod revocable;
 pub mod tasks;
 #[cfg(target_os = "linux")]

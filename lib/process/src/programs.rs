@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-pub(crate) const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+pub const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A major and a minor version.
 pub type Version = (u32, u32);
@@ -23,6 +23,11 @@ pub fn find(path: &OsStr, program: &str) -> Option<PathBuf> {
     std::env::split_paths(path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
+/// Whether this process's `PATH` has a program.
+pub fn exists(program: &str) -> bool {
+    find(&std::env::var_os("PATH").unwrap_or_default(), program).is_some()
+}
+
 /// Runs a program in `path`, and returns its output or the cause of its failure.
 pub async fn run(path: &OsStr, program: &str, args: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
@@ -31,7 +36,7 @@ pub async fn run(path: &OsStr, program: &str, args: &[&str]) -> Result<String, S
         Ok(Ok(output)) if output.status.success() => {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         }
-        Ok(Ok(output)) => Err(rkube_process::child::failure(&output)),
+        Ok(Ok(output)) => Err(crate::child::failure(&output)),
         Ok(Err(error)) => Err(format!("failed to run {program}: {error}")),
         Err(_) => Err(format!("{program} timed out")),
     }

@@ -10,7 +10,7 @@ use rkube_api::patch::merge;
 use serde_json::{Value, from_value, json};
 
 fn with(mut value: Value, patch: Value) -> Value {
-    merge::apply(&mut value, &patch);
+    merge(&mut value, &patch);
     value
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn write(object: &mut Value, patch: &Value) -> bool {
     if patch.pointer("/metadata/resourceVersion").is_some_and(|named| *named != version) {
         return false;
     }
-    merge::apply(object, patch);
+    merge(object, patch);
     let next = version.as_str().unwrap().parse::<u64>().unwrap() + 1;
     object["metadata"]["resourceVersion"] = next.to_string().into();
     true

@@ -3,7 +3,7 @@
 
 use super::super::access::{get, items, text};
 use super::GROUP;
-use crate::meta::metadata_str;
+use crate::object;
 use serde_json::{Value, json};
 
 /// The names in use in one API group.
@@ -196,5 +196,5 @@ fn is_true(definition: &Value, kind: &str) -> bool {
 
 /// Whether a CRD is established, so that its resources are served.
 pub fn established(definition: &Value) -> bool {
-    is_true(definition, "Established") && !metadata_str(definition, "name").is_empty()
+    is_true(definition, "Established") && !object::name(definition).is_empty()
 }

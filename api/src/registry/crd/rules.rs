@@ -6,7 +6,7 @@ use super::super::{Target, metadata, names as shape};
 use super::names::{APPROVAL_ANNOTATION, established, is_protected};
 use super::{SPEC, columns, conversion, schema_rules, selectable, storage_version};
 use crate::error::FieldError;
-use crate::meta::metadata_str;
+use crate::object;
 use serde_json::Value;
 
 const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
@@ -44,7 +44,7 @@ pub(super) fn validate_update(target: Target, new: &Value, old: &Value) -> Vec<F
 fn name(errors: &mut ErrorList, object: &Value) {
     let spec = &object["spec"];
     let wanted = format!("{}.{}", text(&spec["names"], "plural"), text(spec, "group"));
-    let name = metadata_str(object, "name");
+    let name = object::name(object);
     if name != wanted {
         let metadata = Path::root("metadata");
         let detail = "must be spec.names.plural+\".\"+spec.group";

@@ -13,6 +13,7 @@ use super::{Kind, Subresource};
 use crate::cel;
 use crate::jsonpath::Template;
 use crate::meta::metadata_str;
+use crate::object;
 use crate::schema::structural::{Node, types::schema_of};
 use serde_json::Value;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -114,7 +115,7 @@ impl Shared<'_> {
             describe: None,
             deprecation: warning(group, kind, version),
             custom: Some(Box::new(Custom {
-                definition: metadata_str(self.definition, "name").into(),
+                definition: object::name(self.definition).into(),
                 schema: schema_of(&type_name, &node),
                 declared: declared.clone(),
                 digest: schema_digest(declared),

@@ -6,7 +6,7 @@ use crate::admission::PluginContext;
 use crate::crd::versions;
 use rkube_api::ApiError;
 use rkube_api::cel::policy::{Mutating, Validating};
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::registry::Kind;
 use rkube_api::selector::LabelSelector;
 use rkube_store::{Key, Object, Scope};
@@ -128,7 +128,7 @@ impl Policy {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let kind = &spec["paramKind"];
         Policy {
-            name: metadata_str(object, "name").into(),
+            name: object::name(object).into(),
             matches: Match::parse(&spec["matchConstraints"]),
             expressions: match mutating {
                 true => Expressions::Mutating(Mutating::parse(spec)),
@@ -175,7 +175,7 @@ impl Binding {
         let spec = &object["spec"];
         let actions = spec["validationActions"].as_array().into_iter().flatten();
         let binding = Binding {
-            name: metadata_str(object, "name").into(),
+            name: object::name(object).into(),
             matches: Match::parse(&spec["matchResources"]),
             actions: actions.filter_map(|a| a.as_str().map(str::to_owned)).collect(),
             param: spec["paramRef"].clone(),

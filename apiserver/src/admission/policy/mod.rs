@@ -390,7 +390,7 @@ fn patched(
             match id {
                 Some(id) => structured::merge(types, id, &mut object, &config),
                 // Without a schema, lists are atomic.
-                None => merge::apply(&mut object, &config),
+                None => merge(&mut object, &config),
             }
             Ok(object)
         }

@@ -1,7 +1,7 @@
 //! The default roles and bindings, read from a table: upstream's, and rkube's own for node certificates and history.
 
 use crate::authz::rbac::Rule;
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::registry::rbac::{RBAC, gather};
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ pub fn objects() -> Vec<Value> {
     for _ in 0..AGGREGATION_DEPTH {
         let mut roles: Vec<Value> =
             objects.iter().filter(|object| object["kind"] == "ClusterRole").cloned().collect();
-        roles.sort_by(|a, b| metadata_str(a, "name").cmp(metadata_str(b, "name")));
+        roles.sort_by(|a, b| object::name(a).cmp(object::name(b)));
         for object in &mut objects {
             if let Some(rules) = gather(object, &roles) {
                 object["rules"] = rules;
@@ -161,7 +161,6 @@ fn verbs(words: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::authz::rbac::Rule;
-    use rkube_api::meta::metadata_str;
 
     /// The namespaced resources that the `view` role cannot read. `pods` is the `rkube.dev` resource.
     const HIDDEN_FROM_VIEW: [&str; 7] = [
@@ -177,7 +176,7 @@ mod tests {
     #[test]
     fn view_role_covers_all_namespaced_kinds_that_are_not_hidden() {
         let objects = objects();
-        let view = objects.iter().find(|o| metadata_str(o, "name") == "view").unwrap();
+        let view = objects.iter().find(|o| object::name(o) == "view").unwrap();
         let rules = Rule::parse_all(view);
         let kinds = &rkube_api::registry::builtin().kinds;
         let unseen: Vec<&str> = kinds
@@ -209,7 +208,7 @@ mod tests {
                 || object["rules"].is_array()
                 || object["aggregationRule"].is_object();
             assert!(whole, "{object}");
-            names.push(format!("{} {}", kind.kind, metadata_str(object, "name")));
+            names.push(format!("{} {}", kind.kind, object::name(object)));
         }
         assert!(names.len() > 130, "{}", names.len());
         for binding in objects.iter().filter(|o| !o["roleRef"].is_null()) {
@@ -219,7 +218,7 @@ mod tests {
             assert!(names.contains(&role), "{role}");
             assert!(!binding["subjects"].as_array().unwrap().is_empty());
         }
-        let admin = objects.iter().find(|o| metadata_str(o, "name") == "cluster-admin").unwrap();
+        let admin = objects.iter().find(|o| object::name(o) == "cluster-admin").unwrap();
         assert_eq!(Rule::parse_all(admin), Rule::all());
     }
 }

@@ -7,7 +7,7 @@ use super::{Index, Rule};
 use crate::authz::Attributes;
 use crate::identity::{Identity, MASTERS};
 use rkube_api::ApiError;
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::object::text;
 use rkube_api::registry::Kind;
 use rkube_api::registry::rbac::RBAC;
@@ -34,9 +34,8 @@ pub fn check(
     {
         return Ok(());
     }
-    let name = metadata_str(new, "name");
-    let write =
-        Write { identity, index, others, kind, name, namespace: metadata_str(new, "namespace") };
+    let name = object::name(new);
+    let write = Write { identity, index, others, kind, name, namespace: object::namespace(new) };
     if kind.kind.ends_with("Binding") { write.binding(new) } else { write.role(new, old) }
 }
 

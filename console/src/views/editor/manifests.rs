@@ -152,7 +152,7 @@ mod tests {
         let [warning] = &review.problems[..] else { panic!("{:?}", review.problems) };
         assert!(warning.message.contains("last-applied") && warning.position.unwrap().line == 5);
         assert_eq!(
-            plan::render::lines(&review.report, "default").join("\n"),
+            rkube_kubectl_core::plan_text::lines(&review.report, "default").join("\n"),
             "create namespace/new\ncreate secret/a in new\nchange secret/old\n  data.key: changed\n\n\
              Not simulated:\n  secret/a in new: It was not checked, because namespace/new is new.\n\n\
              Plan: 2 to create, 1 to change."

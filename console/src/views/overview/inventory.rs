@@ -220,8 +220,7 @@ impl Metadata {
         let Some(owner) = self.generate_name.strip_suffix('-').filter(|_| is_generated) else {
             return &self.name;
         };
-        let hash = text(&self.labels["pod-template-hash"]);
-        owner.strip_suffix(hash).and_then(|rest| rest.strip_suffix('-')).unwrap_or(owner)
+        crate::app::deployment_of(owner, &self.labels).unwrap_or(owner)
     }
 }
 

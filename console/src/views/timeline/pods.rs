@@ -133,7 +133,9 @@ fn owner_of(owner: &ObjectRef, pod: &Value, created: Timestamp) -> Option<Object
     let is_schedule =
         |minute: i64| minute.abs_diff(created.as_second() / 60) < MAX_SCHEDULE_DELAY_MINUTES;
     let kind = match owner.kind.as_str() {
-        "ReplicaSet" if pod["metadata"]["labels"]["pod-template-hash"] == suffix => {
+        "ReplicaSet"
+            if crate::app::deployment_of(&owner.name, &pod["metadata"]["labels"]).is_some() =>
+        {
             kinds::DEPLOYMENT
         }
         "Job" if suffix.parse().is_ok_and(is_schedule) => kinds::CRON_JOB,

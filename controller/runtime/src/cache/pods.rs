@@ -229,7 +229,7 @@ mod tests {
                     "containers": [{"name": "c", "env": [{"name": name}], "args": ["x"]}]},
                 "status": {"phase": "Running", "conditions": [{"type": "Initialized", "status": "True"}]},
             });
-            merge::apply(&mut pod, &more);
+            merge(&mut pod, &more);
             read_and_compare(pod)
         };
         let share =
@@ -270,12 +270,12 @@ mod tests {
         let stay = |of_pod: Value, of_container: Value| {
             let mut status = json!({"name": "c", "image": "i", "allocatedResources": {"cpu": "1"},
                 "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}});
-            merge::apply(&mut status, &of_container);
+            merge(&mut status, &of_container);
             let mut pod = json!({
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]},
                 "status": {"phase": "Running", "containerStatuses": [status]},
             });
-            merge::apply(&mut pod, &of_pod);
+            merge(&mut pod, &of_pod);
             read_and_compare(pod).status.unwrap().container_statuses.is_some()
         };
         assert!(!stay(json!({}), json!({})));

@@ -1,5 +1,6 @@
 //! Creates one object that was built from flags, or prints it in a dry run.
 
+use rkube_api::object;
 use rkube_kubectl_core::annotation::modified;
 use rkube_kubectl_core::change::{ChangeFlags, DryRun, ValidateFlag};
 use rkube_kubectl_core::client::query;
@@ -70,6 +71,6 @@ pub async fn send(
         created = response.map_err(|e| resource::no_such_type(e, &info.resource))?;
     }
     // With `generateName`, the name is known only from the response.
-    info.name = rkube_api::meta::metadata_str(&created, "name").to_owned();
+    info.name = object::name(&created).to_owned();
     change.report(ctx, &info, &created, "created")
 }

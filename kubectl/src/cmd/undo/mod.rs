@@ -8,6 +8,7 @@ mod restore;
 use super::history::{one_object, seconds};
 use restore::Restored;
 use rkube_api::meta::{metadata_str, str_at};
+use rkube_api::object;
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::annotation::CONFLICT_RETRIES;
 use rkube_kubectl_core::at;
@@ -308,7 +309,7 @@ impl Undo<'_> {
         let why = match (&self.live, change.operation) {
             (None, Operation::Delete) => return Ok(change),
             (None, _) => format!("the history lacks its deletion. {choose}"),
-            (Some(live), _) if metadata_str(live, "uid") != change.object.uid => {
+            (Some(live), _) if object::uid(live) != change.object.uid => {
                 format!("the last change by a user was to an earlier object of that name. {choose}")
             }
             (Some(live), _)

@@ -2,7 +2,7 @@
 
 use super::{Step, Undo, claim, restore};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::meta::metadata_str;
+use rkube_api::object;
 use rkube_api::object::{condition, controller, is_finished, is_terminating, list};
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::error::Result;
@@ -38,7 +38,7 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
             if is_derived(&object) {
                 continue;
             }
-            let name = metadata_str(&object, "name").to_owned();
+            let name = object::name(&object).to_owned();
             let info = Info {
                 resource: resource.clone(),
                 name,
@@ -95,7 +95,7 @@ async fn deletion_time(undo: &Undo<'_>) -> Result<Timestamp> {
 
 /// Whether a controller creates the object again, or it was already being deleted.
 fn is_derived(object: &Value) -> bool {
-    let name = metadata_str(object, "name");
+    let name = object::name(object);
     match object["kind"].as_str().filter(|_| object["apiVersion"] == "v1") {
         _ if is_terminating(object) => true,
         // A StatefulSet may own its claims, but would create empty ones.

@@ -2,6 +2,7 @@
 
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::meta::{metadata_str, str_at};
+use rkube_api::object;
 use rkube_api::object::{controller, list};
 use rkube_kubectl_core::edit::{BOUND_BY_CONTROLLER, without_server_fields};
 use rkube_kubectl_core::threeway;
@@ -92,7 +93,7 @@ pub fn revert(live: &Value, before: &Value, after: &Value) -> Restored {
 ///
 /// Why the result would discard a later change.
 pub fn revert_earlier(live: &Value, before: &Value, after: &Value) -> Result<Restored, String> {
-    if metadata_str(live, "uid") != metadata_str(after, "uid") {
+    if object::uid(live) != object::uid(after) {
         return Err("changed an earlier object of that name. Use --to".into());
     }
     let [mut before, mut after, present] = [before, after, live].map(specified);
@@ -247,7 +248,7 @@ pub fn earlier_managers(earlier: &Value, written: &Value) -> Option<Value> {
 
 /// Whether two versions are of the same object and differ only in what controllers report.
 pub fn is_same_intent(a: &Value, b: &Value) -> bool {
-    metadata_str(a, "uid") == metadata_str(b, "uid")
+    object::uid(a) == object::uid(b)
         && a.get("data") == b.get("data")
         && metadata_str(b, "deletionTimestamp").is_empty()
         && specified(a) == specified(b)

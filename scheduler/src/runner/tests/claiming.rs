@@ -60,7 +60,7 @@ impl Storage {
             }
             _ => {}
         }
-        merge::apply(object, &patch);
+        merge(object, &patch);
         renew(object);
         (!matches!(fault, Some(WriteFault::Unseen))).then(|| (200, object.clone()))
     }
@@ -69,7 +69,7 @@ impl Storage {
     fn write(&self, name: &str, change: Value) {
         let mut live = self.live.lock();
         let object = live.entry(name.into()).or_insert(json!({}));
-        merge::apply(object, &change);
+        merge(object, &change);
         renew(object);
         drop(live);
         self.show(name);

@@ -98,7 +98,7 @@ fn node_conditions_are_reported_with_their_remedy() {
 fn claim(patch: Value, others: &[Value]) -> Report {
     let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "status": {"phase": "Pending"},
         "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}});
-    rkube_api::patch::merge::apply(&mut claim, &patch);
+    rkube_api::patch::merge(&mut claim, &patch);
     let class = |name: &str, provisioner: &str, mode: &str| json!({"kind": "StorageClass", "metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode});
     let classes = [
         class("local", "local.rkube.io", "WaitForFirstConsumer"),

@@ -9,7 +9,7 @@ use rkube_api::patch::merge;
 use serde_json::{Value, json};
 
 fn patched(mut object: Value, patch: Value) -> Value {
-    merge::apply(&mut object, &patch);
+    merge(&mut object, &patch);
     object
 }
 
