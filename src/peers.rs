@@ -21,21 +21,21 @@ impl PeerStatuses for PeerClient {
         &self,
         members: Vec<Member>,
         timeout: Duration,
-    ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>> {
+    ) -> BoxFuture<'static, Vec<anyhow::Result<PeerStatus>>> {
         let peers = self.0.clone();
         async move {
             let responses = peers.statuses(&members, timeout).await;
             responses
                 .into_iter()
-                .map(|(_, response)| response.map(to_api_status).map_err(|e| e.to_string()))
+                .map(|(_, response)| response.map(to_api_status).map_err(anyhow::Error::msg))
                 .collect()
         }
         .boxed()
     }
 
-    fn drain(&self, member: Member) -> BoxFuture<'static, Result<(), String>> {
+    fn drain(&self, member: Member) -> BoxFuture<'static, anyhow::Result<()>> {
         let peers = self.0.clone();
-        async move { peers.drain(&member).await.map_err(|e| e.to_string()) }.boxed()
+        async move { peers.drain(&member).await.map_err(anyhow::Error::msg) }.boxed()
     }
 }
 

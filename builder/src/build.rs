@@ -144,7 +144,7 @@ impl Build {
 
     async fn resolve(&self, name: &ImageName) -> Result<(Image, Descriptor, Layers)> {
         let image = self.progress.until_cancelled(self.node.resolve(&name.reference)).await?;
-        let image = image.map_err(anyhow::Error::msg)?;
+        let image = image?;
         let config: Image = serde_json::from_slice(&image.config)
             .context("the image has an invalid configuration")?;
         let found = config.platform();
@@ -272,7 +272,7 @@ impl Build {
             store.write_document(oci::CONFIG, content.into(), labels).await?;
             descriptor = store.write_manifest(&manifest).await?;
         }
-        self.node.register(&descriptor).await.map_err(anyhow::Error::msg)?;
+        self.node.register(&descriptor).await?;
         let size = layers.blobs.iter().map(|blob| blob.size).sum();
         Ok(Built { digest: descriptor.digest, id: manifest.config.digest, size, config })
     }

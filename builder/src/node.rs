@@ -1,5 +1,6 @@
 //! What a build needs from the node's agent.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use async_trait::async_trait;
 use rkube_cri::Store;
 use rkube_cri::config::{LinuxContainerConfig, PodSandboxConfig};
@@ -11,20 +12,15 @@ use std::path::PathBuf;
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// Finds or pulls an image, and unpacks it.
-    async fn resolve(&self, reference: &str) -> Result<PlatformImage, String>;
+    async fn resolve(&self, reference: &str) -> Result<PlatformImage>;
     /// Downloads a layer of an image into `store`.
-    async fn fetch_layer(
-        &self,
-        reference: &str,
-        layer: &Descriptor,
-        store: &Store,
-    ) -> Result<(), String>;
+    async fn fetch_layer(&self, reference: &str, layer: &Descriptor, store: &Store) -> Result<()>;
     /// Whether the node is known to have the image with this manifest.
     async fn is_registered(&self, manifest: &Descriptor) -> bool;
     /// Turns a stored manifest into an image, or renews the time for which the node keeps it unpublished.
-    async fn register(&self, manifest: &Descriptor) -> Result<(), String>;
+    async fn register(&self, manifest: &Descriptor) -> Result<()>;
     /// Starts a sandbox in the pod network or in the node's.
-    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox, String>;
+    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox>;
     /// Removes a sandbox with its containers.
     async fn remove_sandbox(&self, sandbox: Sandbox);
 }

@@ -2,6 +2,7 @@
 
 use crate::context::Context;
 use crate::pod::build_sandbox;
+use anyhow::{Context as _, Result, anyhow, bail};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::images::{PullPolicy, copy_name, registry};
@@ -25,7 +26,7 @@ pub struct BuildNode {
 impl BuildNode {
     /// # Errors
     /// An extra host is malformed.
-    pub fn new(context: Arc<Context>, request: &BuildRequest) -> Result<Self, String> {
+    pub fn new(context: Arc<Context>, request: &BuildRequest) -> Result<Self> {
         Ok(Self {
             context,
             pod: build_sandbox::template(&request.extra_hosts)?,
@@ -46,44 +47,36 @@ impl BuildNode {
 
 #[async_trait]
 impl Node for BuildNode {
-    async fn resolve(&self, reference: &str) -> Result<PlatformImage, String> {
+    async fn resolve(&self, reference: &str) -> Result<PlatformImage> {
         let auth = Vec::from_iter(self.auth(reference));
         let resolved = self.context.images.resolve(reference, self.policy, auth).await?;
         resolved
             .map(|resolved| resolved.image)
-            .ok_or_else(|| format!("the node lacks the image {reference}"))
+            .with_context(|| format!("the node lacks the image {reference}"))
     }
 
-    async fn fetch_layer(
-        &self,
-        reference: &str,
-        layer: &Descriptor,
-        store: &Store,
-    ) -> Result<(), String> {
+    async fn fetch_layer(&self, reference: &str, layer: &Descriptor, store: &Store) -> Result<()> {
         let auth = self.auth(reference).unwrap_or_default();
         let mut registry =
-            self.context.images.repository(reference, auth).map_err(|error| error.0)?;
-        let content = registry.get_blob(&layer.digest).await.map_err(|error| error.0)?;
+            self.context.images.repository(reference, auth).map_err(|error| anyhow!(error.0))?;
+        let content = registry.get_blob(&layer.digest).await.map_err(|error| anyhow!(error.0))?;
         let written = store.write_blob(content, Some(layer), Map::new()).await;
-        written.map(drop).map_err(|error| error.to_string())
+        written?;
+        Ok(())
     }
 
     async fn is_registered(&self, manifest: &Descriptor) -> bool {
         matches!(self.context.images.store.image(&copy_name(&manifest.digest)).await, Ok(Some(_)))
     }
 
-    async fn register(&self, manifest: &Descriptor) -> Result<(), String> {
+    async fn register(&self, manifest: &Descriptor) -> Result<()> {
         let (images, name) = (&self.context.images, copy_name(&manifest.digest));
-        images
-            .store
-            .put_image(&name, manifest, Map::new())
-            .await
-            .map_err(|error| error.to_string())?;
+        images.store.put_image(&name, manifest, Map::new()).await?;
         images.mark_changed();
         Ok(())
     }
 
-    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox, String> {
+    async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox> {
         build_sandbox::start(&self.context, self.pod.clone(), host_network).await
     }
 

@@ -16,6 +16,7 @@ pub use usage::{Limits, MemoryPeak, Usage};
 use crate::pod::resize;
 use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
 use crate::processes;
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -59,27 +60,30 @@ impl Cgroups {
     }
 
     /// Checks that the kernel provides the controllers that containers need. The error states the cause and the remedy.
-    pub fn check_controllers(&self) -> Result<(), String> {
+    pub fn check_controllers(&self) -> Result<()> {
         if self.roots().next().is_none() {
-            return Err("no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup \
+            bail!(
+                "no cgroup file system is mounted; mount cgroup2 at /sys/fs/cgroup \
                         and restart rkube"
-                .into());
+            );
         }
         let v2 = self.v2_controllers();
         let has = |name| {
             self.v1_dir(name, "").is_some() || v2.split_whitespace().any(|other| other == name)
         };
         if !has("memory") {
-            return Err("the memory cgroup controller is not enabled; add \
+            bail!(
+                "the memory cgroup controller is not enabled; add \
                         \"cgroup_enable=memory cgroup_memory=1\" to the kernel command line \
                         (/boot/firmware/cmdline.txt on Raspberry Pi OS) and reboot"
-                .into());
+            );
         }
         if !has("cpu") {
-            return Err("the cpu cgroup controller is not enabled; remove \"cgroup_disable=cpu\" \
+            bail!(
+                "the cpu cgroup controller is not enabled; remove \"cgroup_disable=cpu\" \
                         from the kernel command line, or delegate the controller to the container \
                         in which rkube runs"
-                .into());
+            );
         }
         Ok(())
     }
@@ -306,6 +310,7 @@ fn remove_tree(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn hybrid_mounts_are_parsed() {
@@ -386,12 +391,12 @@ mod tests {
             let mounts = format!("{v1}\ncgroup2 {} cgroup2 rw 0 0", root.path().display());
             Cgroups::parse(&mounts).check_controllers()
         };
-        assert_eq!(check("", "cpuset cpu io memory pids\n"), Ok(()));
-        assert_eq!(check("cgroup /c cgroup rw,cpu,memory 0 0", ""), Ok(()));
-        assert_eq!(check("cgroup /c cgroup rw,net_cls 0 0", "cpu memory\n"), Ok(()));
-        assert!(check("", "cpuset cpu io pids\n").unwrap_err().contains("cgroup_enable=memory"));
-        assert!(check("cgroup /c cgroup rw,cpu 0 0", "").unwrap_err().contains("memory cgroup"));
-        assert!(check("", "cpuset memory\n").unwrap_err().starts_with("the cpu cgroup"));
-        assert!(Cgroups::default().check_controllers().unwrap_err().starts_with("no cgroup"));
+        check("", "cpuset cpu io memory pids\n").unwrap();
+        check("cgroup /c cgroup rw,cpu,memory 0 0", "").unwrap();
+        check("cgroup /c cgroup rw,net_cls 0 0", "cpu memory\n").unwrap();
+        assert!(check("", "cpuset cpu io pids\n").error_text().contains("cgroup_enable=memory"));
+        assert!(check("cgroup /c cgroup rw,cpu 0 0", "").error_text().contains("memory cgroup"));
+        assert!(check("", "cpuset memory\n").error_text().starts_with("the cpu cgroup"));
+        assert!(Cgroups::default().check_controllers().error_text().starts_with("no cgroup"));
     }
 }

@@ -21,6 +21,7 @@ use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
 use crate::starts::Starts;
 use crate::user_namespaces::UserNamespaces;
+use anyhow::{Context as _, Result, anyhow, bail};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;
@@ -39,14 +40,14 @@ use tokio::sync::watch;
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
     /// Registers a pod's IPs and maps these host ports to it, replacing its previous ones.
-    async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<(), String>;
+    async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<()>;
     /// Returns once network policies are enforced for the pod's ingress and egress.
-    async fn guard(&self, pod_uid: &str) -> Result<(), String>;
+    async fn guard(&self, pod_uid: &str) -> Result<()>;
     /// Unregisters the pod and removes its host ports.
-    async fn clear(&self, pod_uid: &str) -> Result<(), String>;
+    async fn clear(&self, pod_uid: &str) -> Result<()>;
     /// Starts the pod's embedded DNS server, unless it already runs in that network namespace.
-    async fn serve_dns(&self, _pod_uid: &str, _settings: embedded::Settings) -> Result<(), String> {
-        Err("this node has no pod network".into())
+    async fn serve_dns(&self, _pod_uid: &str, _settings: embedded::Settings) -> Result<()> {
+        Err(anyhow!("this node has no pod network"))
     }
     /// Stops the pod's embedded DNS server, if it has one.
     fn stop_dns(&self, _pod_uid: &str) {}
@@ -65,20 +66,15 @@ pub struct NoPodNetwork;
 
 #[async_trait]
 impl PodNetwork for NoPodNetwork {
-    async fn set(
-        &self,
-        _pod: &Pod,
-        _ips: &[IpAddr],
-        _ports: Vec<PortMapping>,
-    ) -> Result<(), String> {
+    async fn set(&self, _pod: &Pod, _ips: &[IpAddr], _ports: Vec<PortMapping>) -> Result<()> {
         Ok(())
     }
 
-    async fn guard(&self, _uid: &str) -> Result<(), String> {
+    async fn guard(&self, _uid: &str) -> Result<()> {
         Ok(())
     }
 
-    async fn clear(&self, _uid: &str) -> Result<(), String> {
+    async fn clear(&self, _uid: &str) -> Result<()> {
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! within one label; the path is a prefix of the image's path. All matching entries are tried: longer paths first, then
 //! exact hosts before patterns.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
@@ -58,13 +59,13 @@ struct Entry {
 ///
 /// # Errors
 /// Names the part that cannot be parsed.
-pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
+pub fn read(secret: &Secret) -> Result<Vec<Credential>> {
     let get = |key: &str| secret.data.as_ref()?.get(key).filter(|bytes| !bytes.0.is_empty());
     let entries = match (get(".dockerconfigjson"), get(".dockercfg")) {
         (Some(json), _) => serde_json::from_slice(&json.0).map(|config: Config| config.auths),
         (None, Some(json)) => serde_json::from_slice(&json.0),
         (None, None) => {
-            return Err("the secret has neither .dockerconfigjson nor .dockercfg".to_owned());
+            bail!("the secret has neither .dockerconfigjson nor .dockercfg");
         }
     };
     from_entries(entries)
@@ -74,17 +75,14 @@ pub fn read(secret: &Secret) -> Result<Vec<Credential>, String> {
 ///
 /// # Errors
 /// Names the part that cannot be parsed.
-pub fn parse(config: &str) -> Result<Vec<Credential>, String> {
+pub fn parse(config: &str) -> Result<Vec<Credential>> {
     from_entries(serde_json::from_str(config).map(|config: Config| config.auths))
 }
 
-fn from_entries(
-    entries: serde_json::Result<BTreeMap<String, Entry>>,
-) -> Result<Vec<Credential>, String> {
-    let entries = entries.map_err(|error| error.to_string())?;
+fn from_entries(entries: serde_json::Result<BTreeMap<String, Entry>>) -> Result<Vec<Credential>> {
+    let entries = entries?;
     let credential = |(key, entry): (String, Entry)| {
-        let auth =
-            auth_of(entry).map_err(|why| format!("invalid auth for registry {key:?}: {why}"))?;
+        let auth = auth_of(entry).with_context(|| format!("invalid auth for registry {key:?}"))?;
         Ok(Credential { location: entry_location(&key), auth })
     };
     entries.into_iter().map(credential).collect()
@@ -149,12 +147,12 @@ fn image_location(image: &str) -> RegistryLocation {
 }
 
 /// `server_address` stays empty: it is optional, and containerd would require a scheme in it.
-fn auth_of(entry: Entry) -> Result<AuthConfig, &'static str> {
+fn auth_of(entry: Entry) -> Result<AuthConfig> {
     let Entry { mut username, mut password, auth, identity_token } = entry;
     if !auth.trim().is_empty() {
         let decoded = BASE64.decode(auth.trim()).ok().and_then(|text| String::from_utf8(text).ok());
         let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
-        let (user, secret) = pair.ok_or("expected base64-encoded USER:PASSWORD")?;
+        let (user, secret) = pair.context("expected base64-encoded USER:PASSWORD")?;
         (username, password) = (user.to_owned(), secret.to_owned());
     }
     Ok(AuthConfig { username, password, identity_token, ..AuthConfig::default() })
@@ -164,6 +162,7 @@ fn auth_of(entry: Entry) -> Result<AuthConfig, &'static str> {
 mod tests {
     use super::*;
     use k8s_openapi::ByteString;
+    use rkube_testing::ErrorText;
     use serde_json::{Value, json};
 
     fn secret(key: &str, config: &Value) -> Secret {
@@ -242,12 +241,12 @@ mod tests {
     #[test]
     fn invalid_secrets_are_reported_with_the_cause() {
         let bad = json!({"auths": {"reg.x": {"auth": "nonsense"}}});
-        let error = read(&secret(".dockerconfigjson", &bad)).unwrap_err();
+        let error = read(&secret(".dockerconfigjson", &bad)).error_text();
         assert_eq!(
             error,
             "invalid auth for registry \"reg.x\": expected base64-encoded USER:PASSWORD"
         );
         assert!(read(&secret(".dockercfg", &json!([]))).is_err());
-        assert!(read(&Secret::default()).unwrap_err().contains(".dockerconfigjson"));
+        assert!(read(&Secret::default()).error_text().contains(".dockerconfigjson"));
     }
 }

@@ -1,5 +1,6 @@
 //! Reads and removes directories and small state files.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
@@ -32,7 +33,7 @@ fn is_missing(error: &io::Error) -> bool {
 ///
 /// # Errors
 /// The path and the cause.
-pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Option<T>, String> {
+pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Option<T>> {
     let parse = |text: Vec<u8>| {
         let content: Value = serde_json::from_slice(&text)?;
         let version = &content["version"];
@@ -47,6 +48,6 @@ pub fn read_versioned<T: DeserializeOwned>(file: &Path, known: u32) -> Result<Op
     match fs::read(file).and_then(parse) {
         Ok(content) => Ok(Some(content)),
         Err(error) if is_missing(&error) => Ok(None),
-        Err(error) => Err(format!("{}: {error}", file.display())),
+        Err(error) => Err(anyhow!("{}: {error}", file.display())),
     }
 }

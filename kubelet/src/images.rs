@@ -11,6 +11,7 @@ use crate::pod::mounted;
 use crate::push::{Registry, hosts};
 use crate::recorder::Recorder;
 use crate::sharing::{self, SharedImage, Sharing};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::{Client, ResourceExt};
 use rkube_api::images::{
@@ -175,7 +176,7 @@ impl Images {
         name: &str,
         policy: PullPolicy,
         credentials: Vec<AuthConfig>,
-    ) -> Result<Option<Resolved>, String> {
+    ) -> Result<Option<Resolved>> {
         let resolve = async {
             if policy != PullPolicy::Always || is_shared_reference(name) {
                 if let Some(shared) = self.sharing.find_latest(name).await? {
@@ -200,7 +201,7 @@ impl Images {
             let removed = || sharing::Error("the image was removed after its pull".to_owned());
             self.present(name).await?.ok_or_else(removed).map(Some)
         };
-        resolve.await.map_err(|error| format!("failed to get the image {name}: {error}"))
+        resolve.await.with_context(|| format!("failed to get the image {name}"))
     }
 
     /// An image that was pulled, or loaded without being shared.
@@ -312,11 +313,11 @@ impl Images {
         let mut found = Vec::new();
         for name in names {
             let secret = self.objects.secret(&namespace, &name).await;
-            match secret.map_err(|error| error.to_string()).and_then(|s| credentials::read(&s)) {
+            match secret.map_err(anyhow::Error::from).and_then(|s| credentials::read(&s)) {
                 Ok(credentials) => found.extend(credentials),
                 Err(error) => {
                     let message = format!(
-                        "Unable to retrieve some image pull secrets ({name}); attempting to pull the image may not succeed: {error}"
+                        "Unable to retrieve some image pull secrets ({name}); attempting to pull the image may not succeed: {error:#}"
                     );
                     self.recorder.pod(
                         pod,

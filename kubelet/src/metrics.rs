@@ -102,7 +102,7 @@ impl ProbeResults {
     pub fn count(&self, uid: &str, container: &str, kind: Kind, result: &Result<Success, Failure>) {
         let result = match result {
             Ok(_) => "successful",
-            Err(Failure::Failed(_)) => "failed",
+            Err(Failure::Failed(_) | Failure::Refused(_)) => "failed",
             Err(Failure::Unable(_) | Failure::Unanswered(_)) => "unknown",
         };
         let (mut pods, key) = (self.0.lock(), (container.to_owned(), kind, result));

@@ -36,11 +36,11 @@ pub enum ObjectError {
     #[error("{0} not found")]
     NotFound(String),
     /// The request failed.
-    #[error("{what}: {}", error_message(source))]
+    #[error("{what}: {}", error_message(cause))]
     Api {
         /// The object's kind and name.
         what: String,
-        source: Box<kube::Error>,
+        cause: Box<kube::Error>,
     },
 }
 
@@ -284,7 +284,7 @@ fn failed(what: &str, name: &str, error: kube::Error) -> ObjectError {
     let what = format!("{what} \"{name}\"");
     match &error {
         kube::Error::Api(status) if status.code == 404 => ObjectError::NotFound(what),
-        _ => ObjectError::Api { what, source: Box::new(error) },
+        _ => ObjectError::Api { what, cause: Box::new(error) },
     }
 }
 

@@ -4,6 +4,7 @@
 //! containerd creates a container with the runtime of its sandbox, so a pod keeps its runtime when the choice changes.
 
 use crate::cgroup::Cgroups;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_process::programs::{self, RUN_TIMEOUT, Version, parse_version};
 use serde_json::json;
 use std::ffi::OsStr;
@@ -55,54 +56,51 @@ impl OciRuntime {
     ///
     /// # Errors
     /// The setting requires crun, which cannot be used. The error states the cause and the remedy.
-    pub async fn choose(
-        self,
-        crun: impl Future<Output = Result<PathBuf, String>>,
-    ) -> Result<Choice, String> {
+    pub async fn choose(self, crun: impl Future<Output = Result<PathBuf>>) -> Result<Choice> {
         if self == Self::Runc {
             return Ok(Choice::Runc("--oci-runtime=runc is set".into()));
         }
         match crun.await {
             Ok(file) => Ok(Choice::Crun(file)),
-            Err(cause) if self == Self::Auto => Ok(Choice::Runc(cause)),
-            Err(cause) => Err(format!(
-                "--oci-runtime=crun cannot be applied: {cause}; correct that, or remove the setting"
+            Err(cause) if self == Self::Auto => Ok(Choice::Runc(format!("{cause:#}"))),
+            Err(cause) => Err(anyhow!(
+                "--oci-runtime=crun cannot be applied: {cause:#}; correct that, or remove the setting"
             )),
         }
     }
 }
 
 /// The file of the crun in `path`, if its release and build suit the containerd there. Otherwise the reason.
-pub async fn find_crun(path: &OsStr) -> Result<PathBuf, String> {
-    let file = programs::find(path, "crun").ok_or("crun is not in PATH")?;
+pub async fn find_crun(path: &OsStr) -> Result<PathBuf> {
+    let file = programs::find(path, "crun").context("crun is not in PATH")?;
     let about = async |program| {
         let output = programs::run(path, program, &["--version"]).await;
-        output.map_err(|error| format!("`{program} --version` failed: {error}"))
+        output.with_context(|| format!("`{program} --version` failed"))
     };
     let (crun, containerd) = tokio::try_join!(about("crun"), about("containerd"))?;
     check_release(&crun, &containerd)?;
-    std::path::absolute(file).map_err(|error| format!("failed to locate crun: {error}"))
+    std::path::absolute(file).context("failed to locate crun")
 }
 
 /// Checks crun by the output of `--version` of both programs.
-fn check_release(crun: &str, containerd: &str) -> Result<(), String> {
+fn check_release(crun: &str, containerd: &str) -> Result<()> {
     let version = |output: &str| output.split_whitespace().find_map(parse_version);
     let (major, minor) = match version(containerd) {
         Some((1, ..=6)) => MIN_CRUN,
         _ => MIN_CRUN_AFTER_CONTAINERD_1_6,
     };
     if version(crun) < Some((major, minor)) {
-        return Err(format!("this containerd needs crun {major}.{minor} or later"));
+        bail!("this containerd needs crun {major}.{minor} or later");
     }
     // Such a build would not confine containers as their pods specify.
     match ["+SECCOMP", "+CAP"].into_iter().find(|feature| !crun.contains(feature)) {
-        Some(feature) => Err(format!("crun was built without {feature}")),
+        Some(feature) => Err(anyhow!("crun was built without {feature}")),
         None => Ok(()),
     }
 }
 
 /// Creates and deletes a container with `crun`, in the temporary directory `dir` and a cgroup below `cgroup_root`.
-pub async fn try_crun(crun: &Path, dir: &Path, cgroup_root: &str) -> Result<(), String> {
+pub async fn try_crun(crun: &Path, dir: &Path, cgroup_root: &str) -> Result<()> {
     let cgroups = Cgroups::detect();
     cgroups.vacate_root()?;
     let cgroup = format!("{}/{TRIAL}", cgroup_root.trim_end_matches('/'));
@@ -114,7 +112,7 @@ pub async fn try_crun(crun: &Path, dir: &Path, cgroup_root: &str) -> Result<(), 
         create(crun, dir).await
     };
     let created = created.await;
-    created.and(remove()).map_err(|error| format!("crun failed to create a container: {error}"))
+    created.and(remove()).context("crun failed to create a container")
 }
 
 /// Writes a container that uses what differs between hosts: namespaces, mounts, a limit and device rules.
@@ -156,16 +154,20 @@ async fn create(crun: &Path, dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[tokio::test]
     async fn auto_falls_back_to_runc_and_a_forced_crun_fails() {
         let works = || async { Ok(PathBuf::from("/bin/crun")) };
-        let fails = || async { Err("it is broken".to_owned()) };
+        let fails = || async { Err(anyhow!("it is broken")) };
         for setting in [OciRuntime::Auto, OciRuntime::Crun] {
-            assert_eq!(setting.choose(works()).await, Ok(Choice::Crun("/bin/crun".into())));
+            assert_eq!(setting.choose(works()).await.unwrap(), Choice::Crun("/bin/crun".into()));
         }
-        assert_eq!(OciRuntime::Auto.choose(fails()).await, Ok(Choice::Runc("it is broken".into())));
-        let error = OciRuntime::Crun.choose(fails()).await.unwrap_err();
+        assert_eq!(
+            OciRuntime::Auto.choose(fails()).await.unwrap(),
+            Choice::Runc("it is broken".into())
+        );
+        let error = OciRuntime::Crun.choose(fails()).await.error_text();
         assert!(
             error.starts_with("--oci-runtime=crun cannot be applied: it is broken;"),
             "{error}"
@@ -189,13 +191,17 @@ mod tests {
                 &format!("crun version {crun}\nspec: 1.0.0\n{features}\n"),
                 &format!("containerd github.com/containerd/containerd/v2 {containerd}"),
             );
-            assert_eq!(checked.err().as_deref(), error, "crun {crun}, containerd {containerd}");
+            assert_eq!(
+                checked.err().map(|error| error.to_string()).as_deref(),
+                error,
+                "crun {crun}, containerd {containerd}"
+            );
         }
     }
 
     #[tokio::test]
     async fn missing_crun_is_the_reason() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(find_crun(dir.path().as_os_str()).await, Err("crun is not in PATH".into()));
+        assert_eq!(find_crun(dir.path().as_os_str()).await.error_text(), "crun is not in PATH");
     }
 }

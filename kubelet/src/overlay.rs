@@ -1,5 +1,6 @@
 //! Determines whether overlayfs works in a directory, by mounting one.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs::{self, File};
@@ -12,7 +13,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// The kernel lacks overlayfs, or this process may not mount it. The error states the cause and the remedy.
-pub fn is_supported_in(dir: &Path) -> Result<bool, String> {
+pub fn is_supported_in(dir: &Path) -> Result<bool> {
     let probe = dir.join("overlay-probe");
     let mounted = mount_in(&probe);
     let _ = umount2(&probe.join("merged"), MntFlags::MNT_DETACH);
@@ -24,7 +25,7 @@ pub fn is_supported_in(dir: &Path) -> Result<bool, String> {
         Some(Errno::EPERM) => "; run rkube as root on the host or in a privileged container",
         _ => "",
     };
-    Err(format!("failed to mount an overlay in {}: {error}{remedy}", dir.display()))
+    Err(anyhow!("failed to mount an overlay in {}: {error}{remedy}", dir.display()))
 }
 
 fn mount_in(probe: &Path) -> io::Result<()> {

@@ -4,6 +4,7 @@ use crate::calls::await_response;
 use crate::context::Context;
 use crate::csi::{self, Failure};
 use crate::inotify::DirWatcher;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cri::channel;
 use rkube_proto::plugins::registration_client::RegistrationClient;
 use rkube_proto::plugins::{InfoRequest, PluginInfo, RegistrationStatus};
@@ -74,27 +75,26 @@ async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible
 async fn register_with_retries(context: Arc<Context>, socket: PathBuf) {
     let mut delay = INITIAL_RETRY_DELAY;
     while let Err(error) = register(&context, &socket).await {
-        tracing::warn!(error, socket = %socket.display(), "failed to register plugin, will retry");
+        tracing::warn!(error = format!("{error:#}"), socket = %socket.display(), "failed to register plugin, will retry");
         tokio::time::sleep(delay).await;
         delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 
 /// Queries the plugin's info, installs the plugin and notifies it of the result.
-async fn register(context: &Context, socket: &Path) -> Result<(), String> {
+async fn register(context: &Context, socket: &Path) -> Result<()> {
     let mut plugin = RegistrationClient::new(channel(socket.to_owned()));
-    let info = await_response("GetInfo", plugin.get_info(InfoRequest {})).await;
-    let info = info.map_err(|error| error.to_string())?;
+    let info = await_response("GetInfo", plugin.get_info(InfoRequest {})).await?;
     let outcome = install(context, socket, &info).await;
     let error = match &outcome {
         Ok(()) => String::new(),
-        Err(Failure::Retryable(why)) => return Err(why.clone()),
+        Err(Failure::Retryable(why)) => bail!("{why}"),
         Err(Failure::Rejected(why)) => why.clone(),
     };
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error: error.clone() };
     let notified =
         await_response("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
-    notified.map_err(|error| error.to_string())?;
+    notified?;
     // A rejected plugin is not retried: it fixes the problem itself and creates a new socket.
     match outcome {
         Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "plugin registered"),
@@ -109,14 +109,19 @@ async fn register(context: &Context, socket: &Path) -> Result<(), String> {
 
 async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<(), Failure> {
     let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
-    match Kind::parse(&info.r#type).map_err(Failure::Rejected)? {
+    match Kind::parse(&info.r#type).map_err(|error| Failure::Rejected(format!("{error:#}")))? {
         Kind::Storage => csi::install(&context.csi, socket, endpoint, info).await,
-        Kind::Claims => {
-            context.dra.drivers.register(socket, endpoint, info).map_err(Failure::Rejected)
-        }
+        Kind::Claims => context
+            .dra
+            .drivers
+            .register(socket, endpoint, info)
+            .map_err(|error| Failure::Rejected(format!("{error:#}"))),
         Kind::Devices => {
             let versions = &info.supported_versions;
-            context.devices.register(&info.name, versions, endpoint).map_err(Failure::Rejected)
+            context
+                .devices
+                .register(&info.name, versions, endpoint)
+                .map_err(|error| Failure::Rejected(format!("{error:#}")))
         }
     }
 }
@@ -129,12 +134,12 @@ enum Kind {
 }
 
 impl Kind {
-    fn parse(name: &str) -> Result<Self, String> {
+    fn parse(name: &str) -> Result<Self> {
         match name {
             "CSIPlugin" => Ok(Kind::Storage),
             "DevicePlugin" => Ok(Kind::Devices),
             "DRAPlugin" => Ok(Kind::Claims),
-            other => Err(format!(
+            other => Err(anyhow!(
                 "unsupported plugin type {other:?}; supported types are CSIPlugin, DevicePlugin and DRAPlugin"
             )),
         }
@@ -144,10 +149,11 @@ impl Kind {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn unsupported_plugin_type_is_rejected_by_name() {
         let why = "unsupported plugin type \"Other\"; supported types are CSIPlugin, DevicePlugin and DRAPlugin";
-        assert_eq!(Kind::parse("Other").err().as_deref(), Some(why));
+        assert_eq!(Kind::parse("Other").error_text(), why);
     }
 }

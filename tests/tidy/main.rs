@@ -332,7 +332,7 @@ fn product_sources() -> impl Iterator<Item = (PathBuf, String)> {
     all_sources().into_iter().filter_map(|path| {
         let relative = path.strip_prefix(root()).unwrap().to_owned();
         let is_test = |part: &str| {
-            ["tests", "testing", "sim", "fuzz"]
+            ["tests", "testing", "sim", "fuzz", "fuzzing"]
                 .iter()
                 .any(|word| part.trim_end_matches(".rs").ends_with(word))
         };
@@ -351,6 +351,30 @@ fn no_file_exceeds_800_lines() {
         let lines = std::fs::read_to_string(&path).unwrap().lines().count();
         assert!(lines <= 800, "{} has {lines} lines: split it; the limit is 800", path.display());
     }
+}
+
+/// Lower the limit when the count falls.
+#[test]
+fn string_errors_do_not_spread() {
+    const LIMIT: usize = 348;
+    let has_string_error = |arguments: &&str| {
+        let mut depth = 1;
+        let end = arguments.replace("->", "  ").find(|c| {
+            depth += i32::from(c == '<') - i32::from(c == '>');
+            depth == 0
+        });
+        end.is_some_and(|end| arguments[..end].ends_with(", String"))
+    };
+    let count = |path: &PathBuf| {
+        let text = std::fs::read_to_string(path).unwrap();
+        let arguments = text.match_indices("Result<").map(|(at, start)| &text[at + start.len()..]);
+        arguments.filter(has_string_error).count()
+    };
+    let count: usize = all_sources().iter().map(count).sum();
+    assert!(
+        count <= LIMIT,
+        "{count} results have a String as their error: use an enum where a caller branches, and anyhow elsewhere"
+    );
 }
 
 #[test]

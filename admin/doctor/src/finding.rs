@@ -44,8 +44,9 @@ impl Finding {
     }
 
     /// An error from a message of the form "CAUSE; REMEDY", which a node reports in its `Ready` condition.
-    pub(crate) fn from_node_error(subject: &'static str, message: &str) -> Self {
-        let (cause, remedy) = message.split_once("; ").unwrap_or((message, "correct that error"));
+    pub(crate) fn from_node_error(subject: &'static str, error: &anyhow::Error) -> Self {
+        let message = format!("{error:#}");
+        let (cause, remedy) = message.split_once("; ").unwrap_or((&message, "correct that error"));
         Finding::error(subject, cause, remedy)
     }
 }
@@ -95,7 +96,10 @@ mod tests {
     fn only_errors_fail_and_each_has_its_remedy() {
         let mut report = Report(vec![Finding::ok("a", "b"), Finding::warning("c", "d", "e")]);
         report.ensure_no_errors("it").unwrap();
-        report.0.push(Finding::from_node_error("cgroups", "none is mounted; mount one; reboot"));
+        report.0.push(Finding::from_node_error(
+            "cgroups",
+            &anyhow::anyhow!("none is mounted; mount one; reboot"),
+        ));
         assert_eq!(
             report.ensure_no_errors("a node").unwrap_err().to_string(),
             "a node cannot run on this machine:\n\n\

@@ -2,6 +2,7 @@
 
 use crate::finding::Finding;
 use crate::setup::{Nodes, Setup};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_kubelet::Cgroups;
 use rkube_kubelet::oci_runtime::{self, Choice};
 use rkube_net::cni;
@@ -78,7 +79,7 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
     findings
 }
 
-fn judge_version(program: &str, min: Version, output: Result<String, String>) -> Finding {
+fn judge_version(program: &str, min: Version, output: Result<String>) -> Finding {
     let remedy = match program {
         "nft" => rkube_net::command::NFT_REMEDY.into(),
         _ => format!("install {program} {}.{} or later", min.0, min.1),
@@ -97,8 +98,11 @@ fn judge_version(program: &str, min: Version, output: Result<String, String>) ->
 }
 
 /// Reports an nft that does not understand the trial. Errors of the kernel are left to the kernel's checks.
-fn judge_nft(trial: Result<String, String>) -> Option<Finding> {
-    let error = trial.err().filter(|error| rkube_net::command::is_nft_too_old(error))?;
+fn judge_nft(trial: Result<String>) -> Option<Finding> {
+    let error = trial
+        .err()
+        .map(|error| error.to_string())
+        .filter(|error| rkube_net::command::is_nft_too_old(error))?;
     let detail = format!("nft rejects rkube's rules: {}", error.lines().next().unwrap_or_default());
     Some(Finding::error(SUBJECT, detail, rkube_net::command::NFT_REMEDY))
 }
@@ -109,7 +113,7 @@ async fn oci_runtime(setup: &Setup) -> Finding {
         let file = oci_runtime::find_crun(&setup.path).await?;
         // Rootless nodes see only the controllers that are delegated to them.
         match !setup.is_rootless() && Cgroups::detect().is_hybrid_with_v2_controllers() {
-            true => Err("crun rejects hybrid cgroups with a controller in cgroup v2".into()),
+            true => Err(anyhow!("crun rejects hybrid cgroups with a controller in cgroup v2")),
             false => Ok(file),
         }
     };
@@ -126,7 +130,7 @@ pub fn find(setup: &Setup, program: &str) -> Option<PathBuf> {
 }
 
 /// Runs a program, and returns its output or the cause of its failure.
-pub async fn run(setup: &Setup, program: &str, args: &[&str]) -> Result<String, String> {
+pub async fn run(setup: &Setup, program: &str, args: &[&str]) -> Result<String> {
     programs::run(&setup.path, program, args).await
 }
 
@@ -155,7 +159,9 @@ mod tests {
         let check =
             async |rules: &str| judge_nft(programs::run(&path, "nft", &["--check", rules]).await);
         assert!(check(NFT_TRIAL).await.is_none());
-        assert!(judge_nft(Err("Error: datatype mismatch: expected IPv4 address".into())).is_some());
-        assert!(judge_nft(Err("Error: Operation not permitted".into())).is_none());
+        assert!(
+            judge_nft(Err(anyhow!("Error: datatype mismatch: expected IPv4 address"))).is_some()
+        );
+        assert!(judge_nft(Err(anyhow!("Error: Operation not permitted"))).is_none());
     }
 }

@@ -7,6 +7,7 @@ use crate::http::forward::{reject_redirect, stream_response, strip_hop_headers, 
 use crate::http::response;
 use crate::identity::Identity;
 use crate::outbound::webhook_client::{tls_config, tls_error_message};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
@@ -39,10 +40,10 @@ pub async fn proxy_request(
         Err(why) => {
             tracing::warn!(
                 service = remote.name,
-                why,
+                error = format!("{why:#}"),
                 "failed to proxy request to aggregated API server"
             );
-            unavailable(format!("error trying to reach service: {why}\n"))
+            unavailable(format!("error trying to reach service: {why:#}\n"))
         }
     }
 }
@@ -56,18 +57,18 @@ async fn try_proxy_request(
     identity: &Identity,
     remote: &Remote,
     request: Request<RequestBody>,
-) -> Result<Response<Body>, String> {
+) -> Result<Response<Body>> {
     let (mut parts, body) = request.into_parts();
     let on_upgrade = parts.extensions.remove::<OnUpgrade>();
     let mut sender = connect(api, remote).await?;
     let mut outgoing = Request::new(body);
     let path = parts.uri.path_and_query().map_or("/", |p| p.as_str());
     *outgoing.method_mut() = parts.method.clone();
-    *outgoing.uri_mut() = path.parse().map_err(|e| format!("{e}"))?;
+    *outgoing.uri_mut() = path.parse().map_err(|e| anyhow!("{e}"))?;
     *outgoing.headers_mut() = headers(parts.headers, identity, remote);
-    let backend_response = sender.send_request(outgoing).await.map_err(|e| e.to_string())?;
+    let backend_response = sender.send_request(outgoing).await?;
     if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return switch(&api.stopping, on_upgrade, backend_response).map_err(|e| e.message);
+        return switch(&api.stopping, on_upgrade, backend_response).map_err(|e| anyhow!(e.message));
     }
     Ok(reject_redirect(&backend_response)
         .unwrap_or_else(|| stream_response(backend_response, sender)))
@@ -120,21 +121,24 @@ pub async fn fetch(
     remote: &Remote,
     path: &str,
     extra: &[(HeaderName, &'static str)],
-) -> Result<(StatusCode, Bytes), String> {
+) -> Result<(StatusCode, Bytes)> {
     let mut sender = connect(api, remote).await?;
     let own = Identity::component("system:kube-aggregator");
     let mut request = Request::new(empty());
     *request.method_mut() = Method::GET;
-    *request.uri_mut() = path.parse().map_err(|e| format!("{e}"))?;
+    *request.uri_mut() = path.parse().map_err(|e| anyhow!("{e}"))?;
     let mut sent = HeaderMap::new();
     sent.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
     for (name, value) in extra {
         sent.insert(name, HeaderValue::from_static(value));
     }
     *request.headers_mut() = headers(sent, &own, remote);
-    let backend_response = sender.send_request(request).await.map_err(|e| e.to_string())?;
+    let backend_response = sender.send_request(request).await?;
     let (head, body) = backend_response.into_parts();
-    let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|e| e.to_string())?;
+    let body = Limited::new(body, MAX_DOCUMENT_BYTES)
+        .collect()
+        .await
+        .map_err(anyhow::Error::from_boxed)?;
     Ok((head.status, body.to_bytes()))
 }
 
@@ -142,25 +146,25 @@ fn empty() -> RequestBody {
     Full::new(Bytes::new()).map_err(|e| -> BoxError { match e {} }).boxed_unsync()
 }
 
-async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<RequestBody>, String> {
+async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<RequestBody>> {
     if api.sandbox().is_some() {
-        return Err("a plan does not connect to aggregated API servers".into());
+        bail!("a plan does not connect to aggregated API servers");
     }
     let work = async {
         let place = api.dialer.resolve(&remote.namespace, &remote.service, remote.port)?;
         let (stream, _) = api.dialer.connect(place).await?;
-        let name = ServerName::try_from(remote.host()).map_err(|e| e.to_string())?;
+        let name = ServerName::try_from(remote.host())?;
         let config = client_config(api, remote)?;
         let stream = TlsConnector::from(config).connect(name, stream).await;
-        let stream = stream.map_err(|e| tls_error_message(&e))?;
-        Ok(handshake(stream).await.map_err(|e| e.to_string())?.0)
+        let stream = stream.map_err(|e| anyhow!(tls_error_message(&e)))?;
+        Ok(handshake(stream).await?.0)
     };
-    tokio::time::timeout(CONNECT_TIMEOUT, work).await.map_err(|_| "i/o timeout".to_owned())?
+    tokio::time::timeout(CONNECT_TIMEOUT, work).await.map_err(|_| anyhow!("i/o timeout"))?
 }
 
-fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>, String> {
+fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>> {
     let own = api.aggregation.front_proxy.client(&api.storage);
-    let own = own.ok_or("the front proxy client certificate is not available yet")?;
+    let own = own.context("the front proxy client certificate is not available yet")?;
     let mut config = (*tls_config(&remote.ca_bundle, Some(&own))?).clone();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     if remote.insecure {

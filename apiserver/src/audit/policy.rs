@@ -3,6 +3,7 @@
 use crate::config::file::{self, each, require};
 use crate::http::request_info::RequestInfo;
 use crate::identity::Identity;
+use anyhow::{Context as _, Result, anyhow, bail};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
@@ -70,7 +71,7 @@ struct Resources {
 
 impl Policy {
     /// Parses and validates a policy.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self> {
         let policy: Policy = file::of_kind(text, "Policy", &["audit.k8s.io/v1"])?;
         require(!policy.rules.is_empty(), "rules: at least one is required")?;
         each("rules", &policy.rules, Rule::check)?;
@@ -111,7 +112,7 @@ impl Rule {
         !self.resources.is_empty() || !self.namespaces.is_empty()
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<()> {
         require(self.level.is_some(), "level: required")?;
         require(
             self.urls.is_empty() || !self.is_of_resources(),
@@ -144,7 +145,7 @@ impl Rule {
 }
 
 impl Resources {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<()> {
         require(!self.group.contains('/'), "group: must be a group name without a version")?;
         require(
             self.resource_names.is_empty() || !self.resources.is_empty(),
@@ -170,8 +171,9 @@ impl Resources {
 mod tests {
     use super::*;
     use crate::http::query::Query;
+    use rkube_testing::ErrorText;
 
-    fn policy(rules: &str) -> Result<Policy, String> {
+    fn policy(rules: &str) -> Result<Policy> {
         Policy::parse(&format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{rules}]"))
     }
 
@@ -224,11 +226,11 @@ mod tests {
             ),
             ("{level: None, resources: [{group: apps/v1}]}", "rules[0].resources[0].group"),
         ] {
-            let error = policy(rules).unwrap_err();
+            let error = policy(rules).error_text();
             assert!(error.starts_with(why), "{error}");
         }
         assert!(
-            Policy::parse("kind: Pod\nspec: {}").unwrap_err().starts_with("expected kind Policy")
+            Policy::parse("kind: Pod\nspec: {}").error_text().starts_with("expected kind Policy")
         );
     }
 }

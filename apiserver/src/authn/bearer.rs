@@ -106,9 +106,9 @@ impl Authenticator {
         }
         // Never send a join token to a webhook, with or without the CA hash suffix.
         if !token.split(':').next().is_some_and(join_token::looks_like_token) {
-            return Ok(
-                Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await
-            );
+            let user =
+                Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await;
+            return Ok(user.map_err(|error| format!("{error:#}")));
         }
         let view = match join_token::looks_like_token(token) && audiences.contains(&own[0]) {
             true => self.storage.fresh_view().await?,

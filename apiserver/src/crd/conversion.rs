@@ -3,6 +3,7 @@
 use crate::crd::served::DEFINITIONS;
 use crate::ids;
 use crate::outbound::webhook_client::{Target, WebhookClient};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_api::ApiError;
 use rkube_api::meta::{metadata_str, split_api_version};
 use rkube_api::object::text;
@@ -48,16 +49,17 @@ pub async fn convert(
 ) -> Result<(), ApiError> {
     let Some(first) = objects.first() else { return Ok(()) };
     let about = gvk(first);
-    let failed =
-        |why: String| ApiError::internal(format!("conversion webhook for {about} failed: {why}"));
+    let failed = |why: anyhow::Error| {
+        ApiError::internal(format!("conversion webhook for {about} failed: {why:#}"))
+    };
     for object in &mut objects {
         managed::unpack(object);
     }
     let uid = ids::uuid();
     let request = review(webhook, &uid, &objects, wanted).map_err(failed)?;
-    let target = Target::parse(&webhook.client_config).map_err(|e| failed(e.to_string()))?;
+    let target = Target::parse(&webhook.client_config).map_err(|e| failed(anyhow!("{e}")))?;
     let result = webhooks.call(&target, &request, CALL_TIMEOUT).await;
-    let reply = result.map_err(|e| failed(e.to_string()))?;
+    let reply = result.map_err(|e| failed(anyhow!("{e}")))?;
     let converted = converted_objects(&request, &reply, &uid).map_err(failed)?;
     if converted.len() != objects.len() {
         let why = format!("returned {} objects, expected {}", converted.len(), objects.len());
@@ -66,7 +68,7 @@ pub async fn convert(
     for (index, (object, new)) in objects.into_iter().zip(converted).enumerate() {
         let new = checked(object, new, wanted).map_err(|why| {
             ApiError::internal(format!(
-                "conversion webhook for {about} returned invalid converted object at index {index}: {why}"
+                "conversion webhook for {about} returned invalid converted object at index {index}: {why:#}"
             ))
         })?;
         *object = new;
@@ -83,15 +85,10 @@ fn gvk(object: &Value) -> String {
 }
 
 /// Builds the ConversionReview.
-fn review(
-    webhook: &Webhook,
-    uid: &str,
-    objects: &[&mut Value],
-    wanted: &str,
-) -> Result<Value, String> {
+fn review(webhook: &Webhook, uid: &str, objects: &[&mut Value], wanted: &str) -> Result<Value> {
     let known = |v: &&String| matches!(v.as_str(), "v1" | "v1beta1");
     let version = webhook.review_versions.iter().find(known);
-    let version = version.ok_or("no supported conversion review versions")?;
+    let version = version.context("no supported conversion review versions")?;
     Ok(json!({
         "kind": "ConversionReview", "apiVersion": format!("{GROUP}/{version}"),
         "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
@@ -99,45 +96,45 @@ fn review(
 }
 
 /// Validates a response and returns its converted objects.
-fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Value>, String> {
+fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Value>> {
     let response = &reply["response"];
     if request["apiVersion"] == format!("{GROUP}/v1") {
         let expected = format!("{GROUP}/v1, Kind=ConversionReview");
         let got = gvk(reply);
         if got != expected {
-            return Err(format!("expected webhook response of {expected}, got {got}"));
+            bail!("expected webhook response of {expected}, got {got}");
         }
         let named = text(&response["uid"]);
         if response.is_object() && named != uid {
-            return Err(format!("expected response.uid={uid:?}, got {named:?}"));
+            bail!("expected response.uid={uid:?}, got {named:?}");
         }
     }
     if !response.is_object() {
-        return Err("no response provided".into());
+        bail!("no response provided");
     }
     let result = &response["result"];
     let status = text(&result["status"]);
     match (status, result["message"].as_str().filter(|m| !m.is_empty())) {
         ("Success", _) => Ok(response["convertedObjects"].as_array().cloned().unwrap_or_default()),
-        (_, Some(message)) => Err(message.to_owned()),
-        (status, None) => Err(format!("response.result.status was '{status}', not 'Success'")),
+        (_, Some(message)) => Err(anyhow!("{message}")),
+        (status, None) => Err(anyhow!("response.result.status was '{status}', not 'Success'")),
     }
 }
 
 /// Validates a converted object. Of its metadata, only the labels and annotations are used.
-fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value, String> {
+fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value> {
     let got = text(&new["apiVersion"]);
     if got != wanted {
-        return Err(format!("invalid groupVersion (expected {wanted}, received {got})"));
+        bail!("invalid groupVersion (expected {wanted}, received {got})");
     }
     if old["kind"] != new["kind"] {
         let kind = |v: &Value| text(&v["kind"]).to_owned();
-        return Err(format!("invalid kind (expected {}, received {})", kind(old), kind(&new)));
+        bail!("invalid kind (expected {}, received {})", kind(old), kind(&new));
     }
     for key in ["name", "namespace", "uid"] {
         let (before, after) = (metadata_str(old, key), metadata_str(&new, key));
         if before != after {
-            return Err(format!("must have the same {key}: {before} != {after}"));
+            bail!("must have the same {key}: {before} != {after}");
         }
     }
     let mut metadata = old["metadata"].clone();
@@ -158,6 +155,7 @@ fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     fn object(version: &str) -> Value {
         json!({"apiVersion": format!("a.b/{version}"), "kind": "X",
@@ -193,7 +191,7 @@ mod tests {
         ] {
             let mut bad = good.clone();
             *bad.pointer_mut(path).unwrap() = value;
-            assert_eq!(converted_objects(&request, &bad, "7").unwrap_err(), want);
+            assert_eq!(converted_objects(&request, &bad, "7").error_text(), want);
         }
         for (new, want) in [
             (object("v3"), "invalid groupVersion (expected a.b/v2, received a.b/v3)"),
@@ -202,7 +200,7 @@ mod tests {
                 "must have the same name: x != y",
             ),
         ] {
-            assert_eq!(checked(&object("v1"), new, "a.b/v2").unwrap_err(), want);
+            assert_eq!(checked(&object("v1"), new, "a.b/v2").error_text(), want);
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::core::Core;
 use crate::ids::HexId;
 use crate::outbound::peers::PeerStatus;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_store::{Leadership, Member, Progress, Role, Status};
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -24,7 +25,7 @@ struct ClusterState {
     leadership: Leadership,
     progress: Vec<Progress>,
     silence: Duration,
-    statuses: HashMap<u64, Result<PeerStatus, String>>,
+    statuses: HashMap<u64, Result<PeerStatus>>,
 }
 
 /// Lists the members as API objects.
@@ -154,7 +155,7 @@ impl ClusterState {
                 format!("ClockSkew: {} s behind the reporting member", -ahead)
             }
             Some(Ok(_)) => "Ok".into(),
-            Some(Err(why)) => format!("Unreachable: {why}"),
+            Some(Err(why)) => format!("Unreachable: {why:#}"),
             None => {
                 let progress = self.progress.iter().find(|p| p.id == member.id);
                 let active = progress.map(|p| p.active);
@@ -227,7 +228,7 @@ mod tests {
             silence: Duration::ZERO,
             statuses: HashMap::from([
                 (2, Ok(peer_status(2, 100))),
-                (3, Err("connection refused".into())),
+                (3, Err(anyhow::anyhow!("connection refused"))),
                 (4, Ok(peer_status(4, 40))),
             ]),
         }

@@ -314,11 +314,11 @@ async fn drain(api: &Core, member: &Member) {
             None => Ok(()),
         }
     };
-    let late = |_| Err("timed out".into());
+    let late = |_| Err(anyhow::anyhow!("timed out"));
     if let Err(why) = tokio::time::timeout(PEER_TIMEOUT, done).await.unwrap_or_else(late) {
         tracing::info!(
             name = member.info.name,
-            why,
+            error = format!("{why:#}"),
             "failed to drain member, removing it with writes in flight"
         );
     }

@@ -8,6 +8,7 @@
 use crate::address_range::SERVICE_CIDRS;
 use crate::outbound::kubelets::Kubelets;
 use crate::storage::Storage;
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::stream::{FuturesUnordered, StreamExt};
 use ipnet::IpNet;
 use rkube_process::tcp;
@@ -76,11 +77,11 @@ pub enum Backend {
 /// # Errors
 ///
 /// If the Service or the port does not exist, or there is no ready endpoint.
-pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Backend, String> {
+pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Backend> {
     let service: Value = view
         .get(&Key::new("services", namespace, name))
         .and_then(|o| serde_json::from_slice(&o.json()).ok())
-        .ok_or_else(|| format!("service {name:?} not found"))?;
+        .with_context(|| format!("service {name:?} not found"))?;
     let spec = &service["spec"];
     if spec["type"] == "ExternalName" {
         let host = spec["externalName"].as_str().unwrap_or("");
@@ -89,10 +90,10 @@ pub fn resolve(view: &View, namespace: &str, name: &str, port: u16) -> Result<Ba
     let ports = spec["ports"].as_array();
     let named = ports.into_iter().flatten().find(|p| p["port"] == port);
     let named =
-        named.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
+        named.with_context(|| format!("no service port {port} found for service {name:?}"))?;
     let found = endpoints(view, namespace, name, named["name"].as_str().unwrap_or(""));
     if found.is_empty() {
-        return Err(format!("no endpoints available for service {name:?}"));
+        bail!("no endpoints available for service {name:?}");
     }
     Ok(Backend::Endpoints(found))
 }
@@ -111,7 +112,7 @@ impl Dialer {
     }
 
     /// [`resolve`] against the current local state.
-    pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Backend, String> {
+    pub fn resolve(&self, namespace: &str, name: &str, port: u16) -> Result<Backend> {
         resolve(&self.storage.view(), namespace, name, port)
     }
 
@@ -135,7 +136,7 @@ impl Dialer {
     /// # Errors
     ///
     /// The error of the last attempt.
-    pub async fn connect(&self, backend: Backend) -> Result<(Stream, Option<SocketAddr>), String> {
+    pub async fn connect(&self, backend: Backend) -> Result<(Stream, Option<SocketAddr>)> {
         match backend {
             Backend::Host(host, port) => Ok((host_port(&host, port).await?, None)),
             Backend::Endpoints(endpoints) => {
@@ -149,7 +150,7 @@ impl Dialer {
     /// # Errors
     ///
     /// The error of the last attempt.
-    pub async fn any(&self, mut endpoints: Vec<Endpoint>) -> Result<(Stream, SocketAddr), String> {
+    pub async fn any(&self, mut endpoints: Vec<Endpoint>) -> Result<(Stream, SocketAddr)> {
         use rand::seq::SliceRandom;
         endpoints.shuffle(&mut rand::rng());
         let attempt = |endpoint: Endpoint| async move {
@@ -159,7 +160,7 @@ impl Dialer {
     }
 
     /// Connects directly, or through the kubelet of the pod's node.
-    async fn reach(&self, endpoint: &Endpoint) -> Result<Stream, String> {
+    async fn reach(&self, endpoint: &Endpoint) -> Result<Stream> {
         let direct = address_port(endpoint.address);
         let Some((node, namespace, pod)) = &endpoint.pod else {
             return direct.await.map(boxed);
@@ -168,7 +169,7 @@ impl Dialer {
         let mut direct_error = String::new();
         match tokio::time::timeout(TUNNEL_DELAY, &mut direct).await {
             Ok(Ok(stream)) => return Ok(boxed(stream)),
-            Ok(Err(why)) => direct_error = why,
+            Ok(Err(why)) => direct_error = format!("{why:#}"),
             Err(_) => {}
         }
         let place = (namespace.as_str(), pod.as_str(), endpoint.address.port());
@@ -177,7 +178,7 @@ impl Dialer {
             tokio::select! {
                 stream = &mut direct => match stream {
                     Ok(stream) => return Ok(boxed(stream)),
-                    Err(why) => direct_error = why,
+                    Err(why) => direct_error = format!("{why:#}"),
                 },
                 stream = &mut tunnel => match stream {
                     Ok(stream) => return Ok(boxed(stream)),
@@ -186,7 +187,7 @@ impl Dialer {
             }
         }
         let stream = tunnel.await;
-        stream.map(boxed).map_err(|why| format!("{direct_error}; through node {node}: {why}"))
+        stream.map(boxed).with_context(|| format!("{direct_error}; through node {node}"))
     }
 }
 
@@ -250,12 +251,12 @@ fn boxed(stream: impl Connection + 'static) -> Stream {
 
 /// Starts each attempt when the previous one has failed or has run for [`ATTEMPT_DELAY`]. Returns the first success, or
 /// the last error.
-async fn first_success<T, F>(attempts: Vec<F>) -> Result<T, String>
+async fn first_success<T, F>(attempts: Vec<F>) -> Result<T>
 where
-    F: Future<Output = Result<T, String>>,
+    F: Future<Output = Result<T>>,
 {
     let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
-    let mut error = String::new();
+    let mut error = anyhow!("no address to connect to");
     loop {
         running.extend(waiting.next());
         tokio::select! {
@@ -269,35 +270,35 @@ where
     }
 }
 
-async fn address_port(address: SocketAddr) -> Result<TcpStream, String> {
+async fn address_port(address: SocketAddr) -> Result<TcpStream> {
     match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => {
             tcp::configure(&stream, tcp::OUTBOUND_IDLE_SECONDS);
             Ok(stream)
         }
         Ok(Err(error)) => Err(dial_error(&address.to_string(), &error)),
-        Err(_) => Err(format!("dial tcp {address}: i/o timeout")),
+        Err(_) => Err(anyhow!("dial tcp {address}: i/o timeout")),
     }
 }
 
 /// Resolves a host and connects to a port of it.
-pub async fn host_port(host: &str, port: u16) -> Result<Stream, String> {
+pub async fn host_port(host: &str, port: u16) -> Result<Stream> {
     let place = format!("{host}:{port}");
     let bare = host.trim_matches(['[', ']']);
     match tokio::time::timeout(CONNECT_TIMEOUT, tokio::net::lookup_host((bare, port))).await {
         Ok(Ok(addresses)) => first_success(addresses.map(address_port).collect()).await.map(boxed),
         Ok(Err(error)) => Err(dial_error(&place, &error)),
-        Err(_) => Err(format!("dial tcp {place}: i/o timeout")),
+        Err(_) => Err(anyhow!("dial tcp {place}: i/o timeout")),
     }
 }
 
 /// Formats a connection error as Go does, because users search for that text.
-fn dial_error(place: &str, error: &std::io::Error) -> String {
+fn dial_error(place: &str, error: &std::io::Error) -> anyhow::Error {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => {
-            format!("dial tcp {place}: connect: connection refused")
+            anyhow!("dial tcp {place}: connect: connection refused")
         }
-        _ => format!("dial tcp {place}: {error}"),
+        _ => anyhow!("dial tcp {place}: {error}"),
     }
 }
 

@@ -7,6 +7,7 @@ use crate::http::body::BoxError;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::storage::Storage;
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body::Body as HttpBody;
@@ -84,18 +85,14 @@ impl Kubelets {
     }
 
     /// Connects to a kubelet and verifies that it is the expected node.
-    pub async fn connect<B>(&self, kubelet: &Kubelet) -> Result<http1::SendRequest<B>, String>
+    pub async fn connect<B>(&self, kubelet: &Kubelet) -> Result<http1::SendRequest<B>>
     where
         B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let attempt = tokio::time::timeout(CONNECT_TIMEOUT, self.handshake(kubelet)).await;
-        let stream = match attempt {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err("i/o timeout".into()),
-        };
+        let stream = attempt.map_err(|_| anyhow!("i/o timeout"))??;
         check_peer(kubelet, &stream)?;
-        Ok(handshake(stream).await.map_err(|e| e.to_string())?.0)
+        Ok(handshake(stream).await?.0)
     }
 
     /// Opens a raw tunnel to a pod's port through the kubelet of its node.
@@ -103,23 +100,24 @@ impl Kubelets {
         &self,
         node: &str,
         (namespace, pod, port): (&str, &str, u16),
-    ) -> Result<TokioIo<Upgraded>, String> {
-        let kubelet = self.find(node).map_err(|e| e.message)?;
-        let mut sender =
-            self.connect(&kubelet).await.map_err(|why| unreachable(&kubelet, why).message)?;
+    ) -> Result<TokioIo<Upgraded>> {
+        let kubelet = self.find(node).map_err(|e| anyhow!(e.message))?;
+        let mut sender = self
+            .connect(&kubelet)
+            .await
+            .map_err(|why| anyhow!(unreachable(&kubelet, why).message))?;
         let request = Request::builder()
             .uri(format!("/dial/{namespace}/{pod}/{port}"))
             .header(header::HOST, kubelet.address.to_string())
             .header(header::CONNECTION, "Upgrade")
             .header(header::UPGRADE, "rkube-raw")
-            .body(Full::default())
-            .map_err(|e| e.to_string())?;
-        let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
+            .body(Full::default())?;
+        let response = sender.send_request(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let body = response.into_body().collect().await.map_err(|e| e.to_string())?.to_bytes();
-            return Err(String::from_utf8_lossy(&body).trim().to_owned());
+            let body = response.into_body().collect().await?.to_bytes();
+            bail!("{}", String::from_utf8_lossy(&body).trim());
         }
-        hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|e| e.to_string())
+        Ok(TokioIo::new(hyper::upgrade::on(response).await?))
     }
 
     async fn handshake(&self, kubelet: &Kubelet) -> std::io::Result<TlsStream<TcpStream>> {
@@ -131,7 +129,7 @@ impl Kubelets {
 }
 
 /// Checks that the peer's certificate belongs to this node.
-fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), String> {
+fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<()> {
     let presented = stream
         .get_ref()
         .1
@@ -140,7 +138,7 @@ fn check_peer(kubelet: &Kubelet, stream: &TlsStream<TcpStream>) -> Result<(), St
     if presented.as_ref().and_then(Identity::node_name) == Some(&kubelet.node) {
         return Ok(());
     }
-    Err("the server's certificate does not belong to this node".into())
+    Err(anyhow!("the server's certificate does not belong to this node"))
 }
 
 /// 500 for an unreachable kubelet.
@@ -148,7 +146,7 @@ pub fn unreachable(kubelet: &Kubelet, why: impl std::fmt::Display) -> ApiError {
     ApiError::new(
         Reason::InternalError,
         format!(
-            "error dialing backend: kubelet of node {} at {}: {why}",
+            "error dialing backend: kubelet of node {} at {}: {why:#}",
             kubelet.node, kubelet.address
         ),
     )

@@ -1,5 +1,6 @@
 //! The interface for querying the status of other members.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::BoxFuture;
 use rkube_store::Member;
 use std::time::Duration;
@@ -36,9 +37,9 @@ pub trait PeerStatuses: Send + Sync {
         &self,
         members: Vec<Member>,
         timeout: Duration,
-    ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>>;
+    ) -> BoxFuture<'static, Vec<Result<PeerStatus>>>;
 
     /// Notifies a member that it is about to be removed, so that it accepts no new writes for some seconds. Waits until
     /// its in-flight writes have finished.
-    fn drain(&self, member: Member) -> BoxFuture<'static, Result<(), String>>;
+    fn drain(&self, member: Member) -> BoxFuture<'static, Result<()>>;
 }

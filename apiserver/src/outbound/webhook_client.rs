@@ -12,6 +12,7 @@ use crate::outbound::dial::{Backend, Dialer, Stream};
 use crate::outbound::webhook_pool::{Connection, Destination, Pool, Sender};
 use crate::pki::key_files::Pair;
 use crate::sandbox::Sandbox;
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -122,12 +123,12 @@ impl Target {
     }
 
     /// A target at a URL from the server's own configuration.
-    pub fn at(url: &str, ca_pem: &str, credentials: Credentials) -> Result<Self, String> {
+    pub fn at(url: &str, ca_pem: &str, credentials: Credentials) -> Result<Self> {
         let uri: http::Uri = url.parse().unwrap_or_default();
         let (tls, host, port) = match (uri.scheme_str(), uri.host()) {
             (Some("https"), Some(host)) => (true, host, 443),
             (Some("http"), Some(host)) => (false, host, 80),
-            _ => return Err(format!("{url:?} is not an https or http URL")),
+            _ => bail!("{url:?} is not an https or http URL"),
         };
         require(
             uri.authority().is_none_or(|a| !a.as_str().contains('@')),
@@ -160,7 +161,7 @@ impl Target {
         }
     }
 
-    fn tls_config(&self) -> Result<Arc<ClientConfig>, String> {
+    fn tls_config(&self) -> Result<Arc<ClientConfig>> {
         let Credentials { certificate, key, .. } = self.credentials.clone();
         let has_own = !certificate.is_empty() || !key.is_empty();
         tls_config(&self.ca_bundle, has_own.then_some(&Pair { certificate, key }))
@@ -248,8 +249,9 @@ impl WebhookClient {
         let destination = destination(target);
         let work = async {
             // Boxed, because otherwise every future that might call a webhook would always reserve space for this one.
-            let response =
-                Box::pin(self.send(destination, target, body, timeout)).await.map_err(failed)?;
+            let response = Box::pin(self.send(destination, target, body, timeout))
+                .await
+                .map_err(|error| failed(format!("{error:#}")))?;
             let (head, incoming) = response.into_parts();
             let bytes = Limited::new(incoming, MAX_RESPONSE_BYTES)
                 .collect()
@@ -276,7 +278,7 @@ impl WebhookClient {
         target: &Target,
         body: Option<&Bytes>,
         timeout: Duration,
-    ) -> Result<http::Response<Incoming>, String> {
+    ) -> Result<http::Response<Incoming>> {
         let place = match &target.at {
             Location::Host(host, port) => Ok(Backend::Host(host.clone(), *port)),
             Location::Service { namespace, name, port } => {
@@ -298,7 +300,7 @@ impl WebhookClient {
         if let Some(shared) = connection.share() {
             self.pool.put(destination, shared);
         }
-        self.exchange(destination, connection, request).await.map_err(|e| e.to_string())
+        Ok(self.exchange(destination, connection, request).await?)
     }
 
     /// `request` builds the request, with an absolute URI if its argument is true.
@@ -328,8 +330,8 @@ impl WebhookClient {
         }
     }
 
-    async fn connect(&self, target: &Target, place: Backend) -> Result<Connection, String> {
-        let url: http::Uri = target.url(None).parse().map_err(|e| format!("{e}"))?;
+    async fn connect(&self, target: &Target, place: Backend) -> Result<Connection> {
+        let url: http::Uri = target.url(None).parse().map_err(|e| anyhow!("{e}"))?;
         let proxy = match &target.at {
             Location::Host(host, _) => {
                 Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))
@@ -338,7 +340,9 @@ impl WebhookClient {
         };
         let (mut stream, endpoint): (Stream, _) = match &proxy {
             Some(proxy) => (
-                Box::new(proxy::connect(&url, Some(proxy)).await.map_err(|e| e.to_string())?),
+                Box::new(
+                    proxy::connect(&url, Some(proxy)).await.map_err(anyhow::Error::from_boxed)?,
+                ),
                 None,
             ),
             None => self.dialer.connect(place).await?,
@@ -346,13 +350,16 @@ impl WebhookClient {
         let mut is_http2 = false;
         if target.tls {
             let host = target.authority().0.trim_matches(['[', ']']).to_owned();
-            let name = ServerName::try_from(host).map_err(|e| e.to_string())?;
+            let name = ServerName::try_from(host)?;
             let connector = TlsConnector::from(target.tls_config()?);
-            let tls = connector.connect(name, stream).await.map_err(|e| tls_error_message(&e))?;
+            let tls = connector
+                .connect(name, stream)
+                .await
+                .map_err(|e| anyhow!(tls_error_message(&e)))?;
             is_http2 = tls.get_ref().1.alpn_protocol() == Some(b"h2");
             stream = Box::new(tls);
         }
-        let sender = Sender::handshake(stream, is_http2).await.map_err(|e| e.to_string())?;
+        let sender = Sender::handshake(stream, is_http2).await?;
         Ok(Connection { sender, endpoint, forwarder: proxy.filter(|proxy| proxy.forwards(&url)) })
     }
 }
@@ -387,11 +394,10 @@ pub fn tls_error_message(error: &std::io::Error) -> String {
 /// # Errors
 ///
 /// If the PEM contains no usable certificate.
-pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>, String> {
+pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>> {
     let verifier =
         if ca_pem.is_empty() { Ok(Verifier::system()) } else { Verifier::from_pem(ca_pem) };
-    let builder =
-        tls::client(verifier.map_err(|e| format!("unable to load root certificates: {e}"))?);
+    let builder = tls::client(verifier.context("unable to load root certificates")?);
     let mut config = match own {
         None => builder.with_no_client_auth(),
         Some(Pair { certificate, key }) => builder

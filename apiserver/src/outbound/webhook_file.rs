@@ -2,6 +2,7 @@
 
 use crate::config::file;
 use crate::outbound::webhook_client::{Credentials, Target};
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -24,8 +25,8 @@ const USER_FIELDS: [&str; 6] = [
 ];
 
 /// Parses the text of the kubeconfig at `path`.
-pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
-    let file = rkube_api::yaml::parse_value(text).map_err(|e| e.to_string())?;
+pub fn parse(text: &str, path: &Path) -> Result<Target> {
+    let file = rkube_api::yaml::parse_value(text)?;
     let context = entry(&file, "context", &file["current-context"])?;
     let cluster = entry(&file, "cluster", &context["cluster"])?;
     let user = entry(&file, "user", &context["user"])?;
@@ -33,7 +34,7 @@ pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
     only(user, &USER_FIELDS)?;
     let server = cluster["server"]
         .as_str()
-        .ok_or("current-context does not select a cluster with a server")?;
+        .context("current-context does not select a cluster with a server")?;
     let dir = path.parent().unwrap_or(path);
     let credentials = Credentials {
         certificate: pem(user, "client-certificate", dir)?,
@@ -44,43 +45,44 @@ pub fn parse(text: &str, path: &Path) -> Result<Target, String> {
 }
 
 /// The named context, cluster or user. Without a name, the only one, or null if there is not exactly one.
-fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value, String> {
+fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value> {
     let all = file[format!("{what}s")].as_array().map_or(&[][..], Vec::as_slice);
     match (name.as_str().unwrap_or(""), all) {
         ("", [only]) => Ok(&only[what]),
         ("", _) => Ok(&Value::Null),
         (name, _) => match all.iter().find(|entry| entry["name"] == name) {
             Some(entry) => Ok(&entry[what]),
-            None => Err(format!("{what} {name:?} not found")),
+            None => Err(anyhow!("{what} {name:?} not found")),
         },
     }
 }
 
 /// Rejects fields that are set but not supported.
-fn only(entry: &Value, known: &[&str]) -> Result<(), String> {
+fn only(entry: &Value, known: &[&str]) -> Result<()> {
     let fields = entry.as_object().into_iter().flatten();
     let mut set = fields.filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
     match set.find(|(key, _)| !known.contains(&key.as_str())) {
         Some((key, _)) => {
-            Err(format!("{key} is not supported; the supported fields are {}", known.join(", ")))
+            Err(anyhow!("{key} is not supported; the supported fields are {}", known.join(", ")))
         }
         None => Ok(()),
     }
 }
 
 /// The decoded `KEY-data`, or the contents of the file that `KEY` names, or an empty string.
-fn pem(entry: &Value, key: &str, dir: &Path) -> Result<String, String> {
+fn pem(entry: &Value, key: &str, dir: &Path) -> Result<String> {
     if let Some(data) = entry[format!("{key}-data")].as_str() {
         let text = STANDARD.decode(data.trim()).ok().and_then(|pem| String::from_utf8(pem).ok());
-        return text.ok_or_else(|| format!("{key}-data is not base64-encoded PEM"));
+        return text.with_context(|| format!("{key}-data is not base64-encoded PEM"));
     }
     let Some(name) = entry[key].as_str() else { return Ok(String::new()) };
-    file::text(&dir.join(name)).map_err(|why| format!("{key} {name}: {why}"))
+    file::text(&dir.join(name)).with_context(|| format!("{key} {name}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn invalid_kubeconfig_error_names_the_cause() {
@@ -95,7 +97,7 @@ mod tests {
             ("server: 'http://localhost'", "token: t", "require https"),
         ] {
             let text = format!("clusters:\n- cluster: {{{cluster}}}\nusers:\n- user: {{{user}}}");
-            let error = parse(&text, &dir.path().join("hook")).unwrap_err();
+            let error = parse(&text, &dir.path().join("hook")).error_text();
             assert!(error.contains(why), "{text}: {error}");
         }
     }

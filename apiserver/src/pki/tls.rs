@@ -22,7 +22,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 const MAX_REASON_CHARS: usize = 300;
 
 fn tls_error(what: &str, why: impl std::fmt::Display) -> PkiError {
-    PkiError::Crypto { what: what.into(), why: why.to_string() }
+    PkiError::Crypto { what: what.into(), why: format!("{why:#}") }
 }
 
 fn verifier(pki: &Pki) -> Result<Arc<Verifier>, PkiError> {

@@ -181,12 +181,12 @@ impl PeerStatuses for FakePeerStatuses {
         &self,
         members: Vec<Member>,
         _: Duration,
-    ) -> BoxFuture<'static, Vec<Result<PeerStatus, String>>> {
-        Box::pin(async move { members.iter().map(|_| Err("gone".into())).collect() })
+    ) -> BoxFuture<'static, Vec<anyhow::Result<PeerStatus>>> {
+        Box::pin(async move { members.iter().map(|_| Err(anyhow::anyhow!("gone"))).collect() })
     }
 
-    fn drain(&self, _: Member) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async { Err("gone".into()) })
+    fn drain(&self, _: Member) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async { Err(anyhow::anyhow!("gone")) })
     }
 }
 

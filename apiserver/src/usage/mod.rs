@@ -7,6 +7,7 @@ mod scrape;
 pub use history::{Amount, NodeUsage};
 
 use crate::outbound::kubelets::Kubelets;
+use anyhow::{Context as _, Result, anyhow, bail};
 use history::History;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -59,19 +60,23 @@ impl Usages {
         }
         let result =
             tokio::time::timeout(SCRAPE_TIMEOUT, self.measure(node, &mut state.history)).await;
-        let usage = match result.unwrap_or_else(|_| Err("timed out waiting for a response".into()))
-        {
-            Ok(usage) => Some(Arc::new(usage)),
-            Err(why) => {
-                tracing::debug!(node, why, "failed to fetch the node's resource usage");
-                None
-            }
-        };
+        let usage =
+            match result.unwrap_or_else(|_| Err(anyhow!("timed out waiting for a response"))) {
+                Ok(usage) => Some(Arc::new(usage)),
+                Err(why) => {
+                    tracing::debug!(
+                        node,
+                        error = format!("{why:#}"),
+                        "failed to fetch the node's resource usage"
+                    );
+                    None
+                }
+            };
         state.cached = Some((Instant::now(), usage.clone()));
         usage
     }
 
-    async fn measure(&self, node: &str, history: &mut History) -> Result<NodeUsage, String> {
+    async fn measure(&self, node: &str, history: &mut History) -> Result<NodeUsage> {
         history.add(self.read(node).await?);
         if !history.has_span() {
             tokio::time::sleep(SECOND_SCRAPE_DELAY).await;
@@ -80,19 +85,18 @@ impl Usages {
         Ok(history.usage())
     }
 
-    async fn read(&self, node: &str) -> Result<Scrape, String> {
-        let kubelet = self.kubelets.find(node).map_err(|error| error.message)?;
+    async fn read(&self, node: &str) -> Result<Scrape> {
+        let kubelet = self.kubelets.find(node).map_err(|error| anyhow!(error.message))?;
         let mut sender = self.kubelets.connect(&kubelet).await?;
         let request = Request::get("/metrics/resource")
             .header(header::HOST, kubelet.address.to_string())
-            .body(Empty::new())
-            .map_err(|error| error.to_string())?;
-        let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+            .body(Empty::new())?;
+        let response = sender.send_request(request).await?;
         if response.status() != StatusCode::OK {
-            return Err(format!("the agent responded with {}", response.status()));
+            bail!("the agent responded with {}", response.status());
         }
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|error| error.to_string())?.to_bytes();
+        let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
         Ok(Scrape::parse(&String::from_utf8_lossy(&body), Timestamp::now().as_millisecond()))
     }
 

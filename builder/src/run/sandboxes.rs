@@ -1,14 +1,14 @@
 //! The sandboxes of a build. Consecutive steps reuse one; concurrent steps each get their own, with its own ports.
 
 use crate::node::{Node, Sandbox};
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 use rkube_dockerfile::Network;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 /// A sandbox that may still be starting.
-type Starting = JoinHandle<Result<Sandbox, String>>;
+type Starting = JoinHandle<Result<Sandbox>>;
 
 /// The idle sandboxes, each with whether it is in the node's network.
 #[derive(Default)]
@@ -24,7 +24,7 @@ impl Sandboxes {
     /// Takes a sandbox, which the caller must give back.
     pub async fn take(&self, node: &Arc<dyn Node>, network: Network) -> Result<Sandbox> {
         let sandbox = self.take_or_start(node, network).await?;
-        sandbox.map_err(anyhow::Error::msg).context("failed to create a sandbox")
+        sandbox.context("failed to create a sandbox")
     }
 
     pub fn give_back(&self, sandbox: Sandbox, network: Network) {

@@ -1,6 +1,7 @@
 //! The CNI configuration that containerd reads: a veth pair for each pod, and IPs from the node's pod CIDR.
 
 use crate::command::NetError;
+use anyhow::{Context as _, Result, anyhow, bail};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use rkube_process::file;
@@ -26,12 +27,12 @@ pub fn plugin_dir() -> Option<&'static str> {
 
 /// Checks that `dir` has every plugin that pods need, in a release that accepts [`conflist`]. The error gives the cause
 /// and the remedy.
-pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<(), String> {
+pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<()> {
     for name in ["ptp", "host-local", "loopback"].into_iter().chain(has_ipv6.then_some("tuning")) {
         let plugin = dir.join(name);
         check_plugin(&plugin).await.map_err(|cause| {
-            format!(
-                "the CNI plugin {} {cause}; install release 0.8 or later of the CNI plugins \
+            anyhow!(
+                "the CNI plugin {} {cause:#}; install release 0.8 or later of the CNI plugins \
                  (the package containernetworking-plugins) in that directory",
                 plugin.display()
             )
@@ -40,19 +41,19 @@ pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<(), String> {
     Ok(())
 }
 
-async fn check_plugin(plugin: &Path) -> Result<(), String> {
+async fn check_plugin(plugin: &Path) -> Result<()> {
     let mut command = Command::new(plugin);
     command.env("CNI_COMMAND", "VERSION").stdin(std::process::Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(PLUGIN_TIMEOUT, command.output()).await;
-    let output = output.map_err(|_| "does not respond")?;
-    let output = output.map_err(|error| format!("cannot be run: {error}"))?;
+    let output = output.map_err(|_| anyhow!("does not respond"))?;
+    let output = output.context("cannot be run")?;
     if !output.status.success() {
-        return Err(format!("failed: {}", rkube_process::child::failure(&output)));
+        bail!("failed: {}", rkube_process::child::failure(&output));
     }
     let response: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     match response["supportedVersions"].as_array() {
         Some(versions) if versions.contains(&SPEC_VERSION.into()) => Ok(()),
-        _ => Err(format!("does not support version {SPEC_VERSION} of the CNI specification")),
+        _ => Err(anyhow!("does not support version {SPEC_VERSION} of the CNI specification")),
     }
 }
 

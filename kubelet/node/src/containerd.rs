@@ -70,7 +70,7 @@ impl Containerd {
             oci_runtime::try_crun(&crun, &self.dir.join("trial"), cgroup_root).await?;
             Ok(crun)
         };
-        let crun = match setting.choose(working_crun).await.map_err(anyhow::Error::msg)? {
+        let crun = match setting.choose(working_crun).await? {
             Choice::Crun(file) => {
                 let reason = "it created a trial container";
                 tracing::info!(reason, file = %file.display(), "the default OCI runtime is crun");
@@ -360,7 +360,7 @@ impl Containerd {
     /// The line that selects the snapshotter, if the default does not work on the file system of containerd's
     /// directory. The kubelet reports any other obstacle to overlayfs.
     fn snapshotter(&self) -> &'static str {
-        if overlay::is_supported_in(&self.dir.join("root")) != Ok(false) {
+        if overlay::is_supported_in(&self.dir.join("root")).unwrap_or(true) {
             return "";
         }
         tracing::warn!(

@@ -1,6 +1,7 @@
 //! Per-pod networking on this node: host ports, embedded DNS servers, and enforcing NetworkPolicies from a pod's first
 //! packet.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
@@ -128,19 +129,19 @@ impl Pods {
 
 #[async_trait]
 impl PodNetwork for Pods {
-    async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<(), String> {
+    async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<()> {
         let metadata = &pod.metadata;
         let uid = metadata.uid.clone().unwrap_or_default();
         let name = [&metadata.namespace, &metadata.name].map(|n| n.clone().unwrap_or_default());
         let known = (name.into(), peer::of_node(pod, ips.to_vec()));
         self.change(|pods| drop(pods.insert(uid.clone(), known)));
         match Dual::first_of(ips.iter().copied()) {
-            Some(ips) => self.ports.set(&uid, ips, ports).await.map_err(|e| e.to_string()),
+            Some(ips) => self.ports.set(&uid, ips, ports).await.map_err(anyhow::Error::msg),
             None => Ok(()),
         }
     }
 
-    async fn guard(&self, _pod_uid: &str) -> Result<(), String> {
+    async fn guard(&self, _pod_uid: &str) -> Result<()> {
         let at = self.started.lock().at;
         let mut in_force = self.enforced.subscribe();
         let held = in_force.wait_for(|now| now.at >= at);
@@ -151,15 +152,15 @@ impl PodNetwork for Pods {
             "" => "they have not been received from the API server yet".to_owned(),
             message => message.to_owned(),
         };
-        Err(format!("the NetworkPolicies of this node are not enforced: {why}"))
+        Err(anyhow!("the NetworkPolicies of this node are not enforced: {why}"))
     }
 
-    async fn clear(&self, pod_uid: &str) -> Result<(), String> {
+    async fn clear(&self, pod_uid: &str) -> Result<()> {
         self.change(|pods| drop(pods.remove(pod_uid)));
-        self.ports.clear(pod_uid).await.map_err(|e| e.to_string())
+        self.ports.clear(pod_uid).await.map_err(anyhow::Error::msg)
     }
 
-    async fn serve_dns(&self, pod_uid: &str, settings: embedded::Settings) -> Result<(), String> {
+    async fn serve_dns(&self, pod_uid: &str, settings: embedded::Settings) -> Result<()> {
         let task = {
             let mut servers = self.dns_servers.lock();
             let known = servers.remove(pod_uid).filter(|server| server.netns == settings.netns);
@@ -172,7 +173,7 @@ impl PodNetwork for Pods {
             let server = embedded::listen(self.dns.clone(), settings).await?;
             Ok(AbortOnDropHandle::new(tokio::spawn(server)))
         };
-        task.get_or_try_init(start).await.map(drop).map_err(|error: NetError| error.to_string())
+        task.get_or_try_init(start).await.map(drop).map_err(anyhow::Error::msg::<NetError>)
     }
 
     fn stop_dns(&self, pod_uid: &str) {

@@ -5,6 +5,7 @@
 
 use super::{Cgroups, below, names};
 use crate::pod::resources::PodLimits;
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -16,12 +17,12 @@ const MOVE_ATTEMPTS: usize = 20;
 
 impl Cgroups {
     /// Moves all processes out of the root cgroup, if that is necessary to enable controllers, and enables them.
-    pub fn vacate_root(&self) -> Result<(), String> {
+    pub fn vacate_root(&self) -> Result<()> {
         // The kernel's own root cgroup has no type, and may contain processes.
         let is_nested = |root: &&Path| self.v1.is_empty() && root.join("cgroup.type").exists();
         let Some(root) = self.v2.as_deref().filter(is_nested) else { return Ok(()) };
         vacate(root).map_err(|error| {
-            format!(
+            anyhow!(
                 "failed to enable the cgroup controllers in {}: {error}; {REMEDY}",
                 root.display()
             )
@@ -29,7 +30,7 @@ impl Cgroups {
     }
 
     /// Checks that a cgroup with limits can be created below `parent`. The error states the cause and the remedy.
-    pub(crate) fn check_creation(&self, parent: &str) -> Result<(), String> {
+    pub(crate) fn check_creation(&self, parent: &str) -> Result<()> {
         if names::slice(parent).is_some() {
             return Ok(());
         }
@@ -39,7 +40,7 @@ impl Cgroups {
         for root in self.roots() {
             let _ = fs::remove_dir(below(root, &probe));
         }
-        created.map_err(|error| format!("failed to create the cgroup {probe}: {error}; {REMEDY}"))
+        created.map_err(|error| anyhow!("failed to create the cgroup {probe}: {error}; {REMEDY}"))
     }
 }
 

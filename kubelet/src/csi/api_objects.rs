@@ -1,6 +1,7 @@
 //! Fetches the API objects that CSI calls need: the CSIDriver, Secrets and service account tokens.
 
 use super::Csi;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
@@ -17,31 +18,27 @@ pub type StringMap = BTreeMap<String, String>;
 
 impl Csi {
     /// The driver's CSIDriver spec, or the defaults if it has no CSIDriver object.
-    pub(super) async fn driver_spec(&self, driver: &str) -> Result<CSIDriverSpec, String> {
+    pub(super) async fn driver_spec(&self, driver: &str) -> Result<CSIDriverSpec> {
         let found = Api::<CSIDriver>::all(self.client.clone()).get_opt(driver).await;
         let found =
-            found.map_err(|error| format!("failed to get CSIDriver {driver:?}: {error}"))?;
+            found.map_err(|error| anyhow!("failed to get CSIDriver {driver:?}: {error}"))?;
         Ok(found.map(|driver| driver.spec).unwrap_or_default())
     }
 
     /// The contents of a Secret to pass to a driver.
-    pub(super) async fn secret(&self, from: Option<&SecretReference>) -> Result<StringMap, String> {
+    pub(super) async fn secret(&self, from: Option<&SecretReference>) -> Result<StringMap> {
         let Some(SecretReference { name: Some(name), namespace }) = from else {
             return Ok(StringMap::new());
         };
         let secret = self.objects.secret(namespace.as_deref().unwrap_or_default(), name).await;
-        let data = secret.map_err(|error| error.to_string())?.data.unwrap_or_default();
+        let data = secret?.data.unwrap_or_default();
         let text = |ByteString(bytes)| String::from_utf8_lossy(&bytes).into_owned();
         Ok(data.into_iter().map(|(key, value)| (key, text(value))).collect())
     }
 
     /// Service account tokens of the pod for each audience that the driver requests, under the [`TOKENS`] key; empty if
     /// it requests none.
-    pub(super) async fn tokens(
-        &self,
-        pod: &Pod,
-        driver_spec: &CSIDriverSpec,
-    ) -> Result<StringMap, String> {
+    pub(super) async fn tokens(&self, pod: &Pod, driver_spec: &CSIDriverSpec) -> Result<StringMap> {
         let requests = driver_spec.token_requests.as_deref().unwrap_or_default();
         let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
         let mut tokens = BTreeMap::new();
@@ -61,13 +58,13 @@ impl Csi {
             let namespace = pod.namespace().unwrap_or_default();
             let request_token =
                 self.objects.token_request(&namespace, account.unwrap_or("default"), spec);
-            let token = request_token.await.map_err(|error| error.to_string())?;
+            let token = request_token.await?;
             tokens.insert(&request.audience, token);
         }
         if tokens.is_empty() {
             return Ok(StringMap::new());
         }
-        let written = serde_json::to_string(&tokens).map_err(|error| error.to_string())?;
+        let written = serde_json::to_string(&tokens)?;
         Ok([(TOKENS_CONTEXT_KEY.to_owned(), written)].into())
     }
 }

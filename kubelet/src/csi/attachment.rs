@@ -1,6 +1,7 @@
 //! Waits until the attach/detach controller has attached a volume to this node.
 
 use super::{Csi, WAIT_TIMEOUT};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::api::Api;
@@ -16,18 +17,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Attaching failed, or the attachment is being deleted.
-fn publish_context(
-    attachment: &VolumeAttachment,
-) -> Result<Option<BTreeMap<String, String>>, String> {
+fn publish_context(attachment: &VolumeAttachment) -> Result<Option<BTreeMap<String, String>>> {
     if attachment.metadata.deletion_timestamp.is_some() {
-        return Err("volume attachment is being deleted".to_owned());
+        bail!("volume attachment is being deleted");
     }
     let Some(status) = &attachment.status else { return Ok(None) };
     if status.attached {
         return Ok(Some(status.attachment_metadata.clone().unwrap_or_default()));
     }
     match &status.attach_error {
-        Some(error) => Err(error.message.clone().unwrap_or_default()),
+        Some(error) => Err(anyhow!(error.message.clone().unwrap_or_default())),
         None => Ok(None),
     }
 }
@@ -51,7 +50,7 @@ impl Csi {
         &self,
         driver: &str,
         handle: &str,
-    ) -> Result<BTreeMap<String, String>, String> {
+    ) -> Result<BTreeMap<String, String>> {
         let (name, unique) =
             (attachment_name(driver, handle, &self.node), unique_name(driver, handle));
         let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -59,9 +58,7 @@ impl Csi {
         let is_reported =
             timeout_at(deadline, reported.wait_for(|names| names.contains(&unique))).await.is_ok();
         if !is_reported {
-            return Err(format!(
-                "volume {unique} has not yet been added to the node's status.volumesInUse"
-            ));
+            bail!("volume {unique} has not yet been added to the node's status.volumesInUse");
         }
         let api: Api<VolumeAttachment> = Api::all(self.client.clone());
         let mut attached = self.attached.subscribe();
@@ -77,9 +74,7 @@ impl Csi {
             if Instant::now() > deadline {
                 // If the attachment does not exist, the API server responds with Forbidden to a node.
                 let why = found.err().map(|error| format!(": {error}")).unwrap_or_default();
-                return Err(format!(
-                    "volume attachment {name} of driver {driver} is not attached yet{why}"
-                ));
+                bail!("volume attachment {name} of driver {driver} is not attached yet{why}");
             }
             let _ = timeout(POLL_INTERVAL, attached.changed()).await;
         }
@@ -89,6 +84,7 @@ impl Csi {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::{Value, json};
 
     #[test]
@@ -99,17 +95,17 @@ mod tests {
             all.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             publish_context(&serde_json::from_value(all).unwrap())
         };
-        assert_eq!(of(json!({})), Ok(None));
-        assert_eq!(of(json!({"status": {"attached": false}})), Ok(None));
+        assert_eq!(of(json!({})).unwrap(), None);
+        assert_eq!(of(json!({"status": {"attached": false}})).unwrap(), None);
         let context = json!({"attached": true, "attachmentMetadata": {"device": "3"}});
         assert_eq!(
-            of(json!({"status": context})),
-            Ok(Some([("device".into(), "3".into())].into()))
+            of(json!({"status": context})).unwrap(),
+            Some([("device".into(), "3".into())].into())
         );
         let error = json!({"attached": false, "attachError": {"message": "no room"}});
-        assert_eq!(of(json!({"status": error})), Err("no room".to_owned()));
+        assert_eq!(of(json!({"status": error})).error_text(), "no room");
         let deleting = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
             "status": {"attached": true}});
-        assert_eq!(of(deleting), Err("volume attachment is being deleted".to_owned()));
+        assert_eq!(of(deleting).error_text(), "volume attachment is being deleted");
     }
 }

@@ -5,6 +5,7 @@ use super::driver::{Driver, text};
 use super::volume::Volume;
 use super::volumes::PublishRequest;
 use crate::calls::CallError;
+use anyhow::{Context as _, Result, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -126,11 +127,15 @@ impl Csi {
             self.checkpoint(&wanted.volume, |record| record.bytes = wanted.volume.bytes)
         });
         if let Err(error) = recorded {
-            tracing::warn!(error, volume = wanted.volume.name, "failed to expand volume");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                volume = wanted.volume.name,
+                "failed to expand volume"
+            );
         }
     }
 
-    fn record_expansion_event(&self, wanted: &PublishRequest<'_>, grown: &Result<(), String>) {
+    fn record_expansion_event(&self, wanted: &PublishRequest<'_>, grown: &Result<()>) {
         let name = &wanted.volume.name;
         let (kind, reason, message) = match grown {
             Ok(()) => (
@@ -141,7 +146,7 @@ impl Csi {
             Err(error) => (
                 EventType::Warning,
                 "VolumeResizeFailed",
-                format!("NodeExpandVolume.NodeExpandVolume failed for volume {name:?} : {error}"),
+                format!("NodeExpandVolume.NodeExpandVolume failed for volume {name:?} : {error:#}"),
             ),
         };
         self.recorder.pod(wanted.pod, None, kind, reason, message);
@@ -153,7 +158,7 @@ impl Csi {
         wanted: &PublishRequest<'_>,
         (claim, need): (&PersistentVolumeClaim, ExpansionReason),
         (target, staging): (&Path, Option<&Path>),
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let volume = &wanted.volume;
         let api: Api<PersistentVolumeClaim> =
             Api::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
@@ -165,7 +170,7 @@ impl Csi {
             let patched =
                 api.patch_status(&claim.name_any(), &PatchParams::default(), &patch).await;
             let failed = |error| {
-                format!(
+                anyhow!(
                     "failed to patch the status of PersistentVolumeClaim {:?}: {error}",
                     claim.name_any()
                 )
@@ -187,7 +192,7 @@ impl Csi {
                 if error.is_final() {
                     report(Step::Failed(&error)).await?;
                 }
-                Err(error.to_string())
+                Err(error.into())
             }
         }
     }

@@ -24,6 +24,7 @@ use crate::config::KubeletConfig;
 use crate::keyed_locks::KeyedLocks;
 use crate::objects::Objects;
 use crate::recorder::Recorder;
+use anyhow::{Context as _, Result, anyhow, bail};
 use driver::Driver;
 use kube::Client;
 use kubelet_root::KubeletRoot;
@@ -173,17 +174,17 @@ impl Csi {
     }
 
     /// Returns a driver, waiting briefly for it to register.
-    async fn wait_for_driver(&self, name: &str) -> Result<Driver, String> {
+    async fn wait_for_driver(&self, name: &str) -> Result<Driver> {
         let mut drivers = self.drivers.subscribe();
         let coming = drivers.wait_for(|drivers| drivers.contains_key(name));
         drop(tokio::time::timeout(WAIT_TIMEOUT, coming).await);
         self.driver(name)
     }
 
-    fn driver(&self, name: &str) -> Result<Driver, String> {
+    fn driver(&self, name: &str) -> Result<Driver> {
         let drivers = self.drivers.borrow();
         let found = drivers.get(name).map(|known| known.driver.clone());
-        found.ok_or_else(|| {
+        found.with_context(|| {
             format!("driver name {name} not found in the list of registered CSI drivers")
         })
     }

@@ -2,6 +2,7 @@
 //! with each driver's node ID.
 
 use super::Csi;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -51,9 +52,9 @@ impl From<kube::Error> for NodeError {
 
 impl Info {
     /// Converts a `NodeGetInfo` response. Fails if the driver reported no node ID.
-    pub fn of(driver: &str, info: &NodeGetInfoResponse) -> Result<Self, String> {
+    pub fn of(driver: &str, info: &NodeGetInfoResponse) -> Result<Self> {
         if info.node_id.is_empty() {
-            return Err("NodeGetInfo: the response has no node_id".to_owned());
+            bail!("NodeGetInfo: the response has no node_id");
         }
         let topology = info.accessible_topology.clone().unwrap_or_default().segments;
         let keys: Vec<String> = topology.keys().cloned().collect();
@@ -87,11 +88,7 @@ fn steps(
 }
 
 /// Builds a patch with the labels and the annotation that the Node lacks; `None` if nothing is missing.
-fn patch(
-    node: &Node,
-    driver: &str,
-    info: Option<&Info>,
-) -> Result<Option<serde_json::Value>, String> {
+fn patch(node: &Node, driver: &str, info: Option<&Info>) -> Result<Option<serde_json::Value>> {
     let topology = info.map(|info| &info.topology).into_iter().flatten();
     let mut labels = BTreeMap::new();
     for (key, value) in topology {
@@ -99,10 +96,10 @@ fn patch(
             None => drop(labels.insert(key, value)),
             Some(known) if known == value => {}
             Some(known) => {
-                return Err(format!(
+                bail!(
                     "detected topology value collision: driver reported {key:?}:{value:?} but \
                      existing label is {key:?}:{known:?}"
-                ));
+                );
             }
         }
     }
@@ -173,7 +170,9 @@ impl Csi {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let node = nodes.get(&self.node).await?;
         let params = PatchParams::default();
-        if let Some(patch) = patch(&node, driver, info).map_err(NodeError::Rejected)? {
+        if let Some(patch) =
+            patch(&node, driver, info).map_err(|error| NodeError::Rejected(format!("{error:#}")))?
+        {
             nodes.patch(&self.node, &params, &Patch::Merge(patch)).await?;
         }
         let csi_nodes: Api<CSINode> = Api::all(self.client.clone());
@@ -221,6 +220,7 @@ impl Csi {
 mod tests {
     use super::*;
     use rkube_proto::csi::Topology;
+    use rkube_testing::ErrorText;
 
     fn info(name: &str, id: &str, zone: &str, max_volumes: i64) -> Info {
         let segments = match zone {
@@ -265,11 +265,11 @@ mod tests {
             "annotations": {NODE_IDS: "{\"d\":\"i-1\"}"}}});
         assert_eq!(first, expected);
         node.metadata = serde_json::from_value(expected["metadata"].clone()).unwrap();
-        assert_eq!(patch(&node, "d", Some(&info("d", "i-1", "a", 0))), Ok(None));
+        assert_eq!(patch(&node, "d", Some(&info("d", "i-1", "a", 0))).unwrap(), None);
         let why = "detected topology value collision: driver reported \"example.com/zone\":\"b\" \
             but existing label is \"example.com/zone\":\"a\"";
-        assert_eq!(patch(&node, "d", Some(&info("d", "i-1", "b", 0))), Err(why.to_owned()));
+        assert_eq!(patch(&node, "d", Some(&info("d", "i-1", "b", 0))).error_text(), why);
         let gone = json!({"metadata": {"labels": {}, "annotations": {NODE_IDS: null}}});
-        assert_eq!(patch(&node, "d", None), Ok(Some(gone)));
+        assert_eq!(patch(&node, "d", None).unwrap(), Some(gone));
     }
 }

@@ -3,6 +3,7 @@
 //! Each volume has a file in `<data dir>/csi/volumes`. An agent that restarts, even during a call, reads there what
 //! must be undone.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_api::csi::unique_name;
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
@@ -53,12 +54,12 @@ impl Record {
         }
     }
 
-    fn read(file: &Path) -> Result<Self, String> {
-        let text = fs::read(file).map_err(|error| error.to_string())?;
-        let record: Self = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
+    fn read(file: &Path) -> Result<Self> {
+        let text = fs::read(file)?;
+        let record: Self = serde_json::from_slice(&text)?;
         match record.version {
             VERSION => Ok(record),
-            other => Err(format!(
+            other => Err(anyhow!(
                 "unsupported format version {other}; this agent supports version {VERSION}"
             )),
         }
@@ -88,7 +89,7 @@ impl Records {
             let record = Record::read(&file);
             let record = record.inspect_err(|error| {
                 let file = file.display();
-                tracing::error!(%file, error, "failed to read CSI volume record; unmount the volume manually");
+                tracing::error!(%file, error = format!("{error:#}"), "failed to read CSI volume record; unmount the volume manually");
             });
             Some((id, record.ok()?))
         };

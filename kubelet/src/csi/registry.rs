@@ -3,6 +3,7 @@
 use super::Csi;
 use super::driver::Driver;
 use super::node::{Info, NodeError};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_proto::plugins::PluginInfo;
 use std::path::Path;
 
@@ -21,13 +22,14 @@ pub async fn install(
     endpoint: &Path,
     info: &PluginInfo,
 ) -> Result<(), Failure> {
-    check(info).map_err(Failure::Rejected)?;
+    check(info).map_err(|error| Failure::Rejected(format!("{error:#}")))?;
     let (driver, node) =
         Driver::connect(endpoint).await.map_err(|error| match error.is_unanswered() {
             true => Failure::Retryable(format!("{}: {error}", endpoint.display())),
             false => Failure::Rejected(error.to_string()),
         })?;
-    let node = Info::of(&info.name, &node).map_err(Failure::Rejected)?;
+    let node =
+        Info::of(&info.name, &node).map_err(|error| Failure::Rejected(format!("{error:#}")))?;
     csi.announce(node).await.map_err(|error| match error {
         NodeError::Rejected(why) => Failure::Rejected(why),
         NodeError::Api(why) => Failure::Retryable(why),
@@ -37,15 +39,15 @@ pub async fn install(
 }
 
 /// Checks that a plugin has a name and supports CSI 1.x.
-fn check(info: &PluginInfo) -> Result<(), String> {
+fn check(info: &PluginInfo) -> Result<()> {
     if info.name.is_empty() {
-        return Err("the plugin has no name".to_owned());
+        bail!("the plugin has no name");
     }
     let is_first =
         |version: &String| version.trim_start_matches('v').split('.').next() == Some("1");
     match info.supported_versions.iter().any(is_first) {
         true => Ok(()),
-        false => Err(format!(
+        false => Err(anyhow!(
             "unsupported CSI versions {:?}; only 1.x is supported",
             info.supported_versions
         )),
@@ -55,6 +57,7 @@ fn check(info: &PluginInfo) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn invalid_plugin_is_rejected_with_the_cause() {
@@ -64,8 +67,8 @@ mod tests {
             endpoint: String::new(),
             supported_versions: vec!["0.3.0".into(), version.into()],
         };
-        assert_eq!(check(&plugin("d", "1.0.0")), Ok(()));
-        assert_eq!(check(&plugin("d", "v1.11.0")), Ok(()));
+        check(&plugin("d", "1.0.0")).unwrap();
+        check(&plugin("d", "v1.11.0")).unwrap();
         let rejected = [
             (plugin("", "1.0.0"), "the plugin has no name"),
             (
@@ -74,7 +77,7 @@ mod tests {
             ),
         ];
         for (plugin, why) in rejected {
-            assert_eq!(check(&plugin), Err(why.to_owned()));
+            assert_eq!(check(&plugin).error_text(), why);
         }
     }
 }

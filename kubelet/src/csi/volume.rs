@@ -1,6 +1,7 @@
 //! Describes a pod's volume in CSI terms. Pure.
 
 use super::driver::Capabilities;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{CSIVolumeSource, PersistentVolume, Pod, SecretReference};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kube::ResourceExt;
@@ -97,13 +98,13 @@ impl Volume {
     ///
     /// # Errors
     /// The mode is unsupported; the message is upstream's.
-    pub fn check(&self, driver_spec: &CSIDriverSpec) -> Result<(), String> {
+    pub fn check(&self, driver_spec: &CSIDriverSpec) -> Result<()> {
         let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
         let usual = ["Persistent".to_owned()];
         let modes = driver_spec.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty());
         match modes.unwrap_or(&usual).iter().any(|known| known == mode) {
             true => Ok(()),
-            false => Err(format!(
+            false => Err(anyhow!(
                 "volume mode {mode:?} not supported by driver {} (only supports {:?})",
                 self.driver,
                 modes.unwrap_or(&usual)
@@ -176,6 +177,7 @@ impl Volume {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::{Value, json};
 
     fn volume(more: Value) -> Volume {
@@ -279,11 +281,11 @@ mod tests {
             ..CSIDriverSpec::default()
         };
         let persistent = volume(json!({}));
-        assert_eq!(persistent.check(&CSIDriverSpec::default()), Ok(()));
-        assert_eq!(inline.check(&rules(&["Persistent", "Ephemeral"])), Ok(()));
+        persistent.check(&CSIDriverSpec::default()).unwrap();
+        inline.check(&rules(&["Persistent", "Ephemeral"])).unwrap();
         let rejected = "volume mode \"Ephemeral\" not supported by driver d \
             (only supports [\"Persistent\"])";
-        assert_eq!(inline.check(&rules(&[])), Err(rejected.to_owned()));
+        assert_eq!(inline.check(&rules(&[])).error_text(), rejected);
         assert!(persistent.check(&rules(&["Ephemeral"])).is_err());
     }
 }

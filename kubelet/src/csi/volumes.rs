@@ -6,6 +6,7 @@ use super::record::{Publication, Record};
 use super::volume::{FsGroupHandler, Volume};
 use super::{Csi, send_if_changed};
 use crate::mounts::kind_of;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use rkube_proto::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest};
@@ -47,7 +48,7 @@ impl Csi {
     ///
     /// # Errors
     /// A prerequisite is missing, or the driver returns an error.
-    pub async fn publish(&self, wanted: &PublishRequest<'_>) -> Result<Published, String> {
+    pub async fn publish(&self, wanted: &PublishRequest<'_>) -> Result<Published> {
         let volume = &wanted.volume;
         let driver = self.wait_for_driver(&volume.driver).await?;
         let driver_spec = self.driver_spec(&volume.driver).await?;
@@ -97,7 +98,7 @@ impl Csi {
                         record.published.insert(uid, None);
                     })?;
                 }
-                return Err(error.to_string());
+                return Err(error.into());
             }
             self.staged.lock().insert(id);
         }
@@ -116,7 +117,7 @@ impl Csi {
             Some(true) => request.secrets.extend(self.tokens(wanted.pod, &driver_spec).await?),
             _ => request.volume_context.extend(self.tokens(wanted.pod, &driver_spec).await?),
         }
-        driver.publish(request).await.map_err(|error| error.to_string())?;
+        driver.publish(request).await?;
         if !volume.is_inline && !volume.is_block {
             check_mounted(&target)?;
         }
@@ -125,7 +126,7 @@ impl Csi {
     }
 
     /// Reports a volume as in use on this node and waits until it is attached.
-    async fn await_attachment(&self, wanted: &PublishRequest<'_>) -> Result<StringMap, String> {
+    async fn await_attachment(&self, wanted: &PublishRequest<'_>) -> Result<StringMap> {
         let (volume, uid) = (&wanted.volume, wanted.pod.uid().unwrap_or_default());
         let guard = self.locks.acquire(&volume.id()).await;
         self.checkpoint(volume, |record| {
@@ -140,7 +141,7 @@ impl Csi {
     ///
     /// # Errors
     /// Those of [`Csi::publish`]. The pod keeps the volume as it was.
-    pub async fn refresh(&self, wanted: &PublishRequest<'_>) -> Result<(), String> {
+    pub async fn refresh(&self, wanted: &PublishRequest<'_>) -> Result<()> {
         if self.needs_expansion(wanted).is_some()
             || self.driver_spec(&wanted.volume.driver).await?.requires_republish == Some(true)
         {
@@ -170,7 +171,7 @@ impl Csi {
     ///
     /// # Errors
     /// A driver failed; nothing in the pod's directory may be removed yet.
-    pub async fn release(&self, uid: &str) -> Result<(), String> {
+    pub async fn release(&self, uid: &str) -> Result<()> {
         let ids = self.records.lock().of_pod(uid);
         let mut outcome = Ok(());
         for id in &ids {
@@ -182,18 +183,17 @@ impl Csi {
         outcome
     }
 
-    async fn unpublish(&self, id: &str, uid: &str) -> Result<(), String> {
+    async fn unpublish(&self, id: &str, uid: &str) -> Result<()> {
         let _guard = self.locks.acquire(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(mut record) = record else { return Ok(()) };
         if let Some(Publication { path, .. }) = record.published.remove(uid).flatten() {
-            let failed = |why: String| {
-                format!("UnmountVolume.TearDown failed for volume {:?} : {why}", record.handle)
-            };
-            let driver = self.driver(&record.driver).map_err(failed)?;
+            let failed =
+                || format!("UnmountVolume.TearDown failed for volume {:?} ", record.handle);
+            let driver = self.driver(&record.driver).with_context(failed)?;
             let unpublished = driver.unpublish(&record.handle, &path).await;
-            unpublished.map_err(|error| failed(error.to_string()))?;
-            self.root.remove(&path).map_err(|error| failed(error.to_string()))?;
+            unpublished.with_context(failed)?;
+            self.root.remove(&path).with_context(failed)?;
         }
         self.put(id, record)
     }
@@ -223,30 +223,32 @@ impl Csi {
         let mut is_done = true;
         for id in unused {
             if let Err(error) = self.unstage(&id).await {
-                tracing::warn!(error, "failed to unstage volume, will retry");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "failed to unstage volume, will retry"
+                );
                 is_done = false;
             }
         }
         is_done
     }
 
-    async fn unstage(&self, id: &str) -> Result<(), String> {
+    async fn unstage(&self, id: &str) -> Result<()> {
         let _guard = self.locks.acquire(id).await;
         let record = self.records.lock().get(id).cloned();
         let Some(record) = record.filter(|record| record.published.is_empty()) else {
             return Ok(());
         };
-        let failed =
-            |why: String| format!("UnmountDevice failed for volume {:?} : {why}", record.handle);
+        let failed = || format!("UnmountDevice failed for volume {:?} ", record.handle);
         if let Some(staging) = &record.staged {
-            let driver = self.driver(&record.driver).map_err(failed)?;
+            let driver = self.driver(&record.driver).with_context(failed)?;
             self.staged.lock().remove(id);
             let unstaged = driver.unstage(&record.handle, staging).await;
-            unstaged.map_err(|error| failed(error.to_string()))?;
-            self.root.remove(staging).map_err(|error| failed(error.to_string()))?;
+            unstaged.with_context(failed)?;
+            self.root.remove(staging).with_context(failed)?;
         }
         let mut records = self.records.lock();
-        records.remove(id).map_err(|error| failed(error.to_string()))?;
+        records.remove(id).with_context(failed)?;
         send_if_changed(&self.in_use, records.in_use());
         Ok(())
     }
@@ -256,7 +258,7 @@ impl Csi {
         &self,
         volume: &Volume,
         update: impl FnOnce(&mut Record),
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let id = volume.id();
         let known = self.records.lock().get(&id).cloned();
         let mut record = known.unwrap_or_else(|| Record::new(&volume.driver, &volume.handle));
@@ -264,11 +266,11 @@ impl Csi {
         self.put(&id, record)
     }
 
-    fn put(&self, id: &str, record: Record) -> Result<(), String> {
+    fn put(&self, id: &str, record: Record) -> Result<()> {
         let mut records = self.records.lock();
         let put = records.put(id, record);
-        put.map_err(|error| {
-            format!("failed to write CSI volume record in {}: {error}", self.state_dir.display())
+        put.with_context(|| {
+            format!("failed to write CSI volume record in {}", self.state_dir.display())
         })?;
         send_if_changed(&self.in_use, records.in_use());
         Ok(())
@@ -276,10 +278,10 @@ impl Csi {
 }
 
 /// If the volume is mounted only in the driver's mount namespace, the pod must not get an empty directory in its place.
-fn check_mounted(target: &Path) -> Result<(), String> {
-    match kind_of(target).map_err(|error| error.to_string())? {
+fn check_mounted(target: &Path) -> Result<()> {
+    match kind_of(target)? {
         Some(_) => Ok(()),
-        None => Err(format!(
+        None => Err(anyhow!(
             "the CSI driver published the volume, but nothing is mounted at {} on the node; the driver's \
              pod must mount the kubelet directory with mountPropagation Bidirectional",
             target.display()
@@ -287,6 +289,6 @@ fn check_mounted(target: &Path) -> Result<(), String> {
     }
 }
 
-fn create_dir(dir: &Path) -> Result<(), String> {
-    fs::create_dir_all(dir).map_err(|error| format!("failed to create {}: {error}", dir.display()))
+fn create_dir(dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))
 }

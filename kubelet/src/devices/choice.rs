@@ -5,6 +5,7 @@
 
 use crate::pod::containers::{Role, specs};
 use crate::pod::resources::whole;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::selector::qualified_name_error;
 use rkube_proto::devices::ContainerPreferredAllocationRequest as Question;
@@ -57,7 +58,7 @@ impl Pool {
     ///
     /// # Errors
     /// Too few devices are free.
-    pub fn new(free: BTreeSet<String>, wants: &[DeviceRequest]) -> Result<Self, String> {
+    pub fn new(free: BTreeSet<String>, wants: &[DeviceRequest]) -> Result<Self> {
         let (mut kept, mut most) = (0, 0);
         for want in wants {
             let at_once = want.count.saturating_add(kept);
@@ -68,7 +69,7 @@ impl Pool {
         }
         match most <= free.len() {
             true => Ok(Self { free, reusable: BTreeSet::new() }),
-            false => Err(format!(
+            false => Err(anyhow!(
                 "not enough devices, requested: {most}, healthy and free: {}",
                 free.len()
             )),
@@ -118,7 +119,7 @@ mod tests {
                 Vec::from_iter(wants.iter().map(|want| pool.take(*want, &preferred).concat()))
                     .join(" ")
             }
-            Err(why) => why,
+            Err(why) => why.to_string(),
         }
     }
 

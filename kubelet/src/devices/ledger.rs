@@ -6,6 +6,7 @@
 
 use super::grant::Grant;
 use crate::files::{read_versioned, remove_if_exists};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,14 +36,14 @@ pub struct Ledger {
     boot: String,
     resources: BTreeSet<String>,
     /// By pod UID: the pod's allocations, or why they could not be read.
-    pods: BTreeMap<String, Result<Vec<Grant>, String>>,
+    pods: BTreeMap<String, Result<Vec<Grant>>>,
 }
 
 impl Ledger {
     pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
         let file = data_dir.join(CHECKPOINT_FILE);
         let node = read_versioned::<NodeCheckpoint>(&file, VERSION).unwrap_or_else(|error| {
-            tracing::error!(error, "failed to read the device checkpoint; resources are unknown until their device plugins \
+            tracing::error!(error = format!("{error:#}"), "failed to read the device checkpoint; resources are unknown until their device plugins \
                  register");
             None
         });
@@ -85,12 +86,12 @@ impl Ledger {
     ///
     /// # Errors
     /// One pod's checkpoint is unreadable, so it may have any device.
-    pub fn taken(&self, resource: &str) -> Result<BTreeSet<String>, String> {
+    pub fn taken(&self, resource: &str) -> Result<BTreeSet<String>> {
         let mut taken = BTreeSet::new();
         for (uid, grants) in &self.pods {
             let unknown = |why| {
-                format!(
-                    "cannot allocate devices while the device checkpoint of pod {uid} is unreadable: {why}"
+                anyhow!(
+                    "cannot allocate devices while the device checkpoint of pod {uid} is unreadable: {why:#}"
                 )
             };
             let grants = grants.as_ref().map_err(unknown)?.iter();
@@ -134,6 +135,7 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "grants": [{
         "container": "c", "resource": "a.b/gpu", "ids": ["x"], "preStart": false,
@@ -154,8 +156,8 @@ mod tests {
     fn device_allocations_persist_until_reboot() {
         let dir = with_pod(FIRST_VERSION);
         let [same, next] = ["b1", "b2"].map(|boot| Ledger::open(dir.path(), dir.path(), boot));
-        assert_eq!(same.taken("a.b/gpu"), Ok(["x".to_owned()].into()));
-        assert_eq!(next.taken("a.b/gpu"), Ok([].into()));
+        assert_eq!(same.taken("a.b/gpu").unwrap(), BTreeSet::from(["x".to_owned()]));
+        assert_eq!(next.taken("a.b/gpu").unwrap(), BTreeSet::new());
         assert_eq!([same.lacks("u1", "a.b/gpu"), next.lacks("u1", "a.b/gpu")], [false, true]);
         assert!(!same.lacks("u1", "a.b/licence"), "no plugin provides it");
     }
@@ -164,12 +166,12 @@ mod tests {
     fn pod_with_unreadable_checkpoint_may_hold_any_device() {
         let dir = with_pod(r#"{"version": 2}"#);
         let mut ledger = Ledger::open(dir.path(), dir.path(), "b1");
-        let why = ledger.taken("a.b/gpu").unwrap_err();
+        let why = ledger.taken("a.b/gpu").error_text();
         assert!(
             why.ends_with("unsupported format version 2; this agent supports version 1"),
             "{why}"
         );
         ledger.remove("u1").unwrap();
-        assert_eq!(ledger.taken("a.b/gpu"), Ok([].into()));
+        assert_eq!(ledger.taken("a.b/gpu").unwrap(), BTreeSet::new());
     }
 }

@@ -16,6 +16,7 @@ pub use choice::{is_extended, requests_extended_resources};
 pub use plugin::Count;
 
 use crate::config::KubeletConfig;
+use anyhow::{Context as _, Result, anyhow, bail};
 use choice::{DeviceRequest, Pool};
 use grant::Grant;
 use k8s_openapi::api::core::v1::Pod;
@@ -57,24 +58,17 @@ impl Devices {
     ///
     /// # Errors
     /// The message to return to the plugin.
-    pub fn register(
-        &self,
-        resource: &str,
-        versions: &[String],
-        socket: &Path,
-    ) -> Result<(), String> {
+    pub fn register(&self, resource: &str, versions: &[String], socket: &Path) -> Result<()> {
         if !versions.iter().any(|version| version == VERSION) {
-            return Err(format!(
+            bail!(
                 "unsupported device plugin API versions {versions:?}; only {VERSION} is supported"
-            ));
+            );
         }
         if !choice::is_extended(resource) {
-            return Err(format!(
-                "{resource:?} is not a valid extended resource name, such as example.com/gpu"
-            ));
+            bail!("{resource:?} is not a valid extended resource name, such as example.com/gpu");
         }
         let recorded = self.ledger.lock().add_resource(resource);
-        recorded.map_err(|error| format!("failed to checkpoint resource {resource}: {error}"))?;
+        recorded.with_context(|| format!("failed to checkpoint resource {resource}"))?;
         let mut plugins = self.plugins.lock();
         plugins.retain(|_, plugin| plugin.socket != socket);
         plugins.insert(resource.to_owned(), Plugin::follow(socket, self.changed.clone()));
@@ -99,7 +93,7 @@ impl Devices {
     ///
     /// # Errors
     /// The reason why the pod must wait.
-    pub async fn assign(&self, pod: &Pod) -> Result<(), String> {
+    pub async fn assign(&self, pod: &Pod) -> Result<()> {
         let (uid, mut wanted) = (pod.uid().unwrap_or_default(), choice::device_requests(pod));
         wanted.retain(|resource, _| self.ledger.lock().lacks(&uid, resource));
         if wanted.is_empty() {
@@ -111,20 +105,17 @@ impl Devices {
         for (resource, wants) in wanted {
             let offer = self.offer(resource)?;
             let free = &offer.healthy - &self.ledger.lock().taken(resource)?;
-            let pool = Pool::new(free, &wants).map_err(|why| format!("{resource}: {why}"))?;
+            let pool = Pool::new(free, &wants).with_context(|| resource.to_owned())?;
             found.push((resource, offer, pool, wants));
         }
         let mut grants = Vec::new();
         for (resource, offer, mut pool, wants) in found {
             for want in wants {
                 let grant = grant(resource, &offer, &mut pool, want).await;
-                grants.push(grant.map_err(|why| format!("{resource}: {why}"))?);
+                grants.push(grant.with_context(|| resource.to_owned())?);
             }
         }
-        self.ledger
-            .lock()
-            .add(&uid, grants)
-            .map_err(|error| format!("failed to checkpoint allocated devices: {error}"))
+        self.ledger.lock().add(&uid, grants).context("failed to checkpoint allocated devices")
     }
 
     /// Adds a container's devices to its config before it is created, and calls PreStartContainer where required.
@@ -137,18 +128,20 @@ impl Devices {
         container: &str,
         runtime: &dyn Runtime,
         config: &mut ContainerConfig,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let grants = self.ledger.lock().of_container(uid, container);
         for grant in grants {
             let resource = &grant.resource;
-            if grant.edits.needs_cdi() && !runtime.features("").await.map_err(|e| e.message)?.cdi {
-                return Err(format!(
+            if grant.edits.needs_cdi()
+                && !runtime.features("").await.map_err(|e| anyhow!(e.message))?.cdi
+            {
+                bail!(
                     "{resource} requires CDI, which is not enabled in this node's container runtime"
-                ));
+                );
             }
             if grant.pre_start {
                 let ready = self.offer(resource)?.pre_start(&grant.ids).await;
-                ready.map_err(|why| format!("{resource}: {why}"))?;
+                ready.with_context(|| resource.to_owned())?;
             }
             grant.edits.apply(config);
         }
@@ -156,16 +149,13 @@ impl Devices {
     }
 
     /// Releases the devices of a pod that has no processes. On error they stay allocated.
-    pub fn release(&self, uid: &str) -> Result<(), String> {
-        self.ledger
-            .lock()
-            .remove(uid)
-            .map_err(|error| format!("failed to release devices: {error}"))
+    pub fn release(&self, uid: &str) -> Result<()> {
+        self.ledger.lock().remove(uid).context("failed to release devices")
     }
 
-    fn offer(&self, resource: &str) -> Result<Offer, String> {
+    fn offer(&self, resource: &str) -> Result<Offer> {
         let offer = self.plugins.lock().get(resource).and_then(Plugin::offer);
-        offer.ok_or_else(|| format!("{resource}: its device plugin is not running"))
+        offer.with_context(|| format!("{resource}: its device plugin is not running"))
     }
 }
 
@@ -175,7 +165,7 @@ async fn grant(
     offer: &Offer,
     pool: &mut Pool,
     want: DeviceRequest<'_>,
-) -> Result<Grant, String> {
+) -> Result<Grant> {
     let preferred = match pool.preference_request(want) {
         Some(question) => offer.prefer(question).await?,
         None => Vec::new(),

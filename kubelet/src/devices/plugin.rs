@@ -1,6 +1,7 @@
 //! gRPC client for a device plugin.
 
 use crate::calls::await_response_within;
+use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 use rkube_process::backoff::RECONNECT;
 use rkube_proto::devices::device_plugin_client::DevicePluginClient;
@@ -59,7 +60,7 @@ impl Plugin {
                     failures = 0;
                 }
                 if failures == 0 {
-                    tracing::warn!(error, socket = %path.display(), "cannot reach device plugin, will retry");
+                    tracing::warn!(error = format!("{error:#}"), socket = %path.display(), "cannot reach device plugin, will retry");
                 }
                 failures = failures.saturating_add(1);
                 tokio::time::sleep(RECONNECT.delay(failures)).await;
@@ -84,7 +85,7 @@ impl Offer {
     pub async fn prefer(
         &self,
         container_request: ContainerPreferredAllocationRequest,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>> {
         if !self.options.get_preferred_allocation_available {
             return Ok(Vec::new());
         }
@@ -96,16 +97,16 @@ impl Offer {
     }
 
     /// Calls `Allocate`, which returns the container settings for these devices.
-    pub async fn allocate(&self, ids: &[String]) -> Result<ContainerAllocateResponse, String> {
+    pub async fn allocate(&self, ids: &[String]) -> Result<ContainerAllocateResponse> {
         let container = ContainerAllocateRequest { devices_ids: ids.to_vec() };
         let request = AllocateRequest { container_requests: vec![container] };
         let response = call_plugin("Allocate", self.client.clone().allocate(request)).await?;
         let first = response.container_responses.into_iter().next();
-        first.ok_or_else(|| "Allocate: the response has no container_responses".to_owned())
+        first.context("Allocate: the response has no container_responses")
     }
 
     /// Calls PreStartContainer for these devices.
-    pub async fn pre_start(&self, ids: &[String]) -> Result<(), String> {
+    pub async fn pre_start(&self, ids: &[String]) -> Result<()> {
         let request = PreStartContainerRequest { devices_ids: ids.to_vec() };
         call_plugin("PreStartContainer", self.client.clone().pre_start_container(request))
             .await
@@ -117,12 +118,12 @@ async fn listen(
     socket: &Path,
     last: &Mutex<Option<Offer>>,
     changed: &watch::Sender<()>,
-) -> Result<Infallible, String> {
+) -> Result<Infallible> {
     let mut client = DevicePluginClient::new(rkube_cri::channel(socket.to_owned()));
     let options =
         call_plugin("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;
     // No timeout: a plugin sends nothing until it has discovered its devices.
-    let broken = |status: Status| format!("ListAndWatch: {}", status.message());
+    let broken = |status: Status| anyhow!("ListAndWatch: {}", status.message());
     let mut lists = client.list_and_watch(Empty {}).await.map_err(broken)?.into_inner();
     while let Some(list) = lists.message().await.map_err(broken)? {
         let all = BTreeSet::from_iter(list.devices.iter().map(|device| &device.id)).len();
@@ -131,12 +132,12 @@ async fn listen(
         *last.lock() = Some(Offer { client: client.clone(), all, healthy, options });
         changed.send_replace(());
     }
-    Err("the ListAndWatch stream ended".to_owned())
+    Err(anyhow!("the ListAndWatch stream ended"))
 }
 
 async fn call_plugin<T>(
     call: &'static str,
     request: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, String> {
-    await_response_within(CALL_TIMEOUT, call, request).await.map_err(|error| error.to_string())
+) -> Result<T> {
+    Ok(await_response_within(CALL_TIMEOUT, call, request).await?)
 }

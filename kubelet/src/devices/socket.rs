@@ -84,13 +84,14 @@ impl Registration for Registrar {
         let name = Path::new(endpoint.trim_start_matches('/'));
         let escapes_dir = name.components().any(|part| part == Component::ParentDir);
         let outcome = match escapes_dir || name.file_name().is_none() {
-            true => Err(format!(
+            true => Err(anyhow::anyhow!(
                 "endpoint {endpoint:?} is not a socket path inside {}",
                 self.dir.display()
             )),
             false => self.devices.register(&resource_name, &[version], &self.dir.join(name)),
         };
         outcome.map(|()| Response::new(Empty {})).map_err(|error| {
+            let error = format!("{error:#}");
             tracing::warn!(error, "failed to register device plugin");
             Status::invalid_argument(error)
         })

@@ -4,6 +4,7 @@
 //! The runtime normally reads the specs, but one without CDI (containerd 1.6) silently ignores the names. For such a
 //! runtime the agent applies the edits that CRI can express and rejects all others.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cri::config::{self as cri, ContainerConfig};
 use serde::Deserialize;
 use serde_json::Value;
@@ -91,41 +92,37 @@ fn read_spec(file: &Path) -> Result<Spec, Box<dyn std::error::Error>> {
 ///
 /// # Errors
 /// A device is undefined, or needs an edit that only a runtime can apply.
-pub fn inject(
-    specs: &[Spec],
-    devices: &[String],
-    config: &mut ContainerConfig,
-) -> Result<(), String> {
+pub fn inject(specs: &[Spec], devices: &[String], config: &mut ContainerConfig) -> Result<()> {
     let mut used = BTreeSet::new();
     for name in devices {
         let (spec, device) = find(specs, name)?;
         let common = used.insert(spec).then_some(&specs[spec].container_edits);
         for edits in common.into_iter().chain([&device.container_edits]) {
             apply(edits, config)
-                .map_err(|why| format!("the agent cannot inject device {name}: {why}"))?;
+                .with_context(|| format!("the agent cannot inject device {name}"))?;
         }
     }
     Ok(())
 }
 
 /// The device named `vendor/class=name`, and the index of its spec.
-fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device), String> {
+fn find<'a>(specs: &'a [Spec], name: &str) -> Result<(usize, &'a Device)> {
     let all = specs.iter().enumerate().flat_map(|(at, s)| s.devices.iter().map(move |d| (at, d)));
     let mut found = all.filter(|(at, d)| name.split_once('=') == Some((&specs[*at].kind, &d.name)));
     let none = || format!("no CDI spec in {} defines {name}", SPEC_DIRS.join(" or "));
-    let (at, device) = found.next().ok_or_else(none)?;
+    let (at, device) = found.next().with_context(none)?;
     if found.any(|(other, _)| specs[other].dir == specs[at].dir) {
-        return Err(format!("{name} is defined twice in {}", specs[at].dir));
+        bail!("{name} is defined twice in {}", specs[at].dir);
     }
     Ok((at, device))
 }
 
 /// Applies CDI edits. As in container runtimes, an edit replaces an existing entry with the same name or path.
-fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
-    let edits = Option::<Edits>::deserialize(edits).map_err(|e| e.to_string())?.unwrap_or_default();
+fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<()> {
+    let edits = Option::<Edits>::deserialize(edits)?.unwrap_or_default();
     for variable in edits.env {
         let (key, value) =
-            variable.split_once('=').ok_or_else(|| format!("invalid env entry {variable:?}"))?;
+            variable.split_once('=').with_context(|| format!("invalid env entry {variable:?}"))?;
         config.envs.retain(|known| known.key != key);
         config.envs.push(cri::KeyValue { key: key.into(), value: value.into() });
     }
@@ -141,7 +138,7 @@ fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
         if let Some(word) =
             r#type.iter().chain(&options).find(|w| !MOUNT_OPTIONS.contains(&w.as_str()))
         {
-            return Err(format!("unsupported mount type or option {word:?}"));
+            bail!("unsupported mount type or option {word:?}");
         }
         let readonly = options.iter().any(|option| option == "ro");
         config.mounts.retain(|known| known.container_path != container_path);
@@ -158,9 +155,10 @@ fn apply(edits: &Value, config: &mut ContainerConfig) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::json;
 
-    fn injected(dirs: &[&'static str], names: &[&str]) -> Result<ContainerConfig, String> {
+    fn injected(dirs: &[&'static str], names: &[&str]) -> Result<ContainerConfig> {
         let mount =
             |option| json!([{"hostPath": "/lib", "containerPath": "/opt", "options": [option]}]);
         let spec = json!({"cdiVersion": "0.5.0", "kind": "a.b/gpu",
@@ -195,7 +193,7 @@ mod tests {
             (SPEC_DIRS, "strict", "\"noexec\""),
             (["/etc/cdi"; 2], "0", "twice in /etc/cdi"),
         ] {
-            let error = injected(&dirs, &[name]).unwrap_err();
+            let error = injected(&dirs, &[name]).error_text();
             assert!(error.contains(why), "{error}");
         }
     }

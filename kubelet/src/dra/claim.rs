@@ -1,5 +1,6 @@
 //! Decides which ResourceClaims a pod may use and which of their devices each container gets. Pure.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
@@ -33,16 +34,16 @@ impl Claim {
     ///
     /// # Errors
     /// The pod may not use the claim, or not yet.
-    pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self, String> {
+    pub fn of(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -> Result<Self> {
         let uid = pod.uid().unwrap_or_default();
         if entry.resource_claim_template_name.is_some()
             && !is_controlled_by_pod(claim, &pod.metadata)
         {
-            return Err("not created for this pod".into());
+            bail!("not created for this pod");
         }
-        let allocation = allocation(claim).ok_or("not allocated")?;
+        let allocation = allocation(claim).context("not allocated")?;
         if !is_reserved_for(claim, &uid) {
-            return Err("not reserved for this pod".into());
+            bail!("not reserved for this pod");
         }
         Ok(Self {
             namespace: claim.namespace().unwrap_or_default(),
@@ -71,13 +72,13 @@ pub fn has_claims(pod: &Pod) -> bool {
 ///
 /// # Errors
 /// A claim's name is not known yet.
-pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
+pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>> {
     if pod.status.as_ref().is_some_and(|status| status.extended_resource_claim_status.is_some()) {
-        return Err("status.extendedResourceClaimStatus is not supported".into());
+        bail!("status.extendedResourceClaimStatus is not supported");
     }
     let named = |entry| match claim_name(pod.status.as_ref(), entry) {
         Some(name) => Ok((entry, name)),
-        None => Err(format!("the ResourceClaim for {:?} has not been created yet", entry.name)),
+        None => Err(anyhow!("the ResourceClaim for {:?} has not been created yet", entry.name)),
     };
     entries(pod.spec.as_ref())
         .filter(|entry| needs_claim(pod.status.as_ref(), entry))
@@ -89,24 +90,20 @@ pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>, String> {
 ///
 /// # Errors
 /// A claim is not among those that the pod has prepared.
-pub fn cdi_devices(
-    pod: &Pod,
-    container: &Container,
-    held: &[Claim],
-) -> Result<Vec<String>, String> {
+pub fn cdi_devices(pod: &Pod, container: &Container, held: &[Claim]) -> Result<Vec<String>> {
     let (names, mut all) = (names(pod)?, Vec::new());
     for used in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         if entries(pod.spec.as_ref()).all(|entry| entry.name != used.name) {
-            return Err(format!("{:?} is not among the pod's resourceClaims", used.name));
+            bail!("{:?} is not among the pod's resourceClaims", used.name);
         }
         let Some((_, name)) = names.iter().find(|(entry, _)| entry.name == used.name) else {
             continue;
         };
         let devices = held.iter().filter(|c| c.name == *name).find_map(|c| c.devices.as_ref());
-        let devices = devices.ok_or_else(|| format!("ResourceClaim {name} is not prepared"))?;
+        let devices = devices.with_context(|| format!("ResourceClaim {name} is not prepared"))?;
         let request = used.request.as_deref().unwrap_or("");
         if !devices.is_empty() && !devices.iter().any(|device| device.serves(request)) {
-            return Err(format!("ResourceClaim {name} has no device for the request {request:?}"));
+            bail!("ResourceClaim {name} has no device for the request {request:?}");
         }
         // Keep the driver's order, because later edits override earlier ones.
         for id in devices.iter().filter(|device| device.serves(request)).flat_map(|d| &d.cdi) {
@@ -121,6 +118,7 @@ pub fn cdi_devices(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::{Value, from_value, json};
 
     fn pod() -> Pod {
@@ -131,7 +129,7 @@ mod tests {
         .unwrap()
     }
 
-    fn claim(owner: &str, consumer: &str) -> Result<Claim, String> {
+    fn claim(owner: &str, consumer: &str) -> Result<Claim> {
         let claim = json!({
             "metadata": {"name": "c", "ownerReferences": [{"uid": owner, "controller": true}]},
             "status": {"allocation": {}, "reservedFor": [{"uid": consumer}]}});
@@ -141,8 +139,8 @@ mod tests {
 
     #[test]
     fn pod_cannot_use_another_pods_claim() {
-        assert_eq!(claim("other", "u").unwrap_err(), "not created for this pod");
-        assert_eq!(claim("u", "other").unwrap_err(), "not reserved for this pod");
+        assert_eq!(claim("other", "u").error_text(), "not created for this pod");
+        assert_eq!(claim("u", "other").error_text(), "not reserved for this pod");
     }
 
     #[test]
@@ -164,7 +162,7 @@ mod tests {
             (&two, json!([{"name": "x"}]), "\"x\" is not among the pod's resourceClaims"),
             (&Value::Null, request("a"), "ResourceClaim c is not prepared"),
         ] {
-            assert_eq!(got(devices, used).unwrap_err(), why);
+            assert_eq!(got(devices, used).error_text(), why);
         }
     }
 }

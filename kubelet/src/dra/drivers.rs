@@ -2,6 +2,7 @@
 
 use super::claim::{Claim, Device};
 use crate::calls::await_response_within;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_proto::dra::v1::dra_plugin_client::DraPluginClient as V1;
 use rkube_proto::dra::v1::{
     self as wire, NodePrepareResourcesRequest, NodeUnprepareResourcesRequest,
@@ -42,14 +43,9 @@ impl Drivers {
     ///
     /// # Errors
     /// The message to return to the driver.
-    pub fn register(
-        &self,
-        socket: &Path,
-        endpoint: &Path,
-        info: &PluginInfo,
-    ) -> Result<(), String> {
+    pub fn register(&self, socket: &Path, endpoint: &Path, info: &PluginInfo) -> Result<()> {
         if info.name.is_empty() {
-            return Err("the plugin has no name".into());
+            bail!("the plugin has no name");
         }
         let (channel, offered) =
             (rkube_cri::channel(endpoint.to_owned()), &info.supported_versions);
@@ -57,9 +53,7 @@ impl Drivers {
             [true, _] => Service::V1(V1::new(channel)),
             [_, true] => Service::V1beta1(V1beta1::new(channel)),
             _ => {
-                return Err(format!(
-                    "unsupported services {offered:?}; supported services are {SERVICES:?}"
-                ));
+                bail!("unsupported services {offered:?}; supported services are {SERVICES:?}");
             }
         };
         self.0.send_modify(|all| {
@@ -83,18 +77,18 @@ impl Drivers {
     ///
     /// # Errors
     /// A driver is not registered.
-    pub fn of(&self, claim: &Claim) -> Result<Vec<Driver>, String> {
+    pub fn of(&self, claim: &Claim) -> Result<Vec<Driver>> {
         let all = self.0.borrow();
         let named = |name: &String| {
             let found = all.iter().rfind(|driver| driver.name == *name).cloned();
-            found.ok_or_else(|| format!("DRA driver {name} is not registered"))
+            found.with_context(|| format!("DRA driver {name} is not registered"))
         };
         claim.drivers.iter().map(named).collect()
     }
 }
 
 impl Driver {
-    pub async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>, String> {
+    pub async fn prepare(&self, claim: &Claim) -> Result<Vec<Device>> {
         let request = NodePrepareResourcesRequest { claims: vec![reference(claim)] };
         let call = async {
             match self.service.clone() {
@@ -112,7 +106,7 @@ impl Driver {
         Ok(result.devices.into_iter().map(device).collect())
     }
 
-    pub async fn unprepare(&self, claim: &Claim) -> Result<(), String> {
+    pub async fn unprepare(&self, claim: &Claim) -> Result<()> {
         let request = NodeUnprepareResourcesRequest { claims: vec![reference(claim)] };
         let call = async {
             match self.service.clone() {
@@ -126,8 +120,8 @@ impl Driver {
         if result.error.is_empty() { Ok(()) } else { Err(self.failed(result.error)) }
     }
 
-    fn failed(&self, why: impl Display) -> String {
-        format!("DRA driver {}: {why}", self.name)
+    fn failed(&self, why: impl Display) -> anyhow::Error {
+        anyhow!("DRA driver {}: {why:#}", self.name)
     }
 }
 
@@ -139,12 +133,13 @@ fn reference(claim: &Claim) -> wire::Claim {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[tokio::test]
     async fn unsupported_service_is_rejected_by_name() {
         let supported_versions = vec!["v1alpha4.Node".into()];
         let info = PluginInfo { name: "d".into(), supported_versions, ..PluginInfo::default() };
-        let why = Drivers::default().register(Path::new("d"), Path::new("d"), &info).unwrap_err();
+        let why = Drivers::default().register(Path::new("d"), Path::new("d"), &info).error_text();
         assert!(why.starts_with("unsupported services [\"v1alpha4.Node\"]"), "{why}");
     }
 }

@@ -15,6 +15,7 @@ pub use claim::has_claims;
 
 use crate::config::KubeletConfig;
 use crate::keyed_locks::KeyedLocks;
+use anyhow::{Context as _, Result, anyhow, bail};
 use claim::Claim;
 use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -55,7 +56,7 @@ impl Dra {
     ///
     /// # Errors
     /// The reason why the pod must wait.
-    pub async fn prepare(&self, pod: &Pod) -> Result<(), String> {
+    pub async fn prepare(&self, pod: &Pod) -> Result<()> {
         let uid = pod.uid().unwrap_or_default();
         let api: Api<ResourceClaim> =
             Api::namespaced(self.client.clone(), &pod.namespace().unwrap_or_default());
@@ -78,16 +79,14 @@ impl Dra {
     }
 
     /// Prepares the claim for each pod separately: an earlier pod may have left it partially unprepared.
-    async fn prepare_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {
+    async fn prepare_one(&self, pod: &str, claim: &mut Claim) -> Result<()> {
         let _guard = self.locks.acquire(&claim.uid).await;
         // Before anything is checkpointed, so that a pod whose driver never registered can be deleted.
         let drivers = self.drivers.of(claim)?;
         // A driver that tracks claims by name would undo this claim when it unprepares the old one.
         if let Some(uid) = self.records.lock().predecessor(pod, claim) {
             let name = &claim.name;
-            return Err(format!(
-                "old ResourceClaim with same name {name} and different UID {uid} still exists"
-            ));
+            bail!("old ResourceClaim with same name {name} and different UID {uid} still exists");
         }
         self.records.lock().put(pod, claim)?;
         let mut devices = Vec::new();
@@ -108,18 +107,18 @@ impl Dra {
         container: &Container,
         runtime: &dyn Runtime,
         config: &mut ContainerConfig,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let held = self.records.lock().of_pod(&pod.uid().unwrap_or_default());
         let devices = claim::cdi_devices(pod, container, &held)?;
         if devices.is_empty() {
             return Ok(());
         }
-        if runtime.features("").await.map_err(|error| error.message)?.cdi {
+        if runtime.features("").await.map_err(|error| anyhow!(error.message))?.cdi {
             cdi::pass_to_runtime(&devices, config);
             return Ok(());
         }
         cdi::inject(&cdi::read_specs(), &devices, config).map_err(|why| {
-            format!("CDI is not enabled in this node's container runtime, and {why}")
+            anyhow!("CDI is not enabled in this node's container runtime, and {why:#}")
         })
     }
 
@@ -127,7 +126,7 @@ impl Dra {
     ///
     /// # Errors
     /// A claim may still be prepared, and the pod keeps it.
-    pub async fn release(&self, pod: &str) -> Result<(), String> {
+    pub async fn release(&self, pod: &str) -> Result<()> {
         self.releasing.lock().insert(pod.to_owned());
         let held = self.records.lock().of_pod(pod);
         for mut claim in held {
@@ -142,7 +141,7 @@ impl Dra {
         self.releasing.lock().contains(pod)
     }
 
-    async fn release_one(&self, pod: &str, claim: &mut Claim) -> Result<(), String> {
+    async fn release_one(&self, pod: &str, claim: &mut Claim) -> Result<()> {
         let _guard = self.locks.acquire(&claim.uid).await;
         if !self.records.lock().is_shared(pod, claim)? {
             claim.devices = None;
@@ -155,6 +154,6 @@ impl Dra {
     }
 }
 
-fn claim_error(claim: &str, why: impl std::fmt::Display) -> String {
-    format!("ResourceClaim {claim}: {why}")
+fn claim_error(claim: &str, why: impl std::fmt::Display) -> anyhow::Error {
+    anyhow!("ResourceClaim {claim}: {why:#}")
 }

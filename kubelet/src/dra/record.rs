@@ -2,6 +2,7 @@
 
 use super::claim::Claim;
 use crate::files::{read_versioned, remove_if_exists};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ pub struct Records {
     pods_dir: PathBuf,
     boot: String,
     /// By pod UID: the pod's claims, or why they could not be read.
-    pods: BTreeMap<String, Result<Vec<Claim>, String>>,
+    pods: BTreeMap<String, Result<Vec<Claim>>>,
 }
 
 impl Records {
@@ -57,12 +58,9 @@ impl Records {
     ///
     /// # Errors
     /// Another pod's checkpoint is unreadable. This lasts until that pod is prepared again or terminates.
-    pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool, String> {
+    pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool> {
         for (other, claims) in self.pods.iter().filter(|(other, _)| *other != pod) {
-            let claims = claims.as_ref().map_err(|why| {
-                format!(
-                    "the claim may be in use by pod {other}, whose checkpoint is unreadable: {why}"
-                )
+            let claims = claims.as_ref().map_err(|why| { anyhow!("the claim may be in use by pod {other}, whose checkpoint is unreadable: {why:#}")
             })?;
             if claims.iter().any(|held| held.uid == claim.uid) {
                 return Ok(true);
@@ -79,7 +77,7 @@ impl Records {
         held.find(|held| has_name(held) && held.uid != claim.uid).map(|held| held.uid.as_str())
     }
 
-    pub fn put(&mut self, pod: &str, claim: &Claim) -> Result<(), String> {
+    pub fn put(&mut self, pod: &str, claim: &Claim) -> Result<()> {
         let mut claims = self.of_pod(pod);
         if claims.contains(claim) {
             return Ok(());
@@ -89,32 +87,31 @@ impl Records {
         self.write(pod, claims)
     }
 
-    pub fn remove(&mut self, pod: &str, claim: &Claim) -> Result<(), String> {
+    pub fn remove(&mut self, pod: &str, claim: &Claim) -> Result<()> {
         let mut claims = self.of_pod(pod);
         claims.retain(|held| held.uid != claim.uid);
         self.write(pod, claims)
     }
 
     /// Removes the checkpoint of a pod that has no known claims left.
-    pub fn forget(&mut self, pod: &str) -> Result<(), String> {
+    pub fn forget(&mut self, pod: &str) -> Result<()> {
         if let Some(Err(error)) = self.pods.remove(pod) {
             tracing::error!(
-                error,
+                error = format!("{error:#}"),
                 pod,
                 "failed to read the claim checkpoint of a terminated pod; its ResourceClaims may remain \
                  prepared"
             );
         }
         let file = self.pods_dir.join(pod).join(CHECKPOINT_FILE);
-        remove_if_exists(&file)
-            .map_err(|error| format!("failed to remove {}: {error}", file.display()))
+        remove_if_exists(&file).with_context(|| format!("failed to remove {}", file.display()))
     }
 
-    fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<(), String> {
+    fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<()> {
         let file = self.pods_dir.join(pod).join(CHECKPOINT_FILE);
         let record = Record { version: VERSION, boot: self.boot.clone(), claims };
         let write = || file::write(&file, &serde_json::to_vec(&record)?, file::PUBLIC);
-        write().map_err(|error| format!("failed to write {}: {error}", file.display()))?;
+        write().with_context(|| format!("failed to write {}", file.display()))?;
         self.pods.insert(pod.to_owned(), Ok(record.claims));
         Ok(())
     }
@@ -123,6 +120,7 @@ impl Records {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "claims": [{
         "namespace": "n", "name": "c", "uid": "c1", "drivers": ["a.b"],
@@ -153,10 +151,10 @@ mod tests {
         assert!(
             records
                 .is_shared("u1", &claim)
-                .unwrap_err()
+                .error_text()
                 .starts_with("the claim may be in use by pod u2")
         );
         records.forget("u2").unwrap();
-        assert_eq!(records.is_shared("u1", &claim), Ok(false));
+        assert_eq!(records.is_shared("u1", &claim).unwrap(), false);
     }
 }

@@ -13,6 +13,7 @@ pub use machine::{Machine, Stopped};
 use crate::context::Context;
 use crate::pod::labels::POD_UID;
 use crate::pods::Known;
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -105,11 +106,14 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
     let mut suspects = Suspects::default();
     let volumes = context.volumes.clone();
     let sweep = move || {
-        volumes.sweep().map_err(|error| error.to_string())?;
+        volumes.sweep()?;
         volumes.detach_unused_devices()
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(sweep).await {
-        tracing::warn!(%error, "failed to remove leftover volume data, will retry at the next start");
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "failed to remove leftover volume data, will retry at the next start"
+        );
     }
     loop {
         let is_scanned = scan(&context, &known, &machine, &mut suspects).await;
@@ -144,7 +148,11 @@ async fn scan(
     for trace in suspects.update(orphans, Instant::now(), is_idle) {
         tracing::info!(?trace, "removing orphaned resource");
         if let Err(error) = remove(context, machine, trace.clone()).await {
-            tracing::warn!(error, ?trace, "failed to remove orphaned resource, will retry");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                ?trace,
+                "failed to remove orphaned resource, will retry"
+            );
         }
     }
     true
@@ -172,17 +180,13 @@ async fn owners(context: &Context, known: &Known) -> Option<Owners> {
     Some(owners)
 }
 
-async fn remove(
-    context: &Arc<Context>,
-    machine: &Arc<Machine>,
-    trace: HostResource,
-) -> Result<(), String> {
+async fn remove(context: &Arc<Context>, machine: &Arc<Machine>, trace: HostResource) -> Result<()> {
     if let HostResource::Pod(uid) = &trace {
         let name = machine.name_of(uid);
         return crate::pod::clean(context.clone(), uid.clone(), name).await;
     }
     let removed = blocking(machine, move |machine| machine.remove(&trace)).await;
-    removed.unwrap_or(Ok(())).map_err(|error| error.to_string())
+    Ok(removed.unwrap_or(Ok(()))?)
 }
 
 /// Runs file and process operations on a blocking thread.

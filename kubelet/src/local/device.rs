@@ -5,6 +5,7 @@
 
 use super::tools::run;
 use super::{Backend, CreateError, Volumes, users};
+use anyhow::{Context as _, Result, anyhow, bail};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::ffi::OsStr;
@@ -24,21 +25,21 @@ impl Backend for Device {
         made.map_err(|error| CreateError::Failed(format!("{}: {error}", file(home).display())))
     }
 
-    fn open(&self, home: &Path) -> Result<(), String> {
+    fn open(&self, home: &Path) -> Result<()> {
         match file(home).is_file() {
             true => Ok(()),
             false => Err(super::lost(&file(home))),
         }
     }
 
-    fn grow(&self, home: &Path, bytes: u64) -> Result<(), String> {
+    fn grow(&self, home: &Path, bytes: u64) -> Result<()> {
         let disk = File::options().write(true).open(file(home));
         let longer = disk.and_then(|disk| extend(&disk, bytes));
-        longer.map_err(|error| format!("{}: {error}", file(home).display()))?;
+        longer.with_context(|| file(home).display().to_string())?;
         match attached(home) {
             Some(device) => run("losetup", ["--set-capacity".as_ref(), device.as_os_str()])
                 .map(drop)
-                .map_err(|error| error.to_string()),
+                .map_err(anyhow::Error::from),
             None => Ok(()),
         }
     }
@@ -47,7 +48,7 @@ impl Backend for Device {
         fs::metadata(file(home)).map_or(0, |meta| meta.blocks() * 512)
     }
 
-    fn forget(&self, home: &Path) -> Result<(), String> {
+    fn forget(&self, home: &Path) -> Result<()> {
         detach(home)
     }
 }
@@ -60,20 +61,20 @@ impl Volumes {
     pub fn attach_device(
         &self,
         name: &str,
-        expose: impl FnOnce(&Path) -> Result<(), String>,
-    ) -> Result<(), String> {
+        expose: impl FnOnce(&Path) -> Result<()>,
+    ) -> Result<()> {
         self.open(name)?;
         // The lock prevents a device from being detached between attaching and mounting.
         let _changing = self.changing.lock();
         let device = attach(&self.dir.join(name));
-        expose(&device.map_err(|why| format!("failed to attach volume {name}: {why}"))?)
+        expose(&device.with_context(|| format!("failed to attach volume {name}"))?)
     }
 
     /// Detaches the devices that no pod uses any more.
     ///
     /// # Errors
     /// Names the volume that cannot be detached.
-    pub fn detach_unused_devices(&self) -> Result<(), String> {
+    pub fn detach_unused_devices(&self) -> Result<()> {
         // Every pod cleanup calls this and few pods have a device, so check before taking the lock.
         let names = super::names(&self.dir).filter(|name| !name.starts_with('.'));
         let attached_names: Vec<_> =
@@ -86,7 +87,7 @@ impl Volumes {
         for name in attached_names {
             let home = self.dir.join(&name);
             if !users::is_used(&home, &pods, &[]) {
-                detach(&home).map_err(|why| format!("failed to detach volume {name}: {why}"))?;
+                detach(&home).with_context(|| format!("failed to detach volume {name}"))?;
             }
         }
         Ok(())
@@ -113,14 +114,13 @@ fn extend(disk: &File, bytes: u64) -> io::Result<()> {
 }
 
 /// Returns the volume's loop device, attaching it if necessary.
-fn attach(home: &Path) -> Result<PathBuf, String> {
+fn attach(home: &Path) -> Result<PathBuf> {
     if let Some(device) = attached(home) {
         return Ok(device);
     }
     let options = ["--find", "--show"].map(OsStr::new);
     let image = file(home);
-    let device = run("losetup", options.into_iter().chain([image.as_os_str()]))
-        .map_err(|error| error.to_string())?;
+    let device = run("losetup", options.into_iter().chain([image.as_os_str()]))?;
     // Avoids double caching. Not every underlying filesystem supports it.
     if let Err(error) = run("losetup", ["--direct-io=on", &device]) {
         tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
@@ -135,10 +135,11 @@ pub fn attached(home: &Path) -> Option<PathBuf> {
 }
 
 /// Detaches the volume's device.
-fn detach(home: &Path) -> Result<(), String> {
+fn detach(home: &Path) -> Result<()> {
     let Some(device) = attached(home) else { return Ok(()) };
     let detached = run("losetup", ["--detach".as_ref(), device.as_os_str()]);
-    detached.map(drop).map_err(|error| error.to_string())
+    detached?;
+    Ok(())
 }
 
 /// Detaches all devices whose backing files are in a directory, and returns their number. Only for the directories of

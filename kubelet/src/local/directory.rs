@@ -3,6 +3,7 @@
 
 use super::{Backend, CreateError, create_data_dir};
 use crate::node::machine::disk_usage;
+use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,11 +24,11 @@ impl Backend for PlainDirectory {
             .map_err(|error| CreateError::Failed(format!("{}: {error}", home.display())))
     }
 
-    fn open(&self, _home: &Path) -> Result<(), String> {
+    fn open(&self, _home: &Path) -> Result<()> {
         Ok(())
     }
 
-    fn grow(&self, _home: &Path, _bytes: u64) -> Result<(), String> {
+    fn grow(&self, _home: &Path, _bytes: u64) -> Result<()> {
         Ok(())
     }
 
@@ -38,7 +39,7 @@ impl Backend for PlainDirectory {
         cache.entry(home.to_owned()).or_insert_with(look).1
     }
 
-    fn forget(&self, home: &Path) -> Result<(), String> {
+    fn forget(&self, home: &Path) -> Result<()> {
         self.usage_cache.lock().remove(home);
         Ok(())
     }

@@ -5,6 +5,7 @@
 use super::tools::{ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir};
 use crate::mounts::is_mount;
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -51,13 +52,13 @@ impl Backend for Image {
             ToolError::Start { .. } => CreateError::Unsupported(error.to_string()),
             ToolError::Failed { .. } => CreateError::Failed(error.to_string()),
         })?;
-        mount(home).map_err(CreateError::Unsupported)?;
+        mount(home).map_err(|error| CreateError::Unsupported(format!("{error:#}")))?;
         create_data_dir(home).map_err(failed)?;
         unmount(&home.join("mount")).map_err(failed)?;
         disk.sync_all().map_err(failed)
     }
 
-    fn open(&self, home: &Path) -> Result<(), String> {
+    fn open(&self, home: &Path) -> Result<()> {
         if is_mount(&home.join("mount")).unwrap_or(false) {
             return Ok(());
         }
@@ -68,7 +69,7 @@ impl Backend for Image {
         mount(home)
     }
 
-    fn grow(&self, home: &Path, bytes: u64) -> Result<(), String> {
+    fn grow(&self, home: &Path, bytes: u64) -> Result<()> {
         let (image, bytes) = (file(home), size_for(bytes));
         let longer = File::options().write(true).open(&image).and_then(|disk| {
             if disk.metadata()?.len() < bytes {
@@ -76,14 +77,16 @@ impl Backend for Image {
             }
             disk.sync_all()
         });
-        longer.map_err(|error| format!("{}: {error}", image.display()))?;
+        longer.with_context(|| image.display().to_string())?;
         match device(&image).and_then(|device| {
             run("losetup", ["--set-capacity", &device])?;
             run("resize2fs", [&device])
         }) {
             Ok(_) => Ok(()),
             // Online resizing needs `CAP_SYS_RESOURCE`.
-            Err(online_error) => grow_offline(home).map_err(|why| format!("{online_error}; {why}")),
+            Err(online_error) => {
+                grow_offline(home).map_err(|why| anyhow!("{online_error}; {why:#}"))
+            }
         }
     }
 
@@ -91,7 +94,7 @@ impl Backend for Image {
         fs::metadata(file(home)).map_or(0, |meta| meta.blocks() * 512)
     }
 
-    fn forget(&self, _home: &Path) -> Result<(), String> {
+    fn forget(&self, _home: &Path) -> Result<()> {
         Ok(())
     }
 }
@@ -101,30 +104,31 @@ pub fn file(home: &Path) -> PathBuf {
 }
 
 /// Unmounts the volume, resizes it and mounts it again, provided that it is not in use.
-fn grow_offline(home: &Path) -> Result<(), String> {
+fn grow_offline(home: &Path) -> Result<()> {
     let image = file(home);
     unmount(&home.join("mount")).map_err(|error| {
-        format!("the volume can be expanded only when it is not in use ({error})")
+        anyhow!("the volume can be expanded only when it is not in use ({error})")
     })?;
     let resized = match device(&image) {
         // A process that has it mounted elsewhere would keep writing during the resize.
-        Ok(_) => Err("the volume can be expanded only when no pod uses it".to_owned()),
+        Ok(_) => Err(anyhow!("the volume can be expanded only when no pod uses it")),
         Err(_) => {
             let check = run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()]);
             let grown = check.and_then(|_| run("resize2fs", [&image]));
-            grown.map(drop).map_err(|error| error.to_string())
+            grown?;
+            Ok(())
         }
     };
     mount(home).and(resized)
 }
 
-fn mount(home: &Path) -> Result<(), String> {
+fn mount(home: &Path) -> Result<()> {
     let (image, target) = (file(home), home.join("mount"));
-    fs::create_dir_all(&target).map_err(|error| format!("{}: {error}", target.display()))?;
+    fs::create_dir_all(&target).with_context(|| target.display().to_string())?;
     // `discard` returns deleted data's space to the node. Inode tables in a sparse file are zero already.
     let options = ["-t", "ext4", "-o", "loop,discard,noinit_itable"].map(OsString::from);
     let arguments = options.into_iter().chain([image.clone().into(), target.into()]);
-    run("mount", arguments).map_err(|error| error.to_string())?;
+    run("mount", arguments)?;
     // Avoids double caching. Not every underlying filesystem supports it.
     let direct = device(&image).and_then(|device| run("losetup", ["--direct-io=on", &device]));
     if let Err(error) = direct {

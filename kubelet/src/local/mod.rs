@@ -27,6 +27,7 @@ use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;
 use crate::files::names;
 use crate::node::machine::storage;
+use anyhow::{Context as _, Result, anyhow, bail};
 use capacity::Capacity;
 use device::Device;
 use directory::PlainDirectory;
@@ -85,13 +86,13 @@ trait Backend: Send + Sync {
     /// Creates the empty volume.
     fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError>;
     /// Makes an existing volume accessible. Idempotent.
-    fn open(&self, home: &Path) -> Result<(), String>;
+    fn open(&self, home: &Path) -> Result<()>;
     /// Expands an open volume.
-    fn grow(&self, home: &Path, bytes: u64) -> Result<(), String>;
+    fn grow(&self, home: &Path, bytes: u64) -> Result<()>;
     /// The disk space that the volume occupies.
     fn used(&self, home: &Path) -> u64;
     /// Removes the volume's state outside its directory.
-    fn forget(&self, home: &Path) -> Result<(), String>;
+    fn forget(&self, home: &Path) -> Result<()>;
 }
 
 /// Why a backend could not create a volume.
@@ -158,11 +159,13 @@ impl Volumes {
     pub fn put_unlimited(&self, name: &str) -> Result<Volume, VolumeError> {
         check_name(name)?;
         let _changing = self.changing.lock();
-        let record = match Record::read(&self.dir.join(name)).map_err(VolumeError::Failed)? {
+        let record = match Record::read(&self.dir.join(name))
+            .map_err(|error| VolumeError::Failed(format!("{error:#}")))?
+        {
             Some(record) => record,
             None => self.create_with(name, |temp_dir| {
                 let created = discard(temp_dir).and_then(|()| create_data_dir_as(temp_dir, 0o755));
-                created.map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+                created.with_context(|| temp_dir.display().to_string())?;
                 Ok(Record::unlimited())
             })?,
         };
@@ -178,20 +181,23 @@ impl Volumes {
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
         let bytes = bytes.max(MIN_VOLUME_BYTES);
-        let record = match Record::read(&home).map_err(VolumeError::Failed)? {
-            None => self.create(name, bytes, kinds)?,
-            Some(record) if !kinds.contains(&record.kept) => {
-                let text = format!("volume {name} already exists with a different volumeMode");
-                return Err(VolumeError::Invalid(text));
-            }
-            Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
-            Some(record) => self.grow(name, &record, bytes)?,
-        };
+        let record =
+            match Record::read(&home).map_err(|error| VolumeError::Failed(format!("{error:#}")))? {
+                None => self.create(name, bytes, kinds)?,
+                Some(record) if !kinds.contains(&record.kept) => {
+                    let text = format!("volume {name} already exists with a different volumeMode");
+                    return Err(VolumeError::Invalid(text));
+                }
+                Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
+                Some(record) => self.grow(name, &record, bytes)?,
+            };
         self.describe(name, &record)
     }
 
     fn describe(&self, name: &str, record: &Record) -> Result<Volume, VolumeError> {
-        let path = self.open_as(name, record).map_err(VolumeError::Failed)?;
+        let path = self
+            .open_as(name, record)
+            .map_err(|error| VolumeError::Failed(format!("{error:#}")))?;
         Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
     }
 
@@ -199,11 +205,11 @@ impl Volumes {
     ///
     /// # Errors
     /// Names what is missing. An empty directory is never substituted for lost data.
-    pub fn open(&self, name: &str) -> Result<PathBuf, String> {
-        check_name(name).map_err(|error| error.to_string())?;
+    pub fn open(&self, name: &str) -> Result<PathBuf> {
+        check_name(name)?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        let record = Record::read(&home)?.ok_or_else(|| {
+        let record = Record::read(&home)?.with_context(|| {
             format!(
                 "volume {name} is not on this node: directory {} does not exist",
                 home.display()
@@ -213,7 +219,11 @@ impl Volumes {
             // Whatever blocked the expansion may be over.
             let grown = self.enlarge(name, &record, wanted);
             grown.unwrap_or_else(|why| {
-                tracing::debug!(name, why, "failed to expand volume; it keeps its current size")
+                tracing::debug!(
+                    name,
+                    error = format!("{why:#}"),
+                    "failed to expand volume; it keeps its current size"
+                )
             });
         }
         self.open_as(name, &record)
@@ -255,7 +265,9 @@ impl Volumes {
         })?;
         // An unreadable record must not prevent the removal.
         if let Ok(Some(record)) = Record::read(&home) {
-            self.backend(record.kept).forget(&home).map_err(VolumeError::Failed)?;
+            self.backend(record.kept)
+                .forget(&home)
+                .map_err(|error| VolumeError::Failed(format!("{error:#}")))?;
         }
         let gone = self.dir.join(REMOVING_DIR);
         fs::create_dir_all(&gone).map_err(failed)?;
@@ -321,7 +333,7 @@ impl Volumes {
     fn create_with(
         &self,
         name: &str,
-        create: impl FnOnce(&Path) -> Result<Record, String>,
+        create: impl FnOnce(&Path) -> Result<Record>,
     ) -> Result<Record, VolumeError> {
         let temp_dir = self.dir.join(CREATING_DIR).join(name);
         let made = create(&temp_dir).and_then(|record| {
@@ -329,7 +341,7 @@ impl Volumes {
                 fs::rename(&temp_dir, self.dir.join(name))?;
                 sync_directory(&self.dir)
             });
-            whole.map_err(|error| error.to_string())?;
+            whole?;
             Ok(record)
         });
         if made.is_err()
@@ -338,19 +350,14 @@ impl Volumes {
             tracing::warn!(%error, path = %temp_dir.display(), "failed to remove a partially created volume");
         }
         self.changed.send_replace(());
-        made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why}")))
+        made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why:#}")))
     }
 
-    fn create_in(
-        &self,
-        temp_dir: &Path,
-        bytes: u64,
-        kinds: &[BackendKind],
-    ) -> Result<Record, String> {
+    fn create_in(&self, temp_dir: &Path, bytes: u64, kinds: &[BackendKind]) -> Result<Record> {
         let mut reasons = Vec::new();
         for &kept in kinds {
             let begun = discard(temp_dir).and_then(|()| fs::create_dir_all(temp_dir));
-            begun.map_err(|error| format!("{}: {error}", temp_dir.display()))?;
+            begun.with_context(|| temp_dir.display().to_string())?;
             match self.backend(kept).create(temp_dir, bytes) {
                 Ok(()) => {
                     if kept == BackendKind::Directory {
@@ -360,45 +367,46 @@ impl Volumes {
                     return Ok(Record::new(bytes, kept));
                 }
                 Err(CreateError::Unsupported(why)) => reasons.push(why),
-                Err(CreateError::Failed(why)) => return Err(why),
+                Err(CreateError::Failed(why)) => bail!(why),
             }
         }
-        Err(reasons.join("; "))
+        bail!(reasons.join("; "))
     }
 
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
         let size =
             |bytes| if record.kept == BackendKind::Image { image::size_for(bytes) } else { bytes };
         self.capacity().check(name, size(bytes) - size(record.bytes))?;
-        let failed =
-            |why: String| VolumeError::Failed(format!("failed to expand volume {name}: {why}"));
+        let failed = |why: anyhow::Error| {
+            VolumeError::Failed(format!("failed to expand volume {name}: {why:#}"))
+        };
         if let Err(why) = self.enlarge(name, record, bytes) {
             let later = record.with_pending_size(bytes);
-            later.write(&self.dir.join(name)).map_err(|error| failed(error.to_string()))?;
+            later.write(&self.dir.join(name)).map_err(|error| failed(error.into()))?;
             return Err(failed(why));
         }
         self.changed.send_replace(());
         Ok(Record::new(bytes, record.kept))
     }
 
-    fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<(), String> {
+    fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<()> {
         let home = self.dir.join(name);
         self.open_as(name, record)?;
         self.backend(record.kept).grow(&home, bytes)?;
-        Record::new(bytes, record.kept).write(&home).map_err(|error| error.to_string())
+        Ok(Record::new(bytes, record.kept).write(&home)?)
     }
 
-    fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf, String> {
+    fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf> {
         let home = self.dir.join(name);
         let opened = self.backend(record.kept).open(&home);
-        opened.map_err(|why| format!("failed to open volume {name}: {why}"))?;
+        opened.with_context(|| format!("failed to open volume {name}"))?;
         if record.kept == BackendKind::Device {
             return Ok(device::file(&home));
         }
         let data = data(&home);
         match data.is_dir() {
             true => Ok(data),
-            false => Err(format!(
+            false => Err(anyhow!(
                 "the data of volume {name} is lost: {} no longer exists; restore it from a backup, or \
                  delete and recreate the claim",
                 data.display()
@@ -408,9 +416,9 @@ impl Volumes {
 }
 
 /// The error message for a volume's missing backing file.
-fn lost(file: &Path) -> String {
+fn lost(file: &Path) -> anyhow::Error {
     let advice = "its data is lost; restore it from a backup, or delete the claim";
-    format!("{} no longer exists: {advice}", file.display())
+    anyhow!("{} no longer exists: {advice}", file.display())
 }
 
 /// The data directory that pods mount.

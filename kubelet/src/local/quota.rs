@@ -3,6 +3,7 @@
 
 use super::tools::run;
 use super::{Backend, CreateError, create_data_dir, data};
+use anyhow::{Context as _, Result, anyhow, bail};
 use sha2::{Digest, Sha256};
 use std::ffi::OsString;
 use std::fs;
@@ -25,11 +26,11 @@ impl Backend for Quota {
         set.map(drop).map_err(|error| CreateError::Unsupported(error.to_string()))
     }
 
-    fn open(&self, _home: &Path) -> Result<(), String> {
+    fn open(&self, _home: &Path) -> Result<()> {
         Ok(())
     }
 
-    fn grow(&self, home: &Path, bytes: u64) -> Result<(), String> {
+    fn grow(&self, home: &Path, bytes: u64) -> Result<()> {
         set_limit(home, bytes)
     }
 
@@ -41,21 +42,22 @@ impl Backend for Quota {
         })
     }
 
-    fn forget(&self, home: &Path) -> Result<(), String> {
+    fn forget(&self, home: &Path) -> Result<()> {
         // If quotas have been disabled since, there is no limit to remove.
         disk(home).map_or(Ok(()), |_| set_limit(home, 0))
     }
 }
 
-fn set_limit(home: &Path, bytes: u64) -> Result<(), String> {
-    let disk = disk(home).ok_or_else(|| {
+fn set_limit(home: &Path, bytes: u64) -> Result<()> {
+    let disk = disk(home).with_context(|| {
         format!(
             "the filesystem of {} no longer has project quotas; remount it with prjquota",
             home.display()
         )
     })?;
     let set = run("setquota", setquota_args(project(home), bytes, &disk));
-    set.map(drop).map_err(|error| error.to_string())
+    set?;
+    Ok(())
 }
 
 /// The project ID of a volume. There is no allocator, so it is a hash of the name.

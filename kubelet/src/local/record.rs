@@ -1,5 +1,6 @@
 //! The persisted metadata of a local volume.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -62,10 +63,10 @@ impl Record {
     ///
     /// # Errors
     /// The directory exists, but its record is missing or invalid.
-    pub fn read(home: &Path) -> Result<Option<Self>, String> {
+    pub fn read(home: &Path) -> Result<Option<Self>> {
         let file = home.join(FILE);
         let damaged = |why: String| {
-            format!(
+            anyhow!(
                 "failed to read {}: {why}; restore it from a backup, or delete the claim",
                 file.display()
             )

@@ -4,6 +4,7 @@
 use super::*;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rkube_testing::ErrorText;
 use std::fs::File;
 use std::io::Write;
 
@@ -222,7 +223,7 @@ fn deleted_data_frees_disk_space() {
         let left =
             tools::run("losetup", ["--list", "--noheadings", "--output", "BACK-FILE"]).unwrap();
         assert!(!left.contains(image.to_str().unwrap()), "{left}");
-        let error = volumes.open("pvc-1").unwrap_err();
+        let error = volumes.open("pvc-1").error_text();
         assert!(error.starts_with("volume pvc-1 is not on this node"), "{error}");
     });
 }
@@ -235,10 +236,9 @@ fn lost_data_is_an_error_instead_of_an_empty_directory() {
         volumes.put("pvc-1", 16 * MIB).unwrap();
         tools::unmount(&home.join("mount")).unwrap();
         fs::remove_file(home.join("image")).unwrap();
-        for error in [
-            volumes.open("pvc-1").unwrap_err(),
-            volumes.put("pvc-1", 32 * MIB).unwrap_err().to_string(),
-        ] {
+        for error in
+            [volumes.open("pvc-1").error_text(), volumes.put("pvc-1", 32 * MIB).error_text()]
+        {
             assert!(error.contains("pvc-1/image no longer exists"), "{error}");
         }
         fs::remove_file(home.join("volume.json")).unwrap();
@@ -259,7 +259,7 @@ fn plain_directory_volume_is_expanded_and_reports_lost_data() {
         let volume = volumes.put("pvc-1", 8 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (8 * MIB, false));
         fs::remove_dir_all(&volume.path).unwrap();
-        let error = volumes.open("pvc-1").unwrap_err();
+        let error = volumes.open("pvc-1").error_text();
         assert!(error.starts_with("the data of volume pvc-1 is lost"), "{error}");
     });
 }
@@ -361,7 +361,7 @@ fn bind_device(volumes: &Volumes, name: &str, place: &Path) {
     fs::write(place, "").unwrap();
     let bind = |device: &Path| {
         let bound = mount(Some(device), place, None::<&str>, MsFlags::MS_BIND, None::<&str>);
-        bound.map_err(|error| error.to_string())
+        Ok(bound?)
     };
     volumes.attach_device(name, bind).unwrap();
 }

@@ -19,8 +19,8 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 #[derive(Debug, Error)]
 pub enum ToolError {
     /// The tool is not installed or cannot be started.
-    #[error("cannot run {tool}: {source}; install the package that provides it ({package})")]
-    Start { tool: &'static str, package: &'static str, source: io::Error },
+    #[error("cannot run {tool}: {cause}; install the package that provides it ({package})")]
+    Start { tool: &'static str, package: &'static str, cause: io::Error },
     /// The tool exited with an error.
     #[error("{tool}: {message}")]
     Failed { tool: &'static str, message: String },
@@ -41,7 +41,7 @@ pub fn run<S: AsRef<OsStr>>(
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .map_err(|source| ToolError::Start { tool, package, source })?;
+        .map_err(|cause| ToolError::Start { tool, package, cause })?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
     }

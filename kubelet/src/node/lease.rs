@@ -1,6 +1,7 @@
 //! Renews the node's Lease in a dedicated task, so that other work cannot delay it.
 
 use crate::config::KubeletConfig;
+use anyhow::{Context as _, Result, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
@@ -24,16 +25,16 @@ pub async fn run(client: Client, config: KubeletConfig, owner_uid: String) {
     loop {
         ticks.tick().await;
         while let Err(error) = renew_in_time(&client, &config.node_name, &owner_uid).await {
-            tracing::warn!(error, "failed to renew node lease, will retry");
+            tracing::warn!(error = format!("{error:#}"), "failed to renew node lease, will retry");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }
 
-async fn renew_in_time(client: &Client, name: &str, owner_uid: &str) -> Result<(), String> {
+async fn renew_in_time(client: &Client, name: &str, owner_uid: &str) -> Result<()> {
     match tokio::time::timeout(RENEW_TIMEOUT, renew(client, name, owner_uid)).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no response within {} s", RENEW_TIMEOUT.as_secs())),
+        Ok(result) => result.map_err(anyhow::Error::msg),
+        Err(_) => Err(anyhow!("no response within {} s", RENEW_TIMEOUT.as_secs())),
     }
 }
 

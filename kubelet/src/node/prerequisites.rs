@@ -2,12 +2,13 @@
 
 use crate::context::Context;
 use crate::overlay;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_api::family::Family;
 use rkube_net::cni;
 use rkube_process::programs;
 
 /// Checks cgroups, the OCI runtime, the CNI plugins and overlayfs. The error states the cause and the remedy.
-pub async fn check(context: &Context) -> Result<(), String> {
+pub async fn check(context: &Context) -> Result<()> {
     let config = &context.config;
     if !config.cgroup_root.is_empty() {
         context.cgroups.check_controllers()?;
@@ -18,7 +19,7 @@ pub async fn check(context: &Context) -> Result<(), String> {
         // Some pods need runc even where crun is the default.
         let path = std::env::var_os("PATH").unwrap_or_default();
         if programs::find(&path, "runc").is_none() {
-            return Err("runc is not in PATH; install the package runc".into());
+            bail!("runc is not in PATH; install the package runc");
         }
         cni::check_plugins(dir, config.node_ip.is_some_and(|ips| ips.has(Family::V6))).await?;
         // A file system that overlayfs rejects is no obstacle, because containerd then copies layers.

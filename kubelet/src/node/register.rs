@@ -150,7 +150,7 @@ async fn refresh_view(context: &Context, view: &mut View) {
     view.on_runtime(response, Instant::now());
     // Not repeated after a success, so that upgrading a package does not make a working node NotReady.
     if view.prerequisites != Some(Ok(())) {
-        let result = prerequisites::check(context).await;
+        let result = prerequisites::check(context).await.map_err(|error| format!("{error:#}"));
         if let Err(why) = &result
             && view.prerequisites.as_ref() != Some(&result)
         {

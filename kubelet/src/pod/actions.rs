@@ -20,6 +20,7 @@ use crate::node::machine::max_tasks;
 use crate::oci_runtime::RUNC_HANDLER;
 use crate::pod::containers::{Role, find_any};
 use crate::user_namespaces;
+use anyhow::{Context as _, Result, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
@@ -40,19 +41,19 @@ const GRACE_AFTER_HOOK_SECONDS: i64 = 2;
 /// The result of an action.
 #[derive(Debug)]
 pub enum Outcome {
-    Prepared(Result<(), String>),
+    Prepared(Result<()>),
     Pulled { container: String, result: Result<String, crate::images::ImageError> },
-    SandboxRun(Result<Sandbox, String>),
+    SandboxRun(Result<Sandbox>),
     Started { container: String, result: Result<cri::Container, StartFailure> },
-    Resized { done: Vec<(String, ResourceRequirements)>, result: Result<(), String> },
+    Resized { done: Vec<(String, ResourceRequirements)>, result: Result<()> },
     Inspected { id: String, found: Option<cri::Container> },
     Removed(String),
-    SandboxStopped { id: String, result: Result<(), String> },
-    SandboxRemoved { id: String, result: Result<(), String> },
+    SandboxStopped { id: String, result: Result<()> },
+    SandboxRemoved { id: String, result: Result<()> },
     Reported { status: Box<PodStatus>, result: Result<Box<Pod>, ReportError> },
-    Finalized(Result<(), String>),
-    Released(Result<(), String>),
-    Cleaned(Result<(), String>),
+    Finalized(Result<()>),
+    Released(Result<()>),
+    Cleaned(Result<()>),
     SandboxInspected { id: String, found: Option<Sandbox> },
     Nothing,
 }
@@ -108,10 +109,13 @@ impl Job {
             Action::StopSandbox { id } => self.stop_sandbox(id).await,
             Action::RemoveSandbox { id } => {
                 let result = self.context.runtime.remove_sandbox(&id).await;
-                let result = result.map_err(|e| e.to_string());
+                let result = result.map_err(anyhow::Error::from);
                 if let Err(error) = &result {
-                    stray_task::delete(&self.context.config.container_runtime_endpoint, error)
-                        .await;
+                    stray_task::delete(
+                        &self.context.config.container_runtime_endpoint,
+                        &error.to_string(),
+                    )
+                    .await;
                 }
                 repair_if_failed(&id, &result).await;
                 Outcome::SandboxRemoved { id, result }
@@ -149,10 +153,10 @@ impl Job {
         self.context.objects.track(&self.uid(), &keys);
     }
 
-    async fn prepare(&self) -> Result<(), String> {
+    async fn prepare(&self) -> Result<()> {
         let dir = self.context.config.pod_dir(&self.uid());
         fs::create_dir_all(dir.join("volumes"))
-            .map_err(|e| format!("failed to create {}: {e}", dir.display()))?;
+            .with_context(|| format!("failed to create {}", dir.display()))?;
         self.track();
         let sources = volumes::Sources {
             pod: &self.pod,
@@ -164,11 +168,12 @@ impl Job {
         };
         let made = sources.prepare().await;
         self.track();
-        made.inspect_err(|message| self.warn("FailedMount", message))?;
+        made.inspect_err(|error| self.warn("FailedMount", format!("{error:#}")))?;
         let assigned = self.context.devices.assign(&self.pod).await;
-        assigned.inspect_err(|message| self.warn("FailedDevices", message))?;
+        assigned.inspect_err(|error| self.warn("FailedDevices", format!("{error:#}")))?;
         let prepared = self.context.dra.prepare(&self.pod).await;
-        prepared.inspect_err(|message| self.warn("FailedPrepareDynamicResources", message))
+        prepared
+            .inspect_err(|error| self.warn("FailedPrepareDynamicResources", format!("{error:#}")))
     }
 
     pub(super) fn warn(&self, reason: &str, message: impl AsRef<str>) {
@@ -194,17 +199,16 @@ impl Job {
             return Outcome::Nothing;
         };
         if let Err(error) = &result {
-            let message = format!("Failed to create pod sandbox: {error}");
+            let message = format!("Failed to create pod sandbox: {error:#}");
             self.warn("FailedCreatePodSandBox", message);
         }
         Outcome::SandboxRun(result)
     }
 
     /// Returns None if the pod began to terminate while the start was queued.
-    async fn try_sandbox(&self, attempt: u32) -> Result<Option<Sandbox>, String> {
+    async fn try_sandbox(&self, attempt: u32) -> Result<Option<Sandbox>> {
         let (context, uid) = (&self.context, self.uid());
-        let mut handler =
-            context.objects.runtime_handler(&self.pod).await.map_err(|e| e.to_string())?;
+        let mut handler = context.objects.runtime_handler(&self.pod).await?;
         // The default may be crun, which reports user namespaces but fails to create a sandbox with one.
         let is_managed = context.config.managed_runtime_cni_dir.is_some();
         if handler.is_empty() && is_managed && user_namespaces::is_requested(&self.pod) {
@@ -223,8 +227,8 @@ impl Job {
             true => self.wait_for_sandbox_exit(&id).await,
             false => self.inspect_sandbox(&id).await,
         };
-        let sandbox = sandbox.ok_or_else(|| format!("sandbox {id} is gone"))?;
-        self.write_hosts(&sandbox).map_err(|e| format!("failed to write hosts file: {e}"))?;
+        let sandbox = sandbox.with_context(|| format!("sandbox {id} is gone"))?;
+        self.write_hosts(&sandbox).context("failed to write hosts file")?;
         self.set_network(&sandbox).await;
         if self.has_own_network() {
             context.network.guard(&uid).await?;
@@ -233,29 +237,25 @@ impl Job {
     }
 
     /// Creates the pod's cgroup and its sandbox, and returns the id of the sandbox.
-    pub(super) async fn create_sandbox(
-        &self,
-        attempt: u32,
-        handler: &str,
-    ) -> Result<String, String> {
+    pub(super) async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String> {
         let (context, uid) = (&self.context, self.uid());
         let limits = resources::pod_limits(&self.pod);
         self.change_cgroup(move |cgroups, pod| {
             time_cgroup("create", || cgroups.create(pod, &limits))
         })
         .await
-        .map_err(|e| format!("failed to create cgroup of pod {uid}: {e}"))?;
+        .with_context(|| format!("failed to create cgroup of pod {uid}"))?;
         self.limit_pids()
             .await
-            .map_err(|e| format!("failed to set the PID limit of pod {uid}: {e}"))?;
+            .with_context(|| format!("failed to set the PID limit of pod {uid}"))?;
         let config = self.sandbox_config(attempt)?;
         fs::create_dir_all(&config.log_directory)
-            .map_err(|e| format!("failed to create {}: {e}", config.log_directory))?;
+            .with_context(|| format!("failed to create {}", config.log_directory))?;
         let _access = self.grant_access()?;
-        context.runtime.run_sandbox(&config, handler).await.map_err(|error| error.message)
+        context.runtime.run_sandbox(&config, handler).await.map_err(|error| anyhow!(error.message))
     }
 
-    fn sandbox_config(&self, attempt: u32) -> Result<PodSandboxConfig, String> {
+    fn sandbox_config(&self, attempt: u32) -> Result<PodSandboxConfig> {
         let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let mut config = sandbox_config(&self.pod, attempt, &self.context.config, &resolv)?;
         self.map_sandbox(&mut config)?;
@@ -271,19 +271,19 @@ impl Job {
         tokio::task::spawn_blocking(move || change(&context.cgroups, &cgroup)).await?
     }
 
-    async fn limit(&self, limits: PodLimits) -> Result<(), String> {
+    async fn limit(&self, limits: PodLimits) -> Result<()> {
         let set = self
             .change_cgroup(move |cgroups, pod| {
                 time_cgroup("update", || cgroups.limit(pod, &limits))
             })
             .await;
-        set.map_err(|error| format!("failed to set cgroup limits of pod {}: {error}", self.uid()))
+        set.with_context(|| format!("failed to set cgroup limits of pod {}", self.uid()))
     }
 
-    pub(super) async fn share(&self) -> Result<(), String> {
+    pub(super) async fn share(&self) -> Result<()> {
         let shares = resources::pod_limits(&self.pod).shares;
         let set = self.change_cgroup(move |cgroups, pod| cgroups.share(pod, shares)).await;
-        set.map_err(|error| format!("failed to set CPU shares of pod {}: {error}", self.uid()))
+        set.with_context(|| format!("failed to set CPU shares of pod {}", self.uid()))
     }
 
     /// Failing to set the default PID limit does not prevent the pod from running.
@@ -299,11 +299,15 @@ impl Job {
 
     async fn stop_sandbox(self, id: String) -> Outcome {
         self.clear_network(&id).await;
-        let result = self.context.runtime.stop_sandbox(&id).await.map_err(|e| e.to_string());
+        let result = self.context.runtime.stop_sandbox(&id).await.map_err(anyhow::Error::from);
         if let Err(error) = &result {
             // Also logged, because the pod and its namespace may be gone, and events with them.
-            tracing::warn!(%error, uid = self.uid(), "failed to stop pod sandbox");
-            let message = format!("Failed to stop pod sandbox: {error}");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                uid = self.uid(),
+                "failed to stop pod sandbox"
+            );
+            let message = format!("Failed to stop pod sandbox: {error:#}");
             self.warn("FailedKillPod", message);
         }
         repair_if_failed(&id, &result).await;
@@ -349,35 +353,36 @@ impl Job {
         target: Option<String>,
     ) -> Result<Option<cri::Container>, StartFailure> {
         let context = &self.context;
-        let fail = |reason, message| self.start_failed(spec, reason, message);
+        let fail =
+            |reason, error: anyhow::Error| self.start_failed(spec, reason, format!("{error:#}"));
         let Some(sandbox) = &self.sandbox else {
-            return Err(fail("CreateContainerError", "the pod has no sandbox".into()));
+            return Err(fail("CreateContainerError", anyhow!("the pod has no sandbox")));
         };
-        self.serve_dns(sandbox).await.map_err(|message| fail("CreateContainerError", message))?;
+        self.serve_dns(sandbox).await.map_err(|error| fail("CreateContainerError", error))?;
         let (dir, uid) = (context.config.pod_dir(&self.uid()), self.uid());
         let volumes = mounted::images(&self.pod, spec);
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
-        let images = images.map_err(|message| fail("CreateContainerError", message))?;
+        let images = images.map_err(|error| fail("CreateContainerError", error))?;
         let config = self.config(spec, attempt, image, &sandbox.handler, &images).await;
-        let mut config = config.map_err(|message| fail("CreateContainerConfigError", message))?;
+        let mut config = config.map_err(|error| fail("CreateContainerConfigError", error))?;
         let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
         if let Some((security, target)) = security.zip(target) {
             join_pid_namespace(security, target);
         }
         let sandbox_config = self
             .sandbox_config(sandbox.attempt)
-            .map_err(|message| fail("CreateContainerConfigError", message))?;
+            .map_err(|error| fail("CreateContainerConfigError", error))?;
         let launch = self.create_and_start(spec, attempt, &sandbox.id, &config, &sandbox_config);
         let started = context.starts.containers.run(&self.terminating, launch).await;
         let Some(id) = started.transpose()? else { return Ok(None) };
         if let Err(error) = self.share().await {
-            tracing::warn!(error, "failed to update the cgroup of the pod");
+            tracing::warn!(error = format!("{error:#}"), "failed to update the cgroup of the pod");
         }
         // The grace period of a terminating pod applies however long the hook would take.
         self.terminating.run_until_cancelled(self.post_start(spec, &id)).await;
         let found = self.inspect(&id, spec).await;
         let mut container =
-            found.ok_or_else(|| fail("RunContainerError", format!("container {id} is gone")))?;
+            found.ok_or_else(|| fail("RunContainerError", anyhow!("container {id} is gone")))?;
         container.sandbox.clone_from(&sandbox.id);
         Ok(Some(container))
     }
@@ -396,10 +401,11 @@ impl Job {
             self.container_event(spec, EventType::Normal, reason, &message);
         };
         if let Err(error) = self.limit(resources::pod_limits(&self.pod)).await {
-            tracing::warn!(error, "failed to update the cgroup of the pod");
+            tracing::warn!(error = format!("{error:#}"), "failed to update the cgroup of the pod");
         }
         let access = self.grant_access();
-        let _access = access.map_err(|why| self.start_failed(spec, "CreateContainerError", why))?;
+        let _access = access
+            .map_err(|why| self.start_failed(spec, "CreateContainerError", format!("{why:#}")))?;
         let id = match context.runtime.create_container(sandbox, config, sandbox_config).await {
             Err(error) if error.is_unanswered() => {
                 self.find_created(&spec.name, attempt).await.ok_or(error)
@@ -410,7 +416,7 @@ impl Job {
         context.own(&id, &self.uid());
         event("Created", format!("Container created: {}", spec.name));
         if let Err(why) = layer::carry_over(context, &self.uid(), &spec.name, &id).await {
-            self.container_event(spec, EventType::Warning, "FailedKeepFiles", &why);
+            self.container_event(spec, EventType::Warning, "FailedKeepFiles", &format!("{why:#}"));
         }
         if let Err(error) = self.start_created(&id, spec).await {
             let mut failure = self.start_failed(spec, "RunContainerError", error.message);
@@ -457,7 +463,7 @@ impl Job {
         image: &str,
         handler: &str,
         images: &BTreeMap<String, String>,
-    ) -> Result<ContainerConfig, String> {
+    ) -> Result<ContainerConfig> {
         let context = &self.context;
         let list = self.list_of(&spec.name);
         let demands = demands::of_container(&self.pod, list, spec);
@@ -528,7 +534,7 @@ impl Job {
                 let amounts =
                     resources::linux_resources(&self.pod, &spec, self.context.place.node_memory);
                 let updated = self.context.runtime.update_container(&id, &amounts).await;
-                updated.map_err(|error| error.message)?;
+                updated.map_err(|error| anyhow!(error.message))?;
                 done.push((id, spec.resources.clone().unwrap_or_default()));
             }
             self.limit(after).await?;
@@ -539,8 +545,8 @@ impl Job {
     }
 
     /// Checks that each container, given by name and ID, uses no more memory than its new limit.
-    async fn memory_allows(&self, containers: &[(String, String)]) -> Result<(), String> {
-        let stats = self.context.runtime.stats().await.map_err(|error| error.message)?;
+    async fn memory_allows(&self, containers: &[(String, String)]) -> Result<()> {
+        let stats = self.context.runtime.stats().await.map_err(|error| anyhow!(error.message))?;
         for (name, id) in containers {
             let used = stats.iter().find(|stats| stats.container == *id);
             if let Some((used, limit)) = used.zip(resources::limits(&self.spec_of(name)).memory) {
@@ -559,7 +565,7 @@ impl Job {
         let ran =
             lifecycle::run(prober, hook, spec, id, &ip, lifecycle::DEFAULT_HOOK_TIMEOUT).await;
         if let Err(error) = ran {
-            let message = format!("PostStartHook failed: {error}");
+            let message = format!("PostStartHook failed: {error:#}");
             self.container_event(spec, EventType::Warning, "FailedPostStartHook", &message);
             let message = format!("FailedPostStartHook: Container {}", spec.name);
             self.container_event(spec, EventType::Normal, "Killing", &message);
@@ -586,7 +592,7 @@ impl Job {
             let limit = left(deadline);
             let ran = lifecycle::run(&self.context.prober, handler, &spec, id, &ip, limit).await;
             if let Err(error) = ran {
-                let message = format!("PreStopHook failed: {error}");
+                let message = format!("PreStopHook failed: {error:#}");
                 self.container_event(&spec, EventType::Warning, "FailedPreStopHook", &message);
             }
             deadline = deadline.max(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS));
@@ -668,7 +674,7 @@ impl Job {
         Outcome::Reported { status, result }
     }
 
-    async fn finalize(&self) -> Result<(), String> {
+    async fn finalize(&self) -> Result<()> {
         let namespace = self.pod.namespace().unwrap_or_default();
         let api: Api<Pod> = Api::namespaced(self.context.client.clone(), &namespace);
         let params = DeleteParams {
@@ -680,41 +686,40 @@ impl Job {
             Ok(_) => Ok(()),
             // The pod is already deleted, or was replaced by another pod of the same name.
             Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => Ok(()),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(anyhow!("{error}")),
         }
     }
 
-    async fn release(&self) -> Result<(), String> {
+    async fn release(&self) -> Result<()> {
         let result = release(&self.context, &self.uid()).await;
-        if let Err(message) = &result {
-            self.warn("FailedUnmount", message);
+        if let Err(error) = &result {
+            self.warn("FailedUnmount", format!("{error:#}"));
         }
         let unprepared = self.context.dra.release(&self.uid()).await;
-        if let Err(message) = &unprepared {
-            self.warn("FailedUnprepareDynamicResources", message);
+        if let Err(error) = &unprepared {
+            self.warn("FailedUnprepareDynamicResources", format!("{error:#}"));
         }
         let result = result.and(unprepared);
         delay_if_failed(&result).await;
         result
     }
 
-    async fn clean(&self) -> Result<(), String> {
+    async fn clean(&self) -> Result<()> {
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         clean(self.context.clone(), self.uid(), Some((namespace, name))).await
     }
 }
 
 /// Releases the volumes, plugin devices and ID range of a pod that has no processes, so that other pods can use them.
-async fn release(context: &Context, uid: &str) -> Result<(), String> {
+async fn release(context: &Context, uid: &str) -> Result<()> {
     context.devices.release(uid)?;
     context.user_namespaces.release(uid)?;
     let dir = context.config.pod_dir(uid);
-    let unmount =
-        move || unmount_below(&dir).map_err(|e| format!("failed to unmount volumes: {e}"));
-    tokio::task::spawn_blocking(unmount).await.map_err(|e| e.to_string())??;
+    let unmount = move || unmount_below(&dir).context("failed to unmount volumes");
+    tokio::task::spawn_blocking(unmount).await??;
     context.csi.release(uid).await?;
     volumes::exclusive::release(&context.config.pod_dir(uid))
-        .map_err(|error| format!("failed to release ReadWriteOncePod volumes: {error}"))
+        .context("failed to release ReadWriteOncePod volumes")
 }
 
 /// Removes all node resources of a pod that has no running processes.
@@ -722,7 +727,7 @@ pub async fn clean(
     context: Arc<Context>,
     uid: String,
     name: Option<(String, String)>,
-) -> Result<(), String> {
+) -> Result<()> {
     context.objects.track(&uid, &Default::default());
     context.disown(&uid);
     context.network.stop_dns(&uid);
@@ -730,22 +735,21 @@ pub async fn clean(
     release(&context, &uid).await?;
     context.dra.release(&uid).await?;
     volumes::image::release(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
-    let remove = move || -> Result<(), String> {
+    let remove = move || -> Result<()> {
         let config = &context.config;
-        volumes::remove(&config.pod_dir(&uid))
-            .map_err(|e| format!("failed to remove volumes: {e}"))?;
+        volumes::remove(&config.pod_dir(&uid)).context("failed to remove volumes")?;
         context.volumes.detach_unused_devices()?;
         if let Some((namespace, name)) = name {
             let logs = config.log_dir(&namespace, &name, &uid);
             DeletedLogs::new(config)
                 .keep(&logs)
-                .map_err(|e| format!("failed to remove {}: {e}", logs.display()))?;
+                .with_context(|| format!("failed to remove {}", logs.display()))?;
         }
         let cgroup = config.cgroup_of(&uid);
         time_cgroup("destroy", || context.cgroups.remove(&cgroup))
-            .map_err(|e| format!("failed to remove cgroup {cgroup}: {e}"))
+            .with_context(|| format!("failed to remove cgroup {cgroup}"))
     };
-    tokio::task::spawn_blocking(remove).await.map_err(|e| e.to_string())?
+    tokio::task::spawn_blocking(remove).await?
 }
 
 /// A failed action is planned again as soon as its outcome is known, so delay the outcome.
@@ -757,7 +761,7 @@ async fn delay_if_failed<E>(result: &Result<(), E>) {
 
 /// After a failure, removes corrupt CNI results, which would fail every further attempt to stop the sandbox, and delays
 /// the retry.
-async fn repair_if_failed(sandbox: &str, result: &Result<(), String>) {
+async fn repair_if_failed(sandbox: &str, result: &Result<()>) {
     if result.is_err()
         && let Err(error) = cni_results::remove_corrupt(Path::new(cni_results::DIR), sandbox)
     {

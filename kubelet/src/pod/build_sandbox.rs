@@ -7,6 +7,7 @@ use super::resources::linux_resources;
 use super::sandbox::sandbox_config;
 use super::security::{Seccomp, of_container};
 use crate::context::Context;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, HostAlias, Pod, PodSpec};
 use kube::api::ObjectMeta;
 use rkube_api::docker::HOST_GATEWAY;
@@ -24,7 +25,7 @@ const NAME: &str = "rkube-build";
 ///
 /// # Errors
 /// An extra host is malformed.
-pub fn template(hosts: &[ExtraHost]) -> Result<Pod, String> {
+pub fn template(hosts: &[ExtraHost]) -> Result<Pod> {
     let (mut aliases, mut gateways) = (Vec::new(), Vec::new());
     for ExtraHost { name, address } in hosts {
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic() && c != '#');
@@ -33,7 +34,7 @@ pub fn template(hosts: &[ExtraHost]) -> Result<Pod, String> {
                 aliases.push(HostAlias { ip: ip.to_string(), hostnames: Some(vec![name.clone()]) })
             }
             Err(_) if is_name && address == "host-gateway" => gateways.push(name.as_str()),
-            _ => return Err(format!("invalid extra host {name:?} with the address {address:?}")),
+            _ => bail!("invalid extra host {name:?} with the address {address:?}"),
         }
     }
     let metadata = ObjectMeta {
@@ -53,11 +54,7 @@ pub fn template(hosts: &[ExtraHost]) -> Result<Pod, String> {
 }
 
 /// Starts a sandbox for a [`template`].
-pub async fn start(
-    context: &Arc<Context>,
-    mut pod: Pod,
-    host_network: bool,
-) -> Result<Sandbox, String> {
+pub async fn start(context: &Arc<Context>, mut pod: Pod, host_network: bool) -> Result<Sandbox> {
     let uid = context.builds.reserve_uid();
     pod.metadata.uid = Some(uid.clone());
     pod.spec.get_or_insert_default().host_network = Some(host_network);
@@ -73,12 +70,14 @@ pub async fn start(
     start_job(&job, &uid).await.inspect_err(|_| context.builds.release_uid(&uid))
 }
 
-async fn start_job(job: &Job, uid: &str) -> Result<Sandbox, String> {
+async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
     let (context, pod, container) = (&job.context, &job.pod, Container::default());
     let create = job.create_sandbox(0, "");
-    let id = context.starts.sandboxes.run(&job.terminating, create).await.ok_or("cancelled")??;
-    let status = context.runtime.sandbox_status(&id).await.map_err(|error| error.message)?;
-    job.write_hosts(&status).map_err(|error| format!("failed to write hosts file: {error}"))?;
+    let id =
+        context.starts.sandboxes.run(&job.terminating, create).await.context("cancelled")??;
+    let status =
+        context.runtime.sandbox_status(&id).await.map_err(|error| anyhow!(error.message))?;
+    job.write_hosts(&status).context("failed to write hosts file")?;
     job.share().await?;
     let seccomp = Seccomp { root: &context.config.data_dir, by_default: true };
     Ok(Sandbox {
@@ -96,12 +95,16 @@ async fn start_job(job: &Job, uid: &str) -> Result<Sandbox, String> {
 pub async fn remove(context: &Arc<Context>, sandbox: Sandbox) {
     let uid = sandbox.config.metadata.unwrap_or_default().uid;
     let removed = async {
-        context.runtime.stop_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
-        context.runtime.remove_sandbox(&sandbox.id).await.map_err(|error| error.to_string())?;
+        context.runtime.stop_sandbox(&sandbox.id).await?;
+        context.runtime.remove_sandbox(&sandbox.id).await?;
         clean(context.clone(), uid.clone(), Some((NAMESPACE.to_owned(), NAME.to_owned()))).await
     };
     if let Err(error) = removed.await {
-        tracing::warn!(error, uid, "failed to remove the sandbox of a build, will retry");
+        tracing::warn!(
+            error = format!("{error:#}"),
+            uid,
+            "failed to remove the sandbox of a build, will retry"
+        );
     }
     context.builds.release_uid(&uid);
 }

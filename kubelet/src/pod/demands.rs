@@ -10,6 +10,7 @@
 use super::lifecycle;
 use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
 use crate::user_namespaces::{self, IDS_PER_POD};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};
 use kube::ResourceExt;
 use rkube_api::docker::NETWORKS;
@@ -57,10 +58,10 @@ pub struct NodeFeatures {
 
 impl NodeFeatures {
     /// Detects this node's features for one runtime handler.
-    async fn detect(runtime: &dyn Runtime, handler: &str) -> Result<Self, String> {
+    async fn detect(runtime: &dyn Runtime, handler: &str) -> Result<Self> {
         let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
         Ok(Self {
-            runtime: runtime.features(handler).await.map_err(|error| error.message)?,
+            runtime: runtime.features(handler).await.map_err(|error| anyhow!(error.message))?,
             selinux: Path::new("/sys/fs/selinux/enforce").exists(),
             apparmor: enabled.is_ok_and(|text| text.starts_with('Y'))
                 && !rkube_process::host::in_user_namespace(),
@@ -103,13 +104,13 @@ pub async fn verify(
     demands: &[Demand],
     runtime: &dyn Runtime,
     handler: &str,
-) -> Result<NodeFeatures, String> {
+) -> Result<NodeFeatures> {
     if demands.is_empty() {
         return Ok(NodeFeatures::default());
     }
     let features = NodeFeatures::detect(runtime, handler).await?;
     match unmet(demands, &features) {
-        Some(message) => Err(message),
+        Some(message) => bail!(message),
         None => Ok(features),
     }
 }

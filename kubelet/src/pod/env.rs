@@ -1,6 +1,7 @@
 //! Builds a container's environment variables, and expands `$(NAME)` in commands, arguments and values.
 
 use crate::objects::{ObjectError, Objects};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ObjectFieldSelector, Pod, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
@@ -58,7 +59,7 @@ pub async fn environment(
     pod_dir: &Path,
     services: &[Service],
     objects: &Objects,
-) -> Result<Env, String> {
+) -> Result<Env> {
     let mut env = Env::default();
     let links = pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
     for (name, value) in service_variables(services, &pod.namespace().unwrap_or_default(), links) {
@@ -85,7 +86,7 @@ async fn from_objects(
     pod: &Pod,
     container: &Container,
     objects: &Objects,
-) -> Result<(), String> {
+) -> Result<()> {
     let namespace = pod.namespace().unwrap_or_default();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
@@ -114,14 +115,11 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// A missing optional object is not an error.
-pub fn optional<T>(
-    found: Result<T, ObjectError>,
-    is_optional: Option<bool>,
-) -> Result<Option<T>, String> {
+pub fn optional<T>(found: Result<T, ObjectError>, is_optional: Option<bool>) -> Result<Option<T>> {
     match found {
         Ok(object) => Ok(Some(object)),
         Err(ObjectError::NotFound(_)) if is_optional == Some(true) => Ok(None),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -131,7 +129,7 @@ async fn value_from(
     source: &EnvVarSource,
     place: &Placement,
     objects: &Objects,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>> {
     let namespace = pod.namespace().unwrap_or_default();
     if let Some(field) = &source.field_ref {
         return field_value(pod, field, place).map(Some);
@@ -160,7 +158,7 @@ async fn value_from(
         let value = secret.data.as_ref().and_then(|data| data.get(&from.key)).map(|v| text(&v.0));
         return key_value(value, from.optional, &from.key, "Secret", &namespace, &from.name);
     }
-    Err("an environment variable has a valueFrom of an unknown kind".to_owned())
+    Err(anyhow!("an environment variable has a valueFrom of an unknown kind"))
 }
 
 fn key_value(
@@ -170,21 +168,17 @@ fn key_value(
     kind: &str,
     namespace: &str,
     name: &str,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>> {
     match value {
         None if is_optional != Some(true) => {
-            Err(format!("couldn't find key {key} in {kind} {namespace}/{name}"))
+            Err(anyhow!("couldn't find key {key} in {kind} {namespace}/{name}"))
         }
         value => Ok(value),
     }
 }
 
 /// Resolves a downward API field of the pod.
-pub fn field_value(
-    pod: &Pod,
-    field: &ObjectFieldSelector,
-    place: &Placement,
-) -> Result<String, String> {
+pub fn field_value(pod: &Pod, field: &ObjectFieldSelector, place: &Placement) -> Result<String> {
     let spec = pod.spec.as_ref();
     let first = |list: &[String]| list.first().cloned().unwrap_or_default();
     Ok(match field.field_path.as_str() {
@@ -201,7 +195,7 @@ pub fn field_value(
         "status.hostIPs" => place.host_ips.join(","),
         "status.podIP" => first(&place.pod_ips),
         "status.podIPs" => place.pod_ips.join(","),
-        path => one_of(pod, path).ok_or_else(|| format!("unsupported fieldPath: {path}"))?,
+        path => one_of(pod, path).with_context(|| format!("unsupported fieldPath: {path}"))?,
     })
 }
 
@@ -227,12 +221,12 @@ pub fn resource_value(
     resource: &str,
     divisor: Option<&str>,
     place: &Placement,
-) -> Result<String, String> {
+) -> Result<String> {
     let container = match other.filter(|name| !name.is_empty()) {
         None => container,
         Some(name) => super::containers::find(pod, name)
             .map(|(found, _)| found)
-            .ok_or_else(|| format!("container {name} not found"))?,
+            .with_context(|| format!("container {name} not found"))?,
     };
     let (own, request, (_, of_pod)) = (limits(container), requests(container), pod_level(pod));
     let cpu_limit = own.cpu_milli.or(of_pod.cpu_milli).unwrap_or(place.node_cpu_milli);
@@ -247,9 +241,9 @@ pub fn resource_value(
             (storage(container).0.unwrap_or(place.node_storage), whole(divisor))
         }
         "requests.ephemeral-storage" => (storage(container).1.unwrap_or(0), whole(divisor)),
-        other => return Err(format!("unsupported container resource: {other}")),
+        other => bail!("unsupported container resource: {other}"),
     };
-    let unit = unit.filter(|u| *u > 0).ok_or_else(|| format!("invalid divisor {divisor}"))?;
+    let unit = unit.filter(|u| *u > 0).with_context(|| format!("invalid divisor {divisor}"))?;
     Ok((value / unit + i64::from(value % unit != 0)).to_string())
 }
 
@@ -398,8 +392,8 @@ mod tests {
             Placement { node_cpu_milli: 2000, node_memory: 1 << 30, ..Placement::default() };
         let value = |name| resource_value(&pod, &Container::default(), None, name, None, &place);
         assert_eq!(
-            [value("limits.memory"), value("limits.cpu")],
-            [Ok("67108864".into()), Ok("2".into())]
+            [value("limits.memory").unwrap(), value("limits.cpu").unwrap()],
+            ["67108864", "2"]
         );
     }
 
@@ -416,16 +410,16 @@ mod tests {
             let field = ObjectFieldSelector { field_path: path.into(), api_version: None };
             field_value(&pod, &field, &place)
         };
-        assert_eq!(field("metadata.labels['a/b']"), Ok("c".into()));
-        assert_eq!(field("status.podIP"), Ok("10.0.0.1".into()));
-        assert_eq!(field("metadata.labels"), Ok("a/b=\"c\"".into()));
+        assert_eq!(field("metadata.labels['a/b']").unwrap(), "c");
+        assert_eq!(field("status.podIP").unwrap(), "10.0.0.1");
+        assert_eq!(field("metadata.labels").unwrap(), "a/b=\"c\"");
         assert!(field("spec.hostname").is_err());
         let container = &pod.spec.as_ref().unwrap().containers[0];
         let value =
             |resource, divisor| resource_value(&pod, container, None, resource, divisor, &place);
-        assert_eq!(value("limits.cpu", None), Ok("1".into()));
-        assert_eq!(value("limits.cpu", Some("1m")), Ok("250".into()));
-        assert_eq!(value("limits.memory", Some("1Ki")), Ok("1024".into()));
-        assert_eq!(value("requests.ephemeral-storage", Some("1Gi")), Ok("2".into()));
+        assert_eq!(value("limits.cpu", None).unwrap(), "1");
+        assert_eq!(value("limits.cpu", Some("1m")).unwrap(), "250");
+        assert_eq!(value("limits.memory", Some("1Ki")).unwrap(), "1024");
+        assert_eq!(value("requests.ephemeral-storage", Some("1Gi")).unwrap(), "2");
     }
 }

@@ -4,6 +4,7 @@
 //! literal and may span lines.
 
 use super::volumes::{files_path, open_beneath};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::FileKeySelector;
 use std::io::{self, Read};
 use std::path::Path;
@@ -15,16 +16,16 @@ const BLANK: [char; 2] = [' ', '\t'];
 ///
 /// # Errors
 /// The file cannot be read, has a syntax error before the key, or lacks a required key.
-pub fn value(pod_dir: &Path, from: &FileKeySelector) -> Result<Option<String>, String> {
+pub fn value(pod_dir: &Path, from: &FileKeySelector) -> Result<Option<String>> {
     let FileKeySelector { key, path, volume_name, optional } = from;
-    let fail = |why: String| format!("env file {path:?} in volume {volume_name:?}: {why}");
+    let file = || format!("env file {path:?} in volume {volume_name:?}");
     let is_optional = *optional == Some(true);
     let text = match read(&files_path(pod_dir, volume_name), path) {
         Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(|error| fail(error.to_string()))?,
+        text => text.with_context(file)?,
     };
-    match find(&text, key).map_err(fail)? {
-        None if !is_optional => Err(fail(format!("key {key:?} not found"))),
+    match find(&text, key).with_context(file)? {
+        None if !is_optional => bail!("{}: key {key:?} not found", file()),
         value => Ok(value.map(str::to_owned)),
     }
 }
@@ -39,13 +40,13 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
 }
 
 /// The first value of `key`. Errors name a line and never quote it, because it may hold a secret.
-fn find<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, String> {
+fn find<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>> {
     let split_line = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
     let mut rest = text.trim_start();
     while !rest.is_empty() {
         if !rest.starts_with('#') {
             let line = || text[..text.len() - rest.len()].matches('\n').count() + 1;
-            let invalid = || format!("line {} does not have the form NAME='value'", line());
+            let invalid = || anyhow!("line {} does not have the form NAME='value'", line());
             let (name, after) = rest.split_once('=').ok_or_else(invalid)?;
             if name.is_empty() || name.ends_with(BLANK) || name.contains('\n') {
                 return Err(invalid());
@@ -73,6 +74,7 @@ fn find<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use std::fs;
 
     #[test]
@@ -85,7 +87,7 @@ mod tests {
     #[test]
     fn syntax_errors_name_their_line() {
         for line in ["B=1", "B=\"1\"", "B ='1'", "='1'", "B", "B='1", "B='1'2"] {
-            let error = find(&format!("A='1'\n{line}\n"), "B").unwrap_err();
+            let error = find(&format!("A='1'\n{line}\n"), "B").error_text();
             assert_eq!(error, "line 2 does not have the form NAME='value'", "{line}");
         }
     }
@@ -104,13 +106,13 @@ mod tests {
             let (key, path, optional) = (key.into(), path.into(), Some(optional));
             value(dir.path(), &FileKeySelector { key, path, volume_name: "v".into(), optional })
         };
-        assert_eq!(get("env", "A", false), Ok(Some("1".into())));
+        assert_eq!(get("env", "A", false).unwrap(), Some("1".into()));
         for (path, key) in [("env", "B"), ("none", "A")] {
-            assert_eq!(get(path, key, true), Ok(None));
+            assert_eq!(get(path, key, true).unwrap(), None);
             assert!(get(path, key, false).is_err());
         }
         for (path, why) in [("link", "not inside"), ("fifo", "not a regular"), ("large", "1 MiB")] {
-            assert!(get(path, "A", true).unwrap_err().contains(why), "{path}");
+            assert!(get(path, "A", true).error_text().contains(why), "{path}");
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use crate::context::Context;
 use crate::files::{read_versioned, remove_dir_if_exists};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cri::ContainerState;
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ fn record_path(context: &Context, uid: &str, container: &str) -> PathBuf {
 ///
 /// # Errors
 /// The record cannot be written.
-pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Result<(), String> {
+pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Result<()> {
     let (path, id) = (record_path(context, uid, container), id.to_owned());
     if read_versioned(&path, VERSION)?.is_some_and(|holder: Holder| holder.id == id) {
         return Ok(());
@@ -40,40 +41,35 @@ pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Re
     };
     let written =
         tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
-    written.map_err(|error| format!("failed to record the container's writable layer: {error}"))
+    written.context("failed to record the container's writable layer")
 }
 
 /// Gives a created instance the marked layer of its predecessor, if there is one.
 ///
 /// # Errors
 /// The layer cannot be moved. The instance then starts with the files of its image.
-pub async fn carry_over(
-    context: &Context,
-    uid: &str,
-    container: &str,
-    id: &str,
-) -> Result<(), String> {
+pub async fn carry_over(context: &Context, uid: &str, container: &str, id: &str) -> Result<()> {
     let path = record_path(context, uid, container);
     let Some(Holder { id: previous, .. }) = read_versioned(&path, VERSION)? else { return Ok(()) };
     let moved = move_layer(context, &previous, id).await;
     keep(context, uid, container, id).await?;
-    moved.map_err(|why| format!("failed to keep the files of the previous container: {why}"))
+    moved.context("failed to keep the files of the previous container")
 }
 
-async fn move_layer(context: &Context, from: &str, to: &str) -> Result<(), String> {
+async fn move_layer(context: &Context, from: &str, to: &str) -> Result<()> {
     let runtime = &context.runtime;
     let statuses = tokio::try_join!(runtime.container_status(from), runtime.container_status(to));
-    let (old, new) = statuses.map_err(|error| error.message)?;
+    let (old, new) = statuses.map_err(|error| anyhow!(error.message))?;
     if old.image_ref != new.image_ref {
         return Ok(());
     }
     if old.state != ContainerState::Exited {
-        return Err("it has not exited".into());
+        bail!("it has not exited");
     }
     let layers = tokio::try_join!(runtime.writable_layer(from), runtime.writable_layer(to));
-    let (old, new) = layers.map_err(|error| error.message)?;
+    let (old, new) = layers.map_err(|error| anyhow!(error.message))?;
     let moved = remove_dir_if_exists(&new).and_then(|()| fs::rename(&old, &new));
     // The runtime expects both directories.
     let restored = fs::create_dir_all(&old).and(fs::create_dir_all(&new));
-    moved.and(restored).map_err(|error| error.to_string())
+    Ok(moved.and(restored)?)
 }

@@ -3,6 +3,7 @@
 use super::prober::Prober;
 use super::probes::{Check, Failure, http_check, run_check};
 use super::runtime_queries::PollDelays;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ pub async fn run(
     container_id: &str,
     ip: &str,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<()> {
     if let Some(sleep) = &handler.sleep {
         let wanted = Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or(0));
         tokio::time::sleep(wanted.min(limit)).await;
@@ -35,7 +36,7 @@ pub async fn run(
         (Some(exec), _) => Check::Exec(exec.command.clone().unwrap_or_default()),
         (None, Some(http)) => http_check(http, container, ip)?,
         (None, None) if handler.tcp_socket.is_some() => {
-            return Err("tcpSocket is not supported for hooks".to_owned());
+            bail!("tcpSocket is not supported for hooks");
         }
         (None, None) => return Ok(()),
     };
@@ -45,7 +46,7 @@ pub async fn run(
         match run_check(prober, &check, container_id, left).await {
             Ok(_) => return Ok(()),
             Err(Failure::Unanswered(_)) if !left.is_zero() => delays.next().await,
-            Err(failure) => return Err(failure.text().to_owned()),
+            Err(failure) => bail!("{}", failure.text()),
         }
     }
 }
@@ -64,11 +65,11 @@ pub fn pre_stop(container: &Container) -> Option<&LifecycleHandler> {
 ///
 /// # Errors
 /// Linux has no signal of that name.
-pub fn stop_signal(container: &Container) -> Option<Result<u32, String>> {
+pub fn stop_signal(container: &Container) -> Option<Result<u32>> {
     let name = container.lifecycle.as_ref()?.stop_signal.as_deref()?;
     let plain = || u32::try_from(name.parse::<Signal>().ok()? as i32).ok();
     let number = plain().or_else(|| real_time(name));
-    Some(number.ok_or_else(|| format!("unknown signal {name:?}")))
+    Some(number.with_context(|| format!("unknown signal {name:?}")))
 }
 
 /// Parses a real-time signal name such as `SIGRTMIN`, `SIGRTMIN+3` or `SIGRTMAX-2`.

@@ -2,6 +2,7 @@
 
 use super::actions::Job;
 use super::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cri::Sandbox;
 use std::fs;
 use std::io;
@@ -33,12 +34,12 @@ impl Job {
         }
         let ports = host_ports(&self.pod);
         if let Err(error) = self.context.network.set(&self.pod, &ips(sandbox), ports).await {
-            self.warn("FailedHostPort", format!("Failed to set host ports: {error}"));
+            self.warn("FailedHostPort", format!("Failed to set host ports: {error:#}"));
         }
     }
 
     /// Ensures that a pod with Docker networks has its DNS server. No container starts without it.
-    pub(super) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<(), String> {
+    pub(super) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<()> {
         let context = &self.context;
         let host = || fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let Some(mut settings) = embedded_dns(&self.pod, &context.config, host)? else {
@@ -46,18 +47,18 @@ impl Job {
         };
         let serve = async {
             let netns = context.runtime.sandbox_netns(&sandbox.id).await;
-            settings.netns = netns.map_err(|error| error.message)?;
+            settings.netns = netns.map_err(|error| anyhow!(error.message))?;
             settings.client.ips = ips(sandbox);
             context.network.serve_dns(&self.uid(), settings).await
         };
-        serve.await.map_err(|error| format!("failed to start the pod's DNS server: {error}"))
+        serve.await.context("failed to start the pod's DNS server")
     }
 
     /// Restores the state that a restart of the agent loses.
     pub(super) async fn restore_network(&self, sandbox: &Sandbox) {
         self.set_network(sandbox).await;
-        if let Err(message) = self.serve_dns(sandbox).await {
-            self.warn("FailedDNSServer", message);
+        if let Err(error) = self.serve_dns(sandbox).await {
+            self.warn("FailedDNSServer", format!("{error:#}"));
         }
     }
 
@@ -70,7 +71,11 @@ impl Job {
             self.context.network.stop_dns(&self.uid());
         }
         if let Err(error) = self.context.network.clear(&self.uid()).await {
-            tracing::warn!(%error, uid = self.uid(), "failed to clear the pod's network rules");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                uid = self.uid(),
+                "failed to clear the pod's network rules"
+            );
         }
     }
 }

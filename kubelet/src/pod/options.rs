@@ -6,6 +6,7 @@ use super::accounts;
 use super::actions::Job;
 use super::security::{must_be_non_root, verify_non_root, with_image_user};
 use super::volumes::image::with_files;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rkube_api::accounts::Accounts;
 use rkube_api::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
@@ -19,16 +20,18 @@ impl Job {
         spec: &Container,
         image: &str,
         config: &mut ContainerConfig,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let (context, uid) = (&self.context, self.uid());
-        let options = docker::container_options(&self.pod.metadata, &spec.name)?;
-        let invalid = |why| format!("the annotation {CONTAINER_OPTIONS} cannot be applied: {why}");
-        config.devices.extend(devices(&self.pod, &options).map_err(invalid)?);
+        let options = docker::container_options(&self.pod.metadata, &spec.name)
+            .map_err(anyhow::Error::msg)?;
+        let invalid = || format!("the annotation {CONTAINER_OPTIONS} cannot be applied");
+        config.devices.extend(devices(&self.pod, &options).with_context(invalid)?);
         let security =
             config.linux.get_or_insert_default().security_context.get_or_insert_default();
         let non_root = must_be_non_root(&self.pod, spec);
         if options.user.is_none() && (non_root || security.run_as_group.is_some()) {
-            let found = context.images.inspect(image).await.map_err(|error| error.message)?;
+            let found =
+                context.images.inspect(image).await.map_err(|error| anyhow!(error.message))?;
             let found = found.unwrap_or_default();
             verify_non_root(&self.pod, spec, &found)?;
             with_image_user(security, &found);
@@ -38,11 +41,11 @@ impl Job {
                 let (runtime, dir) = (context.runtime.as_ref(), context.config.pod_dir(&uid));
                 with_files(runtime, &dir, &uid, &spec.name, image, accounts::read)
                     .await
-                    .map_err(invalid)?
+                    .with_context(invalid)?
             }
             false => Accounts::default(),
         };
-        set_user(security, &options, &accounts, non_root).map_err(invalid)
+        set_user(security, &options, &accounts, non_root).with_context(invalid)
     }
 }
 
@@ -61,16 +64,16 @@ fn set_user(
     options: &ContainerOptions,
     accounts: &Accounts,
     non_root: bool,
-) -> Result<(), String> {
+) -> Result<()> {
     if let Some(text) = &options.user {
         if security.run_as_user.is_some() || security.run_as_group.is_some() {
-            return Err("the user conflicts with runAsUser or runAsGroup".into());
+            bail!("the user conflicts with runAsUser or runAsGroup");
         }
         let (user, group) =
-            Account::parse_user(text).map_err(|why| format!("user {text:?} {why}"))?;
-        let user = accounts.user(user, group).map_err(|error| error.to_string())?;
+            Account::parse_user(text).map_err(|why| anyhow!("user {text:?} {why}"))?;
+        let user = accounts.user(user, group)?;
         if non_root && user.uid == 0 {
-            return Err(format!("user {text:?} is root, which breaks non-root policy"));
+            bail!("user {text:?} is root, which breaks non-root policy");
         }
         security.run_as_user = Some(Int64Value { value: user.uid.into() });
         security.run_as_group = Some(Int64Value { value: user.gid.into() });
@@ -81,21 +84,19 @@ fn set_user(
         security.set_supplemental_groups_policy(SupplementalGroupsPolicy::Strict);
     }
     for group in &options.groups {
-        let group = Account::parse(group).map_err(|why| format!("group {group:?} {why}"))?;
-        security
-            .supplemental_groups
-            .push(accounts.gid(group).map_err(|error| error.to_string())?.into());
+        let group = Account::parse(group).map_err(|why| anyhow!("group {group:?} {why}"))?;
+        security.supplemental_groups.push(accounts.gid(group)?.into());
     }
     Ok(())
 }
 
-fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>, String> {
+fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>> {
     let device = |device: &docker::Device| {
         let docker::Device { host_path, container_path, permissions } = device.clone();
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
         match volumes.filter_map(|volume| volume.host_path.as_ref()).any(|v| v.path == host_path) {
             true => Ok(Device { host_path, container_path, permissions }),
-            false => Err(format!("device {host_path:?} is not a hostPath volume of the pod")),
+            false => Err(anyhow!("device {host_path:?} is not a hostPath volume of the pod")),
         }
     };
     options.devices.iter().map(device).collect()
@@ -104,6 +105,7 @@ fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>, String>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::{Value, json};
 
     fn accounts() -> Accounts {
@@ -139,9 +141,9 @@ mod tests {
             let mut security = LinuxContainerSecurityContext { run_as_user, ..Default::default() };
             set_user(&mut security, &options(json!({"user": "toor"})), &accounts(), non_root)
         };
-        assert_eq!(set(None, false), Ok(()));
-        assert!(set(None, true).unwrap_err().contains("non-root policy"));
-        assert!(set(Some(Int64Value { value: 1000 }), false).unwrap_err().contains("runAsUser"));
+        set(None, false).unwrap();
+        assert!(set(None, true).error_text().contains("non-root policy"));
+        assert!(set(Some(Int64Value { value: 1000 }), false).error_text().contains("runAsUser"));
     }
 
     #[test]
@@ -153,7 +155,7 @@ mod tests {
             let pod = serde_json::from_value(json!({"spec": spec})).unwrap();
             devices(&pod, &options(json!({"devices": [device]}))).map(|devices| devices.len())
         };
-        assert_eq!(with_volume("/dev/fuse"), Ok(1));
+        assert_eq!(with_volume("/dev/fuse").unwrap(), 1);
         assert!(with_volume("/dev").is_err());
     }
 }

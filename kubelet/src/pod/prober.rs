@@ -1,6 +1,7 @@
 //! Executes the checks of probes and hooks: HTTP, TCP or gRPC from the node, or a command in the container.
 
 use super::probes::{Failure, Success};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
@@ -71,25 +72,26 @@ impl Prober {
         mut https: bool,
         path: &str,
         headers: &[(String, String)],
-    ) -> Result<Success, String> {
+    ) -> Result<Success> {
         let (mut path, mut headers, mut requests) = (path.to_owned(), headers.to_vec(), 0);
         loop {
             let scheme = if https { "https" } else { "http" };
             let url = format!("{scheme}://{}{path}", authority(host, port));
-            let failed = |error: String| format!("Get \"{url}\": {error}");
+            let failed = || format!("Get \"{url}\"");
             if requests == MAX_REQUESTS {
-                return Err(failed(format!("stopped after {MAX_REQUESTS} redirects")));
+                bail!("{}: stopped after {MAX_REQUESTS} redirects", failed());
             }
             requests += 1;
-            let response = self.get(host, port, https, &path, &headers).await.map_err(failed)?;
+            let response =
+                self.get(host, port, https, &path, &headers).await.with_context(failed)?;
             let location = response.headers().get(http::header::LOCATION);
             let location = match (response.status().as_u16(), location) {
                 (301..=303 | 307 | 308, Some(location)) => shown(location.as_bytes()),
                 (200..=399, _) => return Ok(Success::default()),
-                (code, _) => return Err(format!("HTTP probe failed with statuscode: {code}")),
+                (code, _) => bail!("HTTP probe failed with statuscode: {code}"),
             };
             let next = resolve(scheme, &path, &location)
-                .map_err(|error| failed(format!("invalid Location {location:?}: {error}")))?;
+                .with_context(|| format!("{}: invalid Location {location:?}", failed()))?;
             if let Some(other) = next.host() {
                 if !other.trim_matches(['[', ']']).eq_ignore_ascii_case(host) {
                     let body = shown(response.body());
@@ -113,37 +115,37 @@ impl Prober {
         https: bool,
         path: &str,
         headers: &[(String, String)],
-    ) -> Result<http::Response<Bytes>, String> {
+    ) -> Result<http::Response<Bytes>> {
         let request = get_request(host, port, path, headers)?;
         let stream = dial(host, port).await?;
         if !https {
             return exchange(stream, request).await;
         }
-        let name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
+        let name = ServerName::try_from(host.to_owned())?;
         let connector = tokio_rustls::TlsConnector::from(self.tls.clone());
         let stream =
             connector.connect(name, stream).await.map_err(|error| match Cause::of(&error) {
                 Some(Cause::PlainPeer) => {
-                    "http: server gave HTTP response to HTTPS client".to_owned()
+                    anyhow!("http: server gave HTTP response to HTTPS client")
                 }
-                _ => error.to_string(),
+                _ => error.into(),
             })?;
         exchange(stream, request).await
     }
 
     /// Opens a connection and closes it.
-    pub async fn connect(&self, host: &str, port: u16) -> Result<(), String> {
+    pub async fn connect(&self, host: &str, port: u16) -> Result<()> {
         dial(host, port).await.map(drop)
     }
 
     /// Calls `grpc.health.v1.Health/Check` for a service.
-    pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<(), String> {
+    pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<()> {
         let stream = dial(host, port).await?;
         let response = grpc_check(stream, &authority(host, port), service).await?;
         // HealthCheckResponse { status = 1 } with SERVING = 1.
         match response.get(5..) {
             Some([0x08, 0x01, ..]) => Ok(()),
-            _ => Err("service unhealthy (responded with a status other than SERVING)".to_owned()),
+            _ => Err(anyhow!("service unhealthy (responded with a status other than SERVING)")),
         }
     }
 }
@@ -181,16 +183,17 @@ fn shown(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_BODY_BYTES)]).into_owned()
 }
 
-/// The end of the message for a port on which nothing listens.
-pub const REFUSED: &str = "connect: connection refused";
+/// Nothing listens on the port. The message is that of Go.
+#[derive(Debug, thiserror::Error)]
+#[error("connect: connection refused")]
+pub struct Refused;
 
-async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
-    let address = authority(host, port);
-    TcpStream::connect((host, port)).await.map_err(|error| {
-        let refused = error.kind() == std::io::ErrorKind::ConnectionRefused;
-        let text = if refused { REFUSED.to_owned() } else { error.to_string() };
-        format!("dial tcp {address}: {text}")
-    })
+async fn dial(host: &str, port: u16) -> Result<TcpStream> {
+    let stream = TcpStream::connect((host, port)).await.map_err(|error| match error.kind() {
+        std::io::ErrorKind::ConnectionRefused => anyhow!(Refused),
+        _ => anyhow!(error),
+    });
+    stream.with_context(|| format!("dial tcp {}", authority(host, port)))
 }
 
 fn get_request(
@@ -198,7 +201,7 @@ fn get_request(
     port: u16,
     path: &str,
     headers: &[(String, String)],
-) -> Result<http::Request<Full<Bytes>>, String> {
+) -> Result<http::Request<Full<Bytes>>> {
     let mut request = http::Request::builder().method("GET").uri(path);
     let own = |name: &str| headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
     for (name, value) in headers {
@@ -212,26 +215,25 @@ fn get_request(
     for (name, value) in defaults.into_iter().filter(|(name, _)| !own(name)) {
         request = request.header(name, value);
     }
-    request.body(Full::default()).map_err(|error| error.to_string())
+    Ok(request.body(Full::default())?)
 }
 
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     request: http::Request<Full<Bytes>>,
-) -> Result<http::Response<Bytes>, String> {
-    let text = |error: hyper::Error| error.to_string();
-    let (mut sender, connection) = handshake(stream).await.map_err(text)?;
+) -> Result<http::Response<Bytes>> {
+    let (mut sender, connection) = handshake(stream).await?;
     let _connection = AbortOnDropHandle::new(connection);
-    let (head, body) = sender.send_request(request).await.map_err(text)?.into_parts();
+    let (head, body) = sender.send_request(request).await?.into_parts();
     // Reading the body spares the server a reset. Only the status code decides the result.
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     Ok(http::Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
 }
 
-async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result<Bytes, String> {
+async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result<Bytes> {
     let text = |error: hyper::Error| {
         let cause = std::error::Error::source(&error);
-        format!("no gRPC response: {}", cause.map_or(error.to_string(), ToString::to_string))
+        anyhow!("no gRPC response: {}", cause.map_or(error.to_string(), ToString::to_string))
     };
     let executor = hyper_util::rt::TokioExecutor::new();
     let (mut sender, connection) =
@@ -243,16 +245,15 @@ async fn grpc_check(stream: TcpStream, authority: &str, service: &str) -> Result
         .uri(format!("http://{authority}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(Full::new(health_request(service)))
-        .map_err(|error| error.to_string())?;
+        .body(Full::new(health_request(service)))?;
     let roundtrip = async {
         let response = sender.send_request(request).await.map_err(text)?;
         let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
-        body.map(|b| b.to_bytes()).map_err(|error| format!("no gRPC response: {error}"))
+        body.map(|b| b.to_bytes()).map_err(|error| anyhow!("no gRPC response: {error}"))
     };
     tokio::select! {
         outcome = roundtrip => outcome,
-        result = connection => Err(result.map_or_else(text, |()| "no gRPC response: connection closed".to_owned())),
+        result = connection => Err(result.map_or_else(text, |()| anyhow!("no gRPC response: connection closed"))),
     }
 }
 
@@ -271,6 +272,7 @@ fn health_request(service: &str) -> Bytes {
 mod tests {
     use super::*;
     use rkube_cri::{CriError, FakeRuntime};
+    use rkube_testing::ErrorText;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     async fn http_server(with: &'static str) -> u16 {
@@ -292,16 +294,18 @@ mod tests {
         let good = http_server("HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").await;
         let bad = http_server("HTTP/1.1 503 Busy\r\ncontent-length: 0\r\n\r\n").await;
         assert_eq!(
-            prober.http_get("127.0.0.1", good, false, "/", &[]).await,
-            Ok(Success::default())
+            prober.http_get("127.0.0.1", good, false, "/", &[]).await.unwrap(),
+            Success::default()
         );
-        let failed = prober.http_get("127.0.0.1", bad, false, "/x", &[]).await.unwrap_err();
+        let failed = prober.http_get("127.0.0.1", bad, false, "/x", &[]).await.error_text();
         assert_eq!(failed, "HTTP probe failed with statuscode: 503");
         assert!(prober.connect("127.0.0.1", good).await.is_ok());
-        let refused = prober.connect("127.0.0.1", 1).await.unwrap_err();
-        assert_eq!(refused, "dial tcp 127.0.0.1:1: connect: connection refused");
-        assert!(Failure::Failed(refused).is_refused());
-        let plain = prober.http_get("127.0.0.1", good, true, "/", &[]).await.unwrap_err();
+        let refused = prober.connect("127.0.0.1", 1).await.map_err(Failure::from);
+        assert_eq!(
+            refused,
+            Err(Failure::Refused("dial tcp 127.0.0.1:1: connect: connection refused".into()))
+        );
+        let plain = prober.http_get("127.0.0.1", good, true, "/", &[]).await.error_text();
         assert!(plain.ends_with("server gave HTTP response to HTTPS client"), "{plain}");
     }
 
@@ -318,10 +322,13 @@ mod tests {
         };
         let good = http_server("HTTP/1.1 204 No Content\r\n\r\n").await;
         let bad = http_server("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
-        assert_eq!(redirect(format!("http://127.0.0.1:{good}/")).await, Ok(Success::default()));
-        let failed = redirect(format!("//127.0.0.1:{bad}/")).await.unwrap_err();
+        assert_eq!(
+            redirect(format!("http://127.0.0.1:{good}/")).await.unwrap(),
+            Success::default()
+        );
+        let failed = redirect(format!("//127.0.0.1:{bad}/")).await.error_text();
         assert_eq!(failed, "HTTP probe failed with statuscode: 404");
-        let endless = redirect("../c".into()).await.unwrap_err();
+        let endless = redirect("../c".into()).await.error_text();
         assert!(endless.ends_with("/c\": stopped after 10 redirects"), "{endless}");
         let elsewhere = redirect(format!("http://localhost:{bad}/")).await.unwrap();
         assert_eq!(elsewhere.warning.unwrap(), "Probe terminated redirects, Response body: Found");
@@ -402,11 +409,11 @@ mod tests {
         // Two failures: NOT_SERVING, and an unknown service, which returns a status without a message.
         for message in [&[0, 0, 0, 0, 2, 8, 2][..], &[]] {
             let port = grpc_server(message).await;
-            let failed = prober.grpc_health("127.0.0.1", port, "x").await.unwrap_err();
+            let failed = prober.grpc_health("127.0.0.1", port, "x").await.error_text();
             assert!(failed.contains("service unhealthy"), "{failed}");
         }
         let plain = http_server("HTTP/1.1 200 OK\r\n\r\n").await;
-        let failed = prober.grpc_health("127.0.0.1", plain, "").await.unwrap_err();
+        let failed = prober.grpc_health("127.0.0.1", plain, "").await.error_text();
         assert!(failed.starts_with("no gRPC response: "), "{failed}");
     }
 

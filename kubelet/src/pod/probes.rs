@@ -5,6 +5,7 @@
 //! could not be run has no result and counts neither as a success nor as a failure.
 
 use super::prober::Prober;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{
     Container, ExecAction, GRPCAction, HTTPGetAction, Probe, TCPSocketAction,
 };
@@ -93,7 +94,7 @@ pub enum Check {
 }
 
 /// Resolves `probe` of `container` for a pod with address `ip`. The error describes an invalid probe.
-pub fn check(probe: &Probe, container: &Container, ip: &str) -> Result<Check, String> {
+pub fn check(probe: &Probe, container: &Container, ip: &str) -> Result<Check> {
     if let Some(ExecAction { command }) = &probe.exec {
         return Ok(Check::Exec(command.clone().unwrap_or_default()));
     }
@@ -105,15 +106,15 @@ pub fn check(probe: &Probe, container: &Container, ip: &str) -> Result<Check, St
         return Ok(Check::Tcp { host, port: port_of(port, container)? });
     }
     if let Some(GRPCAction { port, service, .. }) = &probe.grpc {
-        let port = u16::try_from(*port).map_err(|_| format!("invalid port number: {port}"))?;
+        let port = u16::try_from(*port).map_err(|_| anyhow!("invalid port number: {port}"))?;
         let service = service.clone().unwrap_or_default();
         return Ok(Check::Grpc { host: ip.to_owned(), port, service });
     }
-    Err("missing probe handler".to_owned())
+    Err(anyhow!("missing probe handler"))
 }
 
 /// Resolves an `httpGet` action.
-pub fn http_check(http: &HTTPGetAction, container: &Container, ip: &str) -> Result<Check, String> {
+pub fn http_check(http: &HTTPGetAction, container: &Container, ip: &str) -> Result<Check> {
     let headers = http.http_headers.iter().flatten();
     let path = http.path.clone().unwrap_or_default();
     Ok(Check::Http {
@@ -126,7 +127,7 @@ pub fn http_check(http: &HTTPGetAction, container: &Container, ip: &str) -> Resu
 }
 
 /// Resolves a port number or the name of a container port.
-pub fn port_of(port: &IntOrString, container: &Container) -> Result<u16, String> {
+pub fn port_of(port: &IntOrString, container: &Container) -> Result<u16> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => match name.parse() {
@@ -137,15 +138,15 @@ pub fn port_of(port: &IntOrString, container: &Container) -> Result<u16, String>
     u16::try_from(number)
         .ok()
         .filter(|p| *p > 0)
-        .ok_or_else(|| format!("invalid port number: {number}"))
+        .with_context(|| format!("invalid port number: {number}"))
 }
 
-fn named_port(name: &str, container: &Container) -> Result<i32, String> {
+fn named_port(name: &str, container: &Container) -> Result<i32> {
     let mut ports = container.ports.iter().flatten();
     ports
         .find(|port| port.name.as_deref() == Some(name))
         .map(|port| port.container_port)
-        .ok_or_else(|| format!("couldn't find port: {name}"))
+        .with_context(|| format!("couldn't find port: {name}"))
 }
 
 /// Runs a check once.
@@ -160,13 +161,11 @@ pub async fn run_check(
             Check::Exec(command) => prober.exec(container_id, command, timeout).await,
             Check::Http { host: to, port, https, path, headers } => {
                 let response = prober.http_get(to, *port, *https, path, headers).await;
-                return response.map_err(Failure::Failed);
+                return response.map_err(Failure::from);
             }
-            Check::Tcp { host: to, port } => {
-                prober.connect(to, *port).await.map_err(Failure::Failed)
-            }
+            Check::Tcp { host: to, port } => prober.connect(to, *port).await.map_err(Failure::from),
             Check::Grpc { host: to, port, service } => {
-                prober.grpc_health(to, *port, service).await.map_err(Failure::Failed)
+                prober.grpc_health(to, *port, service).await.map_err(Failure::from)
             }
         };
         passed.map(|()| Success::default())
@@ -197,22 +196,29 @@ pub struct Success {
 pub enum Failure {
     /// The application reported a failure or timed out.
     Failed(String),
+    /// Nothing listened on the check's port.
+    Refused(String),
     /// The check cannot be run: the port or the command does not exist.
     Unable(String),
     /// The runtime did not respond, so it is unknown whether the command ran.
     Unanswered(String),
 }
 
-impl Failure {
-    /// Whether nothing listened on the check's port.
-    pub fn is_refused(&self) -> bool {
-        matches!(self, Self::Failed(text) if text.ends_with(super::prober::REFUSED))
+impl From<anyhow::Error> for Failure {
+    fn from(error: anyhow::Error) -> Self {
+        let text = format!("{error:#}");
+        if error.is::<super::prober::Refused>() { Self::Refused(text) } else { Self::Failed(text) }
     }
+}
 
+impl Failure {
     /// The check's output, or why there is none.
     pub fn text(&self) -> &str {
         match self {
-            Self::Failed(text) | Self::Unable(text) | Self::Unanswered(text) => text,
+            Self::Failed(text)
+            | Self::Refused(text)
+            | Self::Unable(text)
+            | Self::Unanswered(text) => text,
         }
     }
 }
@@ -246,6 +252,7 @@ impl From<&Probe> for Timing {
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::ContainerPort;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn thresholds_count_consecutive_results() {
@@ -264,9 +271,9 @@ mod tests {
             ContainerPort { name: Some("web".into()), container_port: 80, ..Default::default() };
         let container = Container { ports: Some(vec![port]), ..Container::default() };
         let named = |n: &str| port_of(&IntOrString::String(n.into()), &container);
-        assert_eq!(named("web"), Ok(80));
-        assert_eq!(named("8080"), Ok(8080));
-        assert_eq!(named("api"), Err("couldn't find port: api".into()));
+        assert_eq!(named("web").unwrap(), 80);
+        assert_eq!(named("8080").unwrap(), 8080);
+        assert_eq!(named("api").error_text(), "couldn't find port: api");
         assert!(port_of(&IntOrString::Int(70_000), &container).is_err());
     }
 }

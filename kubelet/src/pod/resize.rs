@@ -6,6 +6,7 @@
 
 use super::resources::Amount;
 use crate::pod::containers::specs;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -103,10 +104,10 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
 ///
 /// # Errors
 /// `subject` uses more than the limit.
-pub fn fits_memory(subject: &str, working_set: u64, limit: i64) -> Result<(), String> {
+pub fn fits_memory(subject: &str, working_set: u64, limit: i64) -> Result<()> {
     match i128::from(working_set) <= i128::from(limit) {
         true => Ok(()),
-        false => Err(format!(
+        false => Err(anyhow!(
             "cannot decrease memory limits: attempting to set {subject} memory limit ({limit}) below current usage ({working_set})"
         )),
     }

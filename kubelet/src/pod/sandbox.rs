@@ -4,6 +4,7 @@ use super::security::of_sandbox;
 use crate::config::KubeletConfig;
 use crate::pod::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::user_namespaces::{self, IDS_PER_POD};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 use kube::ResourceExt;
 use rkube_api::docker::{self, RESOLVER};
@@ -29,7 +30,7 @@ pub fn sandbox_config(
     attempt: u32,
     config: &KubeletConfig,
     host_resolv_conf: &str,
-) -> Result<PodSandboxConfig, String> {
+) -> Result<PodSandboxConfig> {
     let spec = pod.spec.clone().unwrap_or_default();
     let uid = pod.uid().unwrap_or_default();
     let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
@@ -116,7 +117,7 @@ fn kernel_hostname(
     name: &str,
     namespace: &str,
     config: &KubeletConfig,
-) -> Result<String, String> {
+) -> Result<String> {
     let short = hostname(spec, name, config);
     let is_full = spec.set_hostname_as_fqdn == Some(true);
     match domain(spec, namespace, config).filter(|_| is_full) {
@@ -124,7 +125,7 @@ fn kernel_hostname(
         Some(domain) => {
             let full = format!("{short}.{domain}");
             let length = full.len();
-            (length <= MAX_HOSTNAME_LEN).then_some(full).ok_or_else(|| {
+            (length <= MAX_HOSTNAME_LEN).then_some(full).with_context(|| {
                 format!(
                     "spec.setHostnameAsFQDN cannot be applied: {short}.{domain} is too long \
                      ({MAX_HOSTNAME_LEN} characters is the max, {length} characters requested)"
@@ -146,9 +147,9 @@ fn dns(spec: &PodSpec, namespace: &str, config: &KubeletConfig, host: &str) -> D
 }
 
 /// A pod's Docker networks. As in Docker, a container on the host's network has none.
-fn networks(pod: &Pod) -> Result<Option<docker::PodNetworks>, String> {
+fn networks(pod: &Pod) -> Result<Option<docker::PodNetworks>> {
     let has_own_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
-    Ok(docker::networks(&pod.metadata)?.filter(|_| has_own_network))
+    Ok(docker::networks(&pod.metadata).map_err(anyhow::Error::msg)?.filter(|_| has_own_network))
 }
 
 /// The `resolv.conf` of a pod with Docker networks. The cluster's search domains would reveal Services of other
@@ -170,7 +171,7 @@ pub fn embedded_dns(
     pod: &Pod,
     config: &KubeletConfig,
     host_resolv_conf: impl FnOnce() -> String,
-) -> Result<Option<embedded::Settings>, String> {
+) -> Result<Option<embedded::Settings>> {
     let Some((networks, spec)) = networks(pod)?.zip(pod.spec.as_ref()) else { return Ok(None) };
     let addresses = |dns: DnsConfig| -> Vec<SocketAddr> {
         let ips = dns.servers.iter().filter_map(|server| server.parse::<IpAddr>().ok());
@@ -289,8 +290,8 @@ pub fn host_gateway_entries(
     pod: &Pod,
     pod_ips: &[IpAddr],
     config: &KubeletConfig,
-) -> Result<String, String> {
-    let names = docker::host_gateway_names(&pod.metadata)?.join("\t");
+) -> Result<String> {
+    let names = docker::host_gateway_names(&pod.metadata).map_err(anyhow::Error::msg)?.join("\t");
     let is_reachable =
         |ip: &IpAddr| pod_ips.is_empty() || pod_ips.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
     let gateway = config.host_gateway_ip.or(config.node_ip).filter(|_| !names.is_empty());
@@ -322,6 +323,7 @@ pub fn host_ports(pod: &Pod) -> Vec<PortMapping> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::json;
 
     fn pod(spec: serde_json::Value) -> Pod {
@@ -469,17 +471,17 @@ mod tests {
             sandbox_config(&pod(spec), 0, &config, "").map(|config| config.hostname)
         };
         let full = json!({"containers": [], "subdomain": "db", "setHostnameAsFQDN": true});
-        assert_eq!(hostname(full.clone()), Ok("web-1.db.team.svc.cluster.local".into()));
+        assert_eq!(hostname(full.clone()).unwrap(), "web-1.db.team.svc.cluster.local");
         let mut long = full.clone();
         long["hostname"] = "a".repeat(60).into();
-        let error = hostname(long).unwrap_err();
+        let error = hostname(long).error_text();
         assert!(error.contains("setHostnameAsFQDN") && error.contains("86 characters"), "{error}");
         let mut own = full;
         own["hostnameOverride"] = "b.example".into();
-        assert_eq!(hostname(own), Ok("b.example".into()));
+        assert_eq!(hostname(own).unwrap(), "b.example");
         assert_eq!(
-            hostname(json!({"containers": [], "setHostnameAsFQDN": true})),
-            Ok("web-1".into())
+            hostname(json!({"containers": [], "setHostnameAsFQDN": true})).unwrap(),
+            "web-1"
         );
     }
 }

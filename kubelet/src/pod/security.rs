@@ -1,5 +1,6 @@
 //! Merges the pod's and the container's security contexts into their CRI form.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{
     AppArmorProfile, Container, Pod, PodSecurityContext, PodSpec, SELinuxOptions, SeccompProfile,
     SecurityContext,
@@ -226,7 +227,7 @@ pub fn must_be_non_root(pod: &Pod, container: &Container) -> bool {
 }
 
 /// Rejects a container that must not run as root but would.
-pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Result<(), String> {
+pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Result<()> {
     let of_pod = pod.spec.as_ref().and_then(|s| s.security_context.clone()).unwrap_or_default();
     let own = container.security_context.clone().unwrap_or_default();
     if !must_be_non_root(pod, container) {
@@ -235,14 +236,14 @@ pub fn verify_non_root(pod: &Pod, container: &Container, image: &Image) -> Resul
     let name = &container.name;
     match (run_as_user(&of_pod, &own), image.uid, image.username.as_str()) {
         (Some(0), _, _) => {
-            Err(format!("container's runAsUser breaks non-root policy (container: {name})"))
+            Err(anyhow!("container's runAsUser breaks non-root policy (container: {name})"))
         }
         (Some(_), _, _) => Ok(()),
-        (None, _, user) if !user.is_empty() => Err(format!(
+        (None, _, user) if !user.is_empty() => Err(anyhow!(
             "container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root (container: {name})"
         )),
         (None, Some(uid), _) if uid != 0 => Ok(()),
-        (None, _, _) => Err(format!(
+        (None, _, _) => Err(anyhow!(
             "container has runAsNonRoot and image will run as root (container: {name})"
         )),
     }

@@ -2,28 +2,27 @@
 
 use super::actions::Job;
 use crate::user_namespaces::{Grant, IdRange, is_requested};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Container;
 use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 
-fn rejection(why: String) -> String {
-    format!("spec.hostUsers cannot be applied: {why}")
-}
+const REJECTION: &str = "spec.hostUsers cannot be applied";
 
 impl Job {
-    pub(super) async fn allocate_ids(&self) -> Result<(), String> {
+    pub(super) async fn allocate_ids(&self) -> Result<()> {
         if !is_requested(&self.pod) {
             return Ok(());
         }
         let (context, uid) = (self.context.clone(), self.uid());
         let allocated = tokio::task::spawn_blocking(move || context.user_namespaces.allocate(&uid));
-        allocated.await.map_err(|error| error.to_string())?.map_err(rejection)
+        allocated.await?.context(REJECTION)
     }
 
-    fn id_range(&self) -> Result<Option<IdRange>, String> {
-        self.context.user_namespaces.range_of(&self.pod).map_err(rejection)
+    fn id_range(&self) -> Result<Option<IdRange>> {
+        self.context.user_namespaces.range_of(&self.pod).context(REJECTION)
     }
 
-    pub(super) fn map_sandbox(&self, config: &mut PodSandboxConfig) -> Result<(), String> {
+    pub(super) fn map_sandbox(&self, config: &mut PodSandboxConfig) -> Result<()> {
         if let Some(range) = self.id_range()? {
             range.apply_to_sandbox(config);
         }
@@ -35,7 +34,7 @@ impl Job {
         &self,
         spec: &Container,
         config: &mut ContainerConfig,
-    ) -> Result<(), String> {
+    ) -> Result<()> {
         let Some(range) = self.id_range()? else { return Ok(()) };
         range.apply_to_container(config);
         // The kernel cannot ID-map an overlay.
@@ -47,8 +46,8 @@ impl Job {
     }
 
     /// The result must be held while the runtime starts the sandbox or a container.
-    pub(super) fn grant_access(&self) -> Result<Option<Grant<'_>>, String> {
+    pub(super) fn grant_access(&self) -> Result<Option<Grant<'_>>> {
         let Some(range) = self.id_range()? else { return Ok(None) };
-        self.context.user_namespaces.grant_access(range).map_err(rejection)
+        self.context.user_namespaces.grant_access(range).context(REJECTION)
     }
 }

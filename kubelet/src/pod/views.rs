@@ -3,6 +3,7 @@
 use super::env::{Env, expand};
 use super::start::{TERMINATION_LOG, message_file};
 use super::volumes::{device_path, mount_sub_path, source_path};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 use rkube_cri::config::{Device, Mount, MountPropagation};
 use std::fs;
@@ -18,7 +19,7 @@ pub fn mounts(
     attempt: u32,
     pod_dir: &Path,
     env: &Env,
-) -> Result<Vec<Mount>, String> {
+) -> Result<Vec<Mount>> {
     let mut mounts = Vec::new();
     for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
         mounts.push(volume_mount(pod, container, wanted, index, pod_dir, env)?);
@@ -31,7 +32,7 @@ pub fn mounts(
     if !message.is_empty() && !is_taken(&mounts, message) {
         let file = message_file(pod_dir, &container.name, attempt);
         create_message_file(&file)
-            .map_err(|e| format!("failed to create {}: {e}", file.display()))?;
+            .with_context(|| format!("failed to create {}", file.display()))?;
         mounts.push(file_mount(&file, message));
     }
     Ok(mounts)
@@ -61,9 +62,9 @@ fn volume_mount(
     index: usize,
     pod_dir: &Path,
     env: &Env,
-) -> Result<Mount, String> {
+) -> Result<Mount> {
     let volume = find(pod, &wanted.name)
-        .ok_or_else(|| format!("cannot find volume \"{}\" to mount", wanted.name))?;
+        .with_context(|| format!("cannot find volume \"{}\" to mount", wanted.name))?;
     if is_device(pod_dir, &wanted.name) {
         return Err(volume_mode_mismatch(&wanted.name, "Block", "volumeMounts"));
     }
@@ -126,11 +127,11 @@ pub fn volumes_with_sub_path<'a>(
 }
 
 /// The block devices of a container. Fails if a volume is missing or is not a block device.
-pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<Device>, String> {
+pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<Device>> {
     let wanted = container.volume_devices.iter().flatten();
     let device = |wanted: &VolumeDevice| {
         let name = &wanted.name;
-        let volume = find(pod, name).ok_or_else(|| {
+        let volume = find(pod, name).with_context(|| {
             format!("cannot find volume {name:?} to pass into container {:?}", container.name)
         })?;
         if !is_device(pod_dir, name) {
@@ -154,8 +155,8 @@ fn is_device(pod_dir: &Path, volume: &str) -> bool {
     device_path(pod_dir, volume).exists()
 }
 
-fn volume_mode_mismatch(volume: &str, mode: &str, field: &str) -> String {
-    format!("volume {volume} has volumeMode {mode}, but is specified in {field}")
+fn volume_mode_mismatch(volume: &str, mode: &str, field: &str) -> anyhow::Error {
+    anyhow!("volume {volume} has volumeMode {mode}, but is specified in {field}")
 }
 
 /// Whether the pod's spec makes a volume read-only for all containers.
@@ -168,6 +169,7 @@ fn is_read_only(volume: &Volume) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::json;
 
     fn pod() -> Pod {
@@ -220,15 +222,15 @@ mod tests {
         };
         let expected =
             vec![device("disk", "/dev/xvda", "mrw"), device("archive", "/dev/xvdb", "r")];
-        assert_eq!(devices(&pod, &container, dir.path()), Ok(expected));
+        assert_eq!(devices(&pod, &container, dir.path()).unwrap(), expected);
         container.volume_devices.as_mut().unwrap()[0].name = "files".into();
         let device_error =
             "volume files has volumeMode Filesystem, but is specified in volumeDevices";
-        assert_eq!(devices(&pod, &container, dir.path()), Err(device_error.into()));
+        assert_eq!(devices(&pod, &container, dir.path()).error_text(), device_error);
         let mount = json!([{"name": "disk", "mountPath": "/d"}]);
         container.volume_mounts = serde_json::from_value(mount).unwrap();
         let mount_error = "volume disk has volumeMode Block, but is specified in volumeMounts";
         let mounted = mounts(&pod, &container, 0, dir.path(), &Env::default());
-        assert_eq!(mounted, Err(mount_error.into()));
+        assert_eq!(mounted.error_text(), mount_error);
     }
 }

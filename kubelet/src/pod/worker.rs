@@ -15,6 +15,7 @@ use super::status::{self, Node};
 use super::{resize, volumes};
 use crate::context::Context;
 use crate::pod::containers::{find, find_any, specs};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -502,13 +503,15 @@ impl Worker {
         kind: Kind,
         result: Result<Success, Failure>,
     ) {
-        if let Ok(_) | Err(Failure::Failed(_)) = &result {
+        if let Ok(_) | Err(Failure::Failed(_) | Failure::Refused(_)) = &result {
             self.state.on_probe(container, id, kind, result.is_ok());
         }
         let (reason, what, text) = match &result {
             Ok(Success { warning: None }) => return,
             Ok(Success { warning: Some(text) }) => ("ProbeWarning", "warning", text.as_str()),
-            Err(Failure::Failed(text)) => ("Unhealthy", "failed", text.as_str()),
+            Err(Failure::Failed(text) | Failure::Refused(text)) => {
+                ("Unhealthy", "failed", text.as_str())
+            }
             Err(other) => ("Unhealthy", "errored and resulted in unknown state", other.text()),
         };
         let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.name()));
@@ -528,13 +531,17 @@ impl Worker {
                     let next = of_tokens.into_iter().chain(of_drivers).min();
                     self.state.refresh_due = next.map(|seconds| after(now, seconds));
                 }
-                self.state.on_volumes_prepared(result, now);
+                self.state.on_volumes_prepared(result.map_err(|error| format!("{error:#}")), now);
             }
             Outcome::Pulled { container, result } => self.on_pulled(&container, result, now),
             Outcome::SandboxRun(result) => self.on_sandbox_run(result, now),
             Outcome::Started { container, result } => self.on_started(&container, result, now),
             Outcome::Resized { done, result } => {
-                self.state.on_resized(done, result.err().as_deref(), now);
+                self.state.on_resized(
+                    done,
+                    result.err().map(|error| format!("{error:#}")).as_deref(),
+                    now,
+                );
             }
             Outcome::Inspected { id, found } => {
                 if let Some(container) = found.or_else(|| self.state.lost(&id, now)) {
@@ -566,14 +573,22 @@ impl Worker {
             },
             Outcome::Finalized(Ok(())) => self.state.finalized = true,
             Outcome::Finalized(Err(error)) => {
-                tracing::warn!(%error, pod = self.state.pod.name_any(), "failed to delete pod from the API server");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    pod = self.state.pod.name_any(),
+                    "failed to delete pod from the API server"
+                );
                 self.state.finalize_due = Some(after(now, RETRY_DELAY_SECONDS));
             }
             Outcome::Released(result) => self.state.released = result.is_ok(),
             Outcome::Cleaned(result) => {
                 if let Err(error) = result {
                     // Housekeeping finds the leftovers and retries.
-                    tracing::warn!(%error, uid = self.state.uid(), "failed to clean up pod");
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        uid = self.state.uid(),
+                        "failed to clean up pod"
+                    );
                 }
                 self.state.cleaned = true;
             }
@@ -614,7 +629,7 @@ impl Worker {
         }
     }
 
-    fn on_sandbox_run(&mut self, result: Result<Sandbox, String>, now: Timestamp) {
+    fn on_sandbox_run(&mut self, result: Result<Sandbox>, now: Timestamp) {
         match result {
             Ok(sandbox) => {
                 self.state.sandbox_error = None;
@@ -624,7 +639,7 @@ impl Worker {
                     self.inspect(id);
                 }
             }
-            Err(message) => self.state.on_sandbox_error(&message, now),
+            Err(error) => self.state.on_sandbox_error(&format!("{error:#}"), now),
         }
     }
 
@@ -683,7 +698,7 @@ impl Worker {
         }
     }
 
-    fn on_sandbox_stopped(&mut self, id: String, result: Result<(), String>) {
+    fn on_sandbox_stopped(&mut self, id: String, result: Result<()>) {
         if result.is_err() {
             return;
         }
@@ -705,9 +720,9 @@ impl Worker {
         self.state.stopped.insert(id);
     }
 
-    fn on_sandbox_removed(&mut self, id: &str, result: Result<(), String>) {
+    fn on_sandbox_removed(&mut self, id: &str, result: Result<()>) {
         if let Err(error) = result {
-            tracing::warn!(%error, "failed to remove pod sandbox");
+            tracing::warn!(error = format!("{error:#}"), "failed to remove pod sandbox");
             return;
         }
         self.state.old_sandboxes.remove(id);
@@ -771,10 +786,10 @@ impl Worker {
                     Ok(check) => {
                         probes::run_check(&context.prober, &check, &id, timing.timeout).await
                     }
-                    Err(error) => Err(Failure::Unable(error)),
+                    Err(error) => Err(Failure::Unable(format!("{error:#}"))),
                 };
                 context.probe_results.count(&uid, &container, kind, &result);
-                let is_refused = result.as_ref().is_err_and(Failure::is_refused);
+                let is_refused = matches!(result, Err(Failure::Refused(_)));
                 if kind != Kind::Readiness && refusals.add(!is_refused, probe) == Some(false) {
                     context.sample_sockets(&pod, &id).await;
                 }

@@ -1,6 +1,7 @@
 //! Sends one HTTP request to a registry, through the environment's proxy if there is one.
 
 use super::hosts::Host;
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -28,13 +29,12 @@ pub type Content = BoxStream<'static, io::Result<Bytes>>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The TLS configuration for a registry and its token server.
-pub fn tls_config(host: &Host) -> Result<Arc<ClientConfig>, String> {
-    let read = |file: &Path| std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()));
+pub fn tls_config(host: &Host) -> Result<Arc<ClientConfig>> {
+    let read = |file: &Path| std::fs::read(file).with_context(|| file.display().to_string());
     let mut trusted = Verifier::system().trusted().to_vec();
     trusted.retain(|certificate| Verifier::new(vec![certificate.clone()]).is_ok());
     for file in &host.authorities {
-        let own =
-            Verifier::from_pem(&read(file)?).map_err(|e| format!("{}: {e}", file.display()))?;
+        let own = Verifier::from_pem(&read(file)?).with_context(|| file.display().to_string())?;
         trusted.extend_from_slice(own.trusted());
     }
     let builder = match host.skip_verify {

@@ -1,5 +1,6 @@
 //! Selects the server for a push or a pull from containerd's `hosts.toml` files.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::Uri;
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -29,16 +30,16 @@ pub fn directory(socket: &Path) -> PathBuf {
 }
 
 /// Reads the configuration for pushes to a registry, as it appears in image names.
-pub fn for_push(root: &Path, registry: &str) -> Result<Host, String> {
+pub fn for_push(root: &Path, registry: &str) -> Result<Host> {
     read(root, registry, "push")
 }
 
 /// Like [`for_push`], for the first server at which a pull resolves a name.
-pub fn for_pull(root: &Path, registry: &str) -> Result<Host, String> {
+pub fn for_pull(root: &Path, registry: &str) -> Result<Host> {
     read(root, registry, "resolve")
 }
 
-fn read(root: &Path, registry: &str, capability: &str) -> Result<Host, String> {
+fn read(root: &Path, registry: &str, capability: &str) -> Result<Host> {
     let escaped = registry.rsplit_once(':').map(|(host, port)| format!("{host}_{port}_"));
     let names = escaped.as_deref().into_iter().chain([registry, "_default"]);
     let Some(dir) = names.map(|name| root.join(name)).find(|dir| dir.is_dir()) else {
@@ -50,17 +51,17 @@ fn read(root: &Path, registry: &str, capability: &str) -> Result<Host, String> {
             Ok(from_certificate_files(&dir, registry))
         }
         text => text
-            .map_err(|error| error.to_string())
+            .map_err(anyhow::Error::from)
             .and_then(|text| select(&text, &dir, registry, capability))
-            .map_err(|why| format!("{}: {why}", file.display())),
+            .with_context(|| file.display().to_string()),
     }
 }
 
 /// The first host that has the capability. Mirrors that lack it are bypassed.
-fn select(text: &str, dir: &Path, registry: &str, capability: &str) -> Result<Host, String> {
+fn select(text: &str, dir: &Path, registry: &str, capability: &str) -> Result<Host> {
     // The full message would quote the line, which may hold a header with credentials.
     let document: DocumentMut =
-        text.parse().map_err(|e: toml_edit::TomlError| e.message().to_owned())?;
+        text.parse().map_err(|e: toml_edit::TomlError| anyhow!("{}", e.message()))?;
     let is_capable = |table: &dyn TableLike| {
         table.get("capabilities").is_none_or(|list| strings(list).contains(&capability))
     };
@@ -82,13 +83,13 @@ fn select(text: &str, dir: &Path, registry: &str, capability: &str) -> Result<Ho
     }
 }
 
-fn host(url: &str, table: &dyn TableLike, dir: &Path) -> Result<Host, String> {
+fn host(url: &str, table: &dyn TableLike, dir: &Path) -> Result<Host> {
     let is_set = |key| table.get(key).and_then(Item::as_bool) == Some(true);
     let scheme = if url.contains("://") { "" } else { "https://" };
     let url = url.trim_end_matches('/');
     let api = if is_set("override_path") || url.ends_with("/v2") { "" } else { "/v2" };
     let url = format!("{scheme}{url}{api}");
-    url.parse::<Uri>().map_err(|error| format!("invalid URL {url:?}: {error}"))?;
+    url.parse::<Uri>().with_context(|| format!("invalid URL {url:?}"))?;
     let headers =
         table.get("header").and_then(Item::as_table_like).into_iter().flat_map(|all| all.iter());
     let pairs = |(name, values)| {

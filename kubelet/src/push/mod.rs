@@ -34,11 +34,8 @@ pub async fn push(
     auth: AuthConfig,
 ) -> Result<String> {
     let (host, path) = registry_and_path(repository(tag));
-    let mut registry = Registry::new(
-        hosts::for_push(&hosts::directory(socket), host).map_err(Error)?,
-        path,
-        auth,
-    )?;
+    let mut registry =
+        Registry::new(hosts::for_push(&hosts::directory(socket), host)?, path, auth)?;
     let image = store.platform_image(target).await?.manifest;
     let lease = store.create_temporary_lease(LEASE_LIFETIME).await?;
     let layers = push_layers(&store.leased(&lease)?, &mut registry, &image.layers).await;

@@ -52,7 +52,7 @@ pub struct Registry {
 
 impl Registry {
     pub fn new(host: Host, repository: &str, credentials: AuthConfig) -> Result<Self> {
-        let tls = connection::tls_config(&host).map_err(Error)?;
+        let tls = connection::tls_config(&host)?;
         let (scope, repository) =
             (format!("repository:{repository}:pull,push"), repository.to_owned());
         Ok(Self { host, tls, repository, scope, credentials, authorization: None })
@@ -62,7 +62,7 @@ impl Registry {
     pub fn for_pull(settings: &Path, image: &str, credentials: AuthConfig) -> Result<Self> {
         let image = qualified(image);
         let (host, path) = registry_and_path(repository(&image));
-        Self::new(hosts::for_pull(settings, host).map_err(Error)?, path, credentials)
+        Self::new(hosts::for_pull(settings, host)?, path, credentials)
     }
 
     /// Switches to another repository of the registry, for [`tags`](Self::tags).

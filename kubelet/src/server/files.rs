@@ -53,7 +53,9 @@ async fn upload(shared: &Shared, name: &str, body: Option<Bytes>) -> Handled {
     respond(move || {
         let _guard = guard;
         let (batch, bytes) = decode(&body)?;
-        let root = Handle::open(&volumes.open(&name).map_err(io::Error::other)?)?;
+        let root = Handle::open(
+            &volumes.open(&name).map_err(|error| io::Error::other(format!("{error:#}")))?,
+        )?;
         fs::create_dir_all(&state_dir)?;
         receive(&state_dir, &batch, bytes, |changes| volume::apply(&root, &state_dir, changes))
     })
@@ -109,7 +111,8 @@ async fn keep_layer(
     let uid = found.uid().unwrap_or_default();
     let id = running(shared, namespace, pod, container).await?.id;
     let kept = layer::keep(&shared.context, &uid, container, &id).await;
-    kept.map(|()| (uid, id)).map_err(|why| text(StatusCode::INTERNAL_SERVER_ERROR, why))
+    kept.map(|()| (uid, id))
+        .map_err(|why| text(StatusCode::INTERNAL_SERVER_ERROR, format!("{why:#}")))
 }
 
 async fn read(request: Request<Incoming>) -> Result<Bytes, Response<Body>> {

@@ -8,6 +8,7 @@ use crate::deleted_logs::DeletedLogs;
 use crate::inotify::DirWatcher;
 use crate::log_files::{self, Line, Segment};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{Response, StatusCode};
@@ -42,17 +43,17 @@ struct Options {
 }
 
 impl Options {
-    fn parse(query: &Query, now: Timestamp) -> Result<Self, String> {
-        fn number(query: &Query, name: &str) -> Result<Option<i64>, String> {
+    fn parse(query: &Query, now: Timestamp) -> Result<Self> {
+        fn number(query: &Query, name: &str) -> Result<Option<i64>> {
             let parse =
-                |text: &str| text.parse().map_err(|_| format!("{name}: invalid number {text:?}"));
+                |text: &str| text.parse().map_err(|_| anyhow!("{name}: invalid number {text:?}"));
             query.get(name).filter(|text| !text.is_empty()).map(parse).transpose()
         }
         let since_time = query.get("sinceTime").filter(|text| !text.is_empty());
         let since = match (number(query, "sinceSeconds")?, since_time) {
             (Some(seconds), _) => now.checked_sub(SignedDuration::from_secs(seconds)).ok(),
             (None, Some(time)) => {
-                Some(time.parse().map_err(|_| format!("sinceTime: invalid time {time:?}"))?)
+                Some(time.parse().map_err(|_| anyhow!("sinceTime: invalid time {time:?}"))?)
             }
             (None, None) => None,
         };
@@ -77,7 +78,7 @@ pub async fn serve(
 ) -> Response<Body> {
     let options = match Options::parse(query, Timestamp::now()) {
         Ok(options) => options,
-        Err(message) => return text(StatusCode::BAD_REQUEST, message),
+        Err(error) => return text(StatusCode::BAD_REQUEST, format!("{error:#}")),
     };
     let Some(found) = shared.known.find(namespace, pod) else {
         return text(StatusCode::NOT_FOUND, format!("pod \"{pod}\" not found\n"));
@@ -115,7 +116,7 @@ pub async fn serve(
 pub async fn serve_deleted(shared: &Shared, names: [&str; 4], query: &Query) -> Response<Body> {
     let options = match Options::parse(query, Timestamp::now()) {
         Ok(options) => Options { follow: false, ..options },
-        Err(message) => return text(StatusCode::BAD_REQUEST, message),
+        Err(error) => return text(StatusCode::BAD_REQUEST, format!("{error:#}")),
     };
     if !names.iter().all(|name| is_name(name)) {
         return text(StatusCode::BAD_REQUEST, "the path contains an invalid name");

@@ -130,11 +130,11 @@ pub async fn cadvisor(shared: &Shared) -> Response<Body> {
         let measured = measure(&shared.context, &shared.known).await?;
         let cgroups = shared.context.cgroups.clone();
         let read = tokio::task::spawn_blocking(move || usage::cadvisor(&measured, &cgroups));
-        read.await.map_err(|error| error.to_string())
+        anyhow::Ok(read.await?)
     };
     match body.await {
         Ok(body) => with_type(StatusCode::OK, TEXT_CONTENT_TYPE, full(body)),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
     }
 }
 
@@ -149,6 +149,6 @@ pub async fn summary(shared: &Shared) -> Response<Body> {
             &context.cgroups,
             &context.config,
         )),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
     }
 }

@@ -61,8 +61,7 @@ async fn route(
 
 async fn resolve(images: &Images, request: ResolveRequest) -> Result<Option<Image>> {
     let auth = credentials_for(&request.name, request.docker_config.as_deref())?;
-    let Some(found) = images.resolve(&request.name, request.policy, auth).await.map_err(Error)?
-    else {
+    let Some(found) = images.resolve(&request.name, request.policy, auth).await? else {
         return Ok(None);
     };
     let config = serde_json::from_slice(&found.image.config)
@@ -93,7 +92,7 @@ async fn copy(images: &Images, digest: &str) -> Result<rkube_cri::oci::Descripto
 }
 
 fn credentials_for(image: &str, docker_config: Option<&str>) -> Result<Vec<AuthConfig>> {
-    let all = docker_config.map(credentials::parse).transpose().map_err(Error)?;
+    let all = docker_config.map(credentials::parse).transpose()?;
     Ok(credentials::for_image(all.unwrap_or_default(), image))
 }
 

@@ -6,6 +6,7 @@
 
 use super::handler::{Body, Query, Shared, full, text};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
@@ -194,30 +195,24 @@ async fn proxy_upgrade(url: &str, mut request: Request<Incoming>) -> Response<Bo
         Ok(response) => switch(response, client),
         Err(error) => text(
             StatusCode::BAD_GATEWAY,
-            format!("failed to reach the container runtime's streaming server: {error}\n"),
+            format!("failed to reach the container runtime's streaming server: {error:#}\n"),
         ),
     }
 }
 
-async fn forward_request(
-    url: &str,
-    request: &Request<Incoming>,
-) -> Result<Response<Incoming>, String> {
-    let uri: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
-    let authority = uri.authority().ok_or_else(|| format!("{url} has no address"))?;
-    let stream = TcpStream::connect(authority.as_str()).await.map_err(|error| error.to_string())?;
-    stream.set_nodelay(true).map_err(|error| error.to_string())?;
-    let (mut sender, _) = handshake(stream).await.map_err(|e| e.to_string())?;
+async fn forward_request(url: &str, request: &Request<Incoming>) -> Result<Response<Incoming>> {
+    let uri: Uri = url.parse().with_context(|| url.to_owned())?;
+    let authority = uri.authority().with_context(|| format!("{url} has no address"))?;
+    let stream = TcpStream::connect(authority.as_str()).await?;
+    stream.set_nodelay(true)?;
+    let (mut sender, _) = handshake(stream).await?;
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let mut replayed = Request::builder()
-        .method(request.method())
-        .uri(path)
-        .body(Empty::<bytes::Bytes>::new())
-        .map_err(|error| error.to_string())?;
+    let mut replayed =
+        Request::builder().method(request.method()).uri(path).body(Empty::<bytes::Bytes>::new())?;
     *replayed.headers_mut() = request.headers().clone();
-    let host = authority.as_str().parse().map_err(|_| format!("{url} has an invalid address"))?;
+    let host = authority.as_str().parse().map_err(|_| anyhow!("{url} has an invalid address"))?;
     replayed.headers_mut().insert(HOST, host);
-    sender.send_request(replayed).await.map_err(|error| error.to_string())
+    Ok(sender.send_request(replayed).await?)
 }
 
 /// Forwards the runtime's response and, if it has switched protocols, the bytes that follow.

@@ -92,9 +92,11 @@ fn contents(paths: &[PathBuf; 3]) -> Contents {
 
 fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
     let read = |path: &Path| std::fs::read(path).map_err(|error| failed(path, error.to_string()));
-    let identity = tls::identity(&read(cert)?, &read(key)?).map_err(|error| failed(cert, error))?;
+    let identity = tls::identity(&read(cert)?, &read(key)?)
+        .map_err(|error| failed(cert, format!("{error:#}")))?;
     // Client certificates are optional, because metrics scrapers send a token instead.
-    let verifier = Verifier::from_pem(&read(ca)?).map_err(|error| failed(ca, error))?;
+    let verifier =
+        Verifier::from_pem(&read(ca)?).map_err(|error| failed(ca, format!("{error:#}")))?;
     let cas = verifier.trusted().to_vec();
     let mut server = tls::server(verifier).with_cert_resolver(identity);
     // Upgraded streams need HTTP/1.1; nothing here gains from HTTP/2.

@@ -2,6 +2,7 @@
 
 use super::handler::{Body, Shared, json, text};
 use crate::local::VolumeError;
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -31,7 +32,7 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
         Method::PUT => {
             let wanted = match read(request).await {
                 Ok(wanted) => wanted,
-                Err(why) => return text(StatusCode::BAD_REQUEST, why),
+                Err(why) => return text(StatusCode::BAD_REQUEST, format!("{why:#}")),
             };
             let put = move || {
                 let volumes = &shared.context.volumes;
@@ -52,11 +53,11 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
-async fn read(request: Request<Incoming>) -> Result<VolumeRequest, String> {
+async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {
     let expected = r#"the body must be {"bytes": N}, with "block": true for a block device"#;
     let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect().await;
-    let body = body.map_err(|error| format!("{expected}: {error}\n"))?.to_bytes();
-    serde_json::from_slice(&body).map_err(|error| format!("{expected}: {error}\n"))
+    let body = body.map_err(|error| anyhow!("{expected}: {error}\n"))?.to_bytes();
+    serde_json::from_slice(&body).map_err(|error| anyhow!("{expected}: {error}\n"))
 }
 
 fn remove(shared: &Shared, name: &str) -> Response<Body> {

@@ -36,6 +36,12 @@ const MAX_DOWNLOADS: usize = 2;
 #[error("{0}")]
 pub struct Error(pub String);
 
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Self {
+        Self(format!("{error:#}"))
+    }
+}
+
 impl From<CriError> for Error {
     fn from(error: CriError) -> Self {
         Self(error.to_string())

@@ -8,6 +8,7 @@ use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pods::Known;
+use anyhow::{Context as _, Result, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod as ApiPod;
 use kube::ResourceExt;
@@ -69,14 +70,14 @@ pub struct Traffic {
 ///
 /// # Errors
 /// The runtime does not respond.
-pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured, String> {
+pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
-    let stats = stats.map_err(|error| error.to_string())?;
-    let running = running.map_err(|error| error.to_string())?;
+    let stats = stats?;
+    let running = running?;
     let (context, pods) = (Arc::clone(context), known.all());
     let look = move || collect_usage(&context, &pods, &stats, running);
-    tokio::task::spawn_blocking(look).await.map_err(|error| error.to_string())
+    Ok(tokio::task::spawn_blocking(look).await?)
 }
 
 fn collect_usage(

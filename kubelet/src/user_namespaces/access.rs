@@ -6,6 +6,7 @@
 //! Before that, everything beside the path is closed to other users, so that a process that escapes from its container
 //! cannot use the permission to read the volumes of other pods.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
@@ -36,24 +37,24 @@ impl Access {
         Self { dir, users: Mutex::default() }
     }
 
-    pub fn grant(&self, user: u32) -> Result<Grant<'_>, String> {
+    pub fn grant(&self, user: u32) -> Result<Grant<'_>> {
         let containerd = self.dir.join("containerd");
         for dir in containerd.ancestors().filter(|dir| *dir != self.dir) {
             let path = dir.display();
-            let metadata = fs::metadata(dir).map_err(|error| format!("{path}: {error}"))?;
+            let metadata = fs::metadata(dir).with_context(|| path.to_string())?;
             if metadata.permissions().mode() & OTHERS_SEARCH == 0 {
-                return Err(format!(
+                bail!(
                     "the pod's root user may not search {path}, below which its containers are mounted; \
                      run `chmod o+x {path}` on the node"
-                ));
+                );
             }
         }
         let grant = Grant { access: self, user };
         let granted = close_entries(&self.dir, "containerd")
             .and_then(|()| close_entries(&containerd, "run"))
             .and_then(|()| self.update(|users| users.push(user)));
-        granted.map(|()| grant).map_err(|error| {
-            format!("failed to add the pod's root to the ACL of {}: {error}", self.dir.display())
+        granted.map(|()| grant).with_context(|| {
+            format!("failed to add the pod's root to the ACL of {}", self.dir.display())
         })
     }
 
@@ -117,6 +118,7 @@ fn acl(users: &BTreeSet<u32>) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use std::os::unix::process::CommandExt;
     use std::process::Command;
 
@@ -161,7 +163,7 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let access = agent_dir(parent.path());
         set_mode(parent.path(), 0o750);
-        let error = access.grant(1 << 16).err().unwrap();
+        let error = access.grant(1 << 16).error_text();
         assert!(error.contains(&format!("`chmod o+x {}`", parent.path().display())), "{error}");
     }
 }

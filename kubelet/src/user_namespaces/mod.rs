@@ -11,6 +11,7 @@ pub use access::Grant;
 use crate::config::KubeletConfig;
 use crate::files::{read_versioned, remove_if_exists};
 use access::Access;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use pool::HostIds;
@@ -104,7 +105,7 @@ impl UserNamespaces {
     ///
     /// # Errors
     /// The node has no free range, or a checkpoint cannot be read or written.
-    pub fn allocate(&self, uid: &str) -> Result<(), String> {
+    pub fn allocate(&self, uid: &str) -> Result<()> {
         let _allocating = self.allocating.lock();
         if self.read(uid)?.is_some() {
             return Ok(());
@@ -116,54 +117,54 @@ impl UserNamespaces {
             fs::create_dir_all(&dir)?;
             file::write(&dir.join(CHECKPOINT_FILE), &record, file::PUBLIC)
         };
-        write().map_err(|error| format!("failed to checkpoint the pod's ID range: {error}"))
+        write().context("failed to checkpoint the pod's ID range")
     }
 
     /// The range of a pod; `None` if the pod requests no user namespace.
     ///
     /// # Errors
     /// The pod's checkpoint is missing or unreadable.
-    pub fn range_of(&self, pod: &Pod) -> Result<Option<IdRange>, String> {
+    pub fn range_of(&self, pod: &Pod) -> Result<Option<IdRange>> {
         if !is_requested(pod) {
             return Ok(None);
         }
         let range = self.read(pod.metadata.uid.as_deref().unwrap_or_default())?;
-        Ok(Some(range.ok_or("the checkpoint of the pod's ID range is missing; recreate the pod")?))
+        Ok(Some(
+            range.context("the checkpoint of the pod's ID range is missing; recreate the pod")?,
+        ))
     }
 
     /// Lets the root of a range reach its containers' root file systems, until the result is dropped.
     ///
     /// # Errors
     /// Names the directory that remains inaccessible.
-    pub fn grant_access(&self, range: IdRange) -> Result<Option<Grant<'_>>, String> {
+    pub fn grant_access(&self, range: IdRange) -> Result<Option<Grant<'_>>> {
         self.access.as_ref().map(|access| access.grant(range.first)).transpose()
     }
 
     /// Releases the range of a pod that has no processes.
-    pub fn release(&self, uid: &str) -> Result<(), String> {
+    pub fn release(&self, uid: &str) -> Result<()> {
         remove_if_exists(&self.pods_dir.join(uid).join(CHECKPOINT_FILE))
-            .map_err(|error| format!("failed to release the pod's ID range: {error}"))
+            .context("failed to release the pod's ID range")
     }
 
-    fn read(&self, uid: &str) -> Result<Option<IdRange>, String> {
+    fn read(&self, uid: &str) -> Result<Option<IdRange>> {
         let path = self.pods_dir.join(uid).join(CHECKPOINT_FILE);
         match read_versioned(&path, VERSION)? {
             Some(Record { first_id, .. }) if first_id == 0 || first_id % IDS_PER_POD != 0 => {
-                Err(format!("{}: {first_id} is not the first ID of a range", path.display()))
+                Err(anyhow!("{}: {first_id} is not the first ID of a range", path.display()))
             }
             record => Ok(record.map(|record| IdRange { first: record.first_id })),
         }
     }
 
     /// Fails if any checkpoint is unreadable, because its pod may have any range.
-    fn in_use(&self) -> Result<BTreeSet<IdRange>, String> {
-        let failed = |error| format!("failed to list {}: {error}", self.pods_dir.display());
+    fn in_use(&self) -> Result<BTreeSet<IdRange>> {
+        let failed = || format!("failed to list {}", self.pods_dir.display());
         let mut ranges = BTreeSet::new();
-        for entry in fs::read_dir(&self.pods_dir).map_err(failed)? {
-            let range = self.read(&entry.map_err(failed)?.file_name().to_string_lossy());
-            ranges.extend(
-                range.map_err(|why| format!("failed to read another pod's ID range: {why}"))?,
-            );
+        for entry in fs::read_dir(&self.pods_dir).with_context(failed)? {
+            let range = self.read(&entry.with_context(failed)?.file_name().to_string_lossy());
+            ranges.extend(range.context("failed to read another pod's ID range")?);
         }
         Ok(ranges)
     }
@@ -172,6 +173,7 @@ impl UserNamespaces {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn invalid_checkpoint_blocks_allocation_until_it_is_released() {
@@ -186,11 +188,11 @@ mod tests {
         ] {
             fs::write(config.pod_dir("old").join(CHECKPOINT_FILE), record).unwrap();
             for uid in ["old", "new"] {
-                let error = namespaces.allocate(uid).unwrap_err();
+                let error = namespaces.allocate(uid).error_text();
                 assert!(error.contains(words), "{error}");
             }
         }
         namespaces.release("old").unwrap();
-        assert_eq!(namespaces.allocate("new"), Ok(()));
+        namespaces.allocate("new").unwrap();
     }
 }

@@ -1,6 +1,7 @@
 //! Decides which ranges of host IDs a node may give to pods.
 
 use super::{IDS_PER_POD, IdRange};
+use anyhow::{Context as _, Result, anyhow, bail};
 use nix::unistd::User;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -24,13 +25,13 @@ pub struct HostIds {
 }
 
 impl HostIds {
-    pub fn read() -> Result<Self, String> {
+    pub fn read() -> Result<Self> {
         let read = |path: &str| match fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            text => text.map_err(|error| format!("failed to read {path}: {error}")),
+            text => text.with_context(|| format!("failed to read {path}")),
         };
         let owner = User::from_name(OWNER)
-            .map_err(|error| format!("failed to look up the user {OWNER}: {error}"))?;
+            .with_context(|| format!("failed to look up the user {OWNER}"))?;
         Ok(Self {
             subordinate: [read("/etc/subuid")?, read("/etc/subgid")?],
             maps: [read("/proc/self/uid_map")?, read("/proc/self/gid_map")?],
@@ -42,14 +43,14 @@ impl HostIds {
     ///
     /// # Errors
     /// There is no such range, or a line of [`OWNER`] is malformed.
-    pub fn ranges(&self) -> Result<Vec<IdRange>, String> {
+    pub fn ranges(&self) -> Result<Vec<IdRange>> {
         let (mut pools, mut foreign) = ([Vec::new(), Vec::new()], Vec::new());
         for (text, pool) in self.subordinate.iter().zip(&mut pools) {
             for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
                 let Some((user, ids)) = line.split_once(':') else { continue };
                 let ids = ids.split_once(':').and_then(|(first, count)| interval(first, count));
                 match user == OWNER || Some(user) == self.owner_id.as_deref() {
-                    true => pool.push(ids.ok_or_else(|| {
+                    true => pool.push(ids.with_context(|| {
                         format!("the line {line:?} in /etc/subuid or /etc/subgid is malformed")
                     })?),
                     false => foreign.extend(ids),
@@ -65,10 +66,10 @@ impl HostIds {
         let mut ranges = Vec::from_iter(all.filter(|range| is_within(*range, &maps)));
         if ranges.is_empty() {
             let count: u64 = maps[0].iter().map(|ids| ids.end - ids.start).sum();
-            return Err(format!(
+            bail!(
                 "the agent runs in a user namespace with {count} IDs, and each pod needs {IDS_PER_POD} others; \
                  run the agent as the host's root"
-            ));
+            );
         }
         ranges.retain(|range| {
             let own = ids(*range);
@@ -76,11 +77,11 @@ impl HostIds {
             is_within(*range, &pools) && !foreign.iter().any(overlaps)
         });
         if ranges.is_empty() {
-            return Err(format!(
+            bail!(
                 "this node has no IDs for pods; in both /etc/subuid and /etc/subgid, give the user {OWNER} a multiple \
                  of {IDS_PER_POD} IDs that start at a multiple of {IDS_PER_POD}, belong to no other user, and are \
                  mapped in the agent's user namespace"
-            ));
+            );
         }
         Ok(ranges)
     }
@@ -114,27 +115,24 @@ fn is_within(range: IdRange, intervals: &[Vec<Range<u64>>; 2]) -> bool {
 
 /// Chooses a free range. The search starts at a position that depends on the pod's UID, so that a released range is
 /// rarely reused at once, and nodes that share a kernel rarely choose the same one.
-pub fn choose(ranges: &[IdRange], used: &BTreeSet<IdRange>, uid: &str) -> Result<IdRange, String> {
+pub fn choose(ranges: &[IdRange], used: &BTreeSet<IdRange>, uid: &str) -> Result<IdRange> {
     let digest = Sha256::digest(uid);
     let start = usize::from(u16::from_be_bytes([digest[0], digest[1]]));
     let mut candidates = ranges.iter().cycle().skip(start).take(ranges.len());
-    candidates.find(|range| !used.contains(range)).copied().ok_or_else(|| {
-        format!(
-            "all {} ID ranges of this node are in use; give the user {OWNER} {IDS_PER_POD} subordinate IDs for each \
+    candidates.find(|range| !used.contains(range)).copied().with_context(|| format!("all {} ID ranges of this node are in use; give the user {OWNER} {IDS_PER_POD} subordinate IDs for each \
              pod in /etc/subuid and /etc/subgid",
-            ranges.len()
-        )
-    })
+            ranges.len()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     const HOST: &str = "         0          0 4294967295\n";
 
     /// The first ID of each range, divided by the size of a range.
-    fn indexes(subuid: &str, subgid: &str, map: &str) -> Result<Vec<u32>, String> {
+    fn indexes(subuid: &str, subgid: &str, map: &str) -> Result<Vec<u32>> {
         let host = HostIds {
             subordinate: [subuid.into(), subgid.into()],
             maps: [map.into(), map.into()],
@@ -145,21 +143,27 @@ mod tests {
 
     #[test]
     fn default_pool_omits_the_subordinate_ids_of_other_users() {
-        assert_eq!(indexes("ann:100000:65536\n", "", HOST), Ok((0x7800..0x7ffe).collect()));
+        assert_eq!(
+            indexes("ann:100000:65536\n", "", HOST).unwrap(),
+            Vec::from_iter(0x7800..0x7ffe)
+        );
         // One ID of the first range is a user ID of `ann`, and one of the second a group ID.
         let (users, groups) = ("ann:2013265900:21\n", "ann:2013396991:1\n");
-        assert_eq!(indexes(users, groups, HOST), Ok((0x7802..0x7ffe).collect()));
+        assert_eq!(indexes(users, groups, HOST).unwrap(), Vec::from_iter(0x7802..0x7ffe));
     }
 
     #[test]
     fn subordinate_ids_of_the_kubelet_user_replace_the_default_pool() {
         let both = |text| indexes(text, text, HOST);
-        assert_eq!(both("# kubelet:0:1\nkubelet:65536:131072\n"), Ok(vec![1, 2]));
-        assert_eq!(both("990:100000:200000\nkubelet:655360:65536\n"), Ok(vec![2, 3, 10]));
-        assert_eq!(both("kubelet:65536:196608\nann:100000:65536\n"), Ok(vec![3]));
-        assert_eq!(both("kubelet:0:131072\n"), Ok(vec![1]), "the host's root is never mapped");
-        assert_eq!(both("kubelet:4294836224:131072\n"), Ok(vec![0xfffe]));
-        assert_eq!(indexes("kubelet:65536:131072", "kubelet:131072:131072", HOST), Ok(vec![2]));
+        assert_eq!(both("# kubelet:0:1\nkubelet:65536:131072\n").unwrap(), vec![1, 2]);
+        assert_eq!(both("990:100000:200000\nkubelet:655360:65536\n").unwrap(), vec![2, 3, 10]);
+        assert_eq!(both("kubelet:65536:196608\nann:100000:65536\n").unwrap(), vec![3]);
+        assert_eq!(both("kubelet:0:131072\n").unwrap(), vec![1], "the host's root is never mapped");
+        assert_eq!(both("kubelet:4294836224:131072\n").unwrap(), vec![0xfffe]);
+        assert_eq!(
+            indexes("kubelet:65536:131072", "kubelet:131072:131072", HOST).unwrap(),
+            vec![2]
+        );
     }
 
     #[test]
@@ -169,18 +173,18 @@ mod tests {
             ("kubelet:65536:65536", "", "no IDs for pods"),
             ("kubelet:65536", "", "\"kubelet:65536\" in /etc/subuid or /etc/subgid is malformed"),
         ] {
-            let error = indexes(subuid, subgid, HOST).unwrap_err();
+            let error = indexes(subuid, subgid, HOST).error_text();
             assert!(error.contains(words), "{error}");
         }
     }
 
     #[test]
     fn ranges_must_be_mapped_in_the_agents_user_namespace() {
-        let error = indexes("", "", "0 1000 1\n1 100000 65536\n").unwrap_err();
+        let error = indexes("", "", "0 1000 1\n1 100000 65536\n").error_text();
         assert!(error.contains("a user namespace with 65537 IDs"), "{error}");
         let (own, map) = ("kubelet:65536:1000000", "0 1000 1\n1 500000 200000\n");
-        assert_eq!(indexes(own, own, map), Ok(vec![1, 2]));
-        assert!(indexes("", "", map).unwrap_err().contains("no IDs for pods"));
+        assert_eq!(indexes(own, own, map).unwrap(), vec![1, 2]);
+        assert!(indexes("", "", map).error_text().contains("no IDs for pods"));
     }
 
     #[test]
@@ -190,6 +194,6 @@ mod tests {
         for _ in ranges {
             assert!(used.insert(choose(&ranges, &used, "uid").unwrap()));
         }
-        assert!(choose(&ranges, &used, "uid").unwrap_err().contains("all 3 ID ranges"));
+        assert!(choose(&ranges, &used, "uid").error_text().contains("all 3 ID ranges"));
     }
 }

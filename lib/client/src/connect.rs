@@ -1,6 +1,7 @@
 //! Builds a client for one server. kube's own clients have neither HTTP/2 pings nor Go's rules for
 //! certificates and proxies.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Uri};
@@ -78,9 +79,7 @@ pub fn connect_to(
     protocol: Protocol,
 ) -> kube::Result<kube::Client> {
     let proxy = match (&config.proxy_url, route) {
-        (Some(url), _) => {
-            url.to_string().parse().map(Some).map_err(|e| format!("invalid proxy-url: {e}"))
-        }
+        (Some(url), _) => url.to_string().parse().map(Some).context("invalid proxy-url"),
         (None, Route::External) => Proxy::from_environment(&server),
         (None, Route::Internal) => Ok(None),
     };
@@ -152,8 +151,9 @@ fn tls_config(config: &Config) -> kube::Result<ClientConfig> {
         && let Some((chain, key)) = client_certificate(&config.auth_info).map_err(invalid)?
     {
         let identity = tls::identity(&chain, &key);
-        tls.client_auth_cert_resolver = identity
-            .map_err(|error| invalid(format!("failed to load the client certificate: {error}")))?;
+        tls.client_auth_cert_resolver = identity.map_err(|error| {
+            invalid(format!("failed to load the client certificate: {error:#}"))
+        })?;
     }
     if config.accept_invalid_certs {
         tls.dangerous().set_certificate_verifier(Arc::new(Insecure));
@@ -171,14 +171,10 @@ fn tls_config(config: &Config) -> kube::Result<ClientConfig> {
 type Pem = Vec<u8>;
 
 /// The user's certificate chain and key.
-fn client_certificate(user: &AuthInfo) -> Result<Option<(Pem, Pem)>, String> {
+fn client_certificate(user: &AuthInfo) -> Result<Option<(Pem, Pem)>> {
     let read = |field: &str, data: Option<&str>, file: &Option<String>| match (data, file) {
-        (Some(data), _) => {
-            STANDARD.decode(data).map(Some).map_err(|e| format!("{field}-data: {e}"))
-        }
-        (_, Some(file)) => {
-            std::fs::read(file).map(Some).map_err(|e| format!("{field} {file}: {e}"))
-        }
+        (Some(data), _) => STANDARD.decode(data).map(Some).with_context(|| format!("{field}-data")),
+        (_, Some(file)) => std::fs::read(file).map(Some).with_context(|| format!("{field} {file}")),
         (None, None) => Ok(None),
     };
     let chain = user.client_certificate_data.as_deref();
@@ -187,6 +183,6 @@ fn client_certificate(user: &AuthInfo) -> Result<Option<(Pem, Pem)>, String> {
     match (chain, read("client-key", key, &user.client_key)?) {
         (Some(chain), Some(key)) => Ok(Some((chain, key))),
         (None, None) => Ok(None),
-        _ => Err("client-certificate and client-key must be specified together".into()),
+        _ => Err(anyhow!("client-certificate and client-key must be specified together")),
     }
 }

@@ -1,5 +1,6 @@
 //! Finds and runs the host's programs, and parses their versions.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -29,15 +30,15 @@ pub fn exists(program: &str) -> bool {
 }
 
 /// Runs a program in `path`, and returns its output or the cause of its failure.
-pub async fn run(path: &OsStr, program: &str, args: &[&str]) -> Result<String, String> {
+pub async fn run(path: &OsStr, program: &str, args: &[&str]) -> Result<String> {
     let mut command = Command::new(program);
     command.args(args).env("PATH", path).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(RUN_TIMEOUT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())
         }
-        Ok(Ok(output)) => Err(crate::child::failure(&output)),
-        Ok(Err(error)) => Err(format!("failed to run {program}: {error}")),
-        Err(_) => Err(format!("{program} timed out")),
+        Ok(Ok(output)) => Err(anyhow!(crate::child::failure(&output))),
+        Ok(Err(error)) => Err(anyhow!("failed to run {program}: {error}")),
+        Err(_) => Err(anyhow!("{program} timed out")),
     }
 }

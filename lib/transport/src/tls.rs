@@ -5,6 +5,7 @@
 
 use crate::crypto::{self, algorithms};
 use crate::leaf::{Leaf, Purpose};
+use anyhow::{Context as _, Result, anyhow, bail};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_name};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
@@ -44,23 +45,22 @@ pub fn server(
 ///
 /// # Errors
 /// If one of them cannot be read, or the key does not belong to the first certificate.
-pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>, String> {
-    let chain = certificates(chain).map_err(|e| format!("invalid certificate: {e}"))?;
-    let key =
-        PrivateKeyDer::from_pem_slice(key).map_err(|e| format!("invalid private key: {e}"))?;
-    let key = crypto::provider().key_provider.load_private_key(key).map_err(|e| e.to_string())?;
-    let certified = Leaf::parse(&chain[0]).map_err(|e| format!("invalid certificate: {e}"))?.key();
+pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<SingleCertAndKey>> {
+    let chain = certificates(chain).context("invalid certificate")?;
+    let key = PrivateKeyDer::from_pem_slice(key).context("invalid private key")?;
+    let key = crypto::provider().key_provider.load_private_key(key)?;
+    let certified = Leaf::parse(&chain[0]).map_err(|e| anyhow!("invalid certificate: {e}"))?.key();
     if key.public_key().is_some_and(|own| *own != *certified) {
-        return Err("the private key does not match the certificate".into());
+        bail!("the private key does not match the certificate");
     }
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }
 
 /// Reads at least one certificate.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
-        Ok(all) if all.is_empty() => Err("unable to parse bytes as PEM block".into()),
-        all => all.map_err(|error| error.to_string()),
+        Ok(all) if all.is_empty() => Err(anyhow!("unable to parse bytes as PEM block")),
+        all => Ok(all?),
     }
 }
 
@@ -77,10 +77,10 @@ impl Verifier {
     ///
     /// # Errors
     /// If one of them is malformed.
-    pub fn new(trusted: Vec<CertificateDer<'static>>) -> Result<Arc<Self>, String> {
+    pub fn new(trusted: Vec<CertificateDer<'static>>) -> Result<Arc<Self>> {
         let mut anchors = RootCertStore::empty();
         for certificate in &trusted {
-            anchors.add(certificate.clone()).map_err(|error| error.to_string())?;
+            anchors.add(certificate.clone())?;
         }
         Ok(Arc::new(Verifier { subjects: anchors.subjects(), anchors, trusted }))
     }
@@ -89,7 +89,7 @@ impl Verifier {
     ///
     /// # Errors
     /// If it has none, or a malformed one.
-    pub fn from_pem(bundle: &[u8]) -> Result<Arc<Self>, String> {
+    pub fn from_pem(bundle: &[u8]) -> Result<Arc<Self>> {
         Self::new(certificates(bundle)?)
     }
 

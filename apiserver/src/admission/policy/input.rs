@@ -5,6 +5,7 @@ use super::super::webhook::{Conditions, review};
 use crate::admission::PluginContext;
 use crate::authz;
 use crate::identity::{Identity, service_account_groups, service_account_user};
+use anyhow::{Context as _, Result, anyhow, bail};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkube_api::cel::policy;
@@ -122,9 +123,11 @@ impl Conditions for CelConditions {
         context: &'a PluginContext,
         conditions: &'a [(String, String)],
         a: &'a Attributes<'_>,
-    ) -> BoxFuture<'a, Result<bool, String>> {
+    ) -> BoxFuture<'a, Result<bool>> {
         let objects = (a.plain_object(), a.plain_old());
         let input = input(context, a, a.kind, (&objects.0, &objects.1));
-        Box::pin(std::future::ready(self.compiled(conditions).matches(&input)))
+        Box::pin(std::future::ready(
+            self.compiled(conditions).matches(&input).map_err(anyhow::Error::msg),
+        ))
     }
 }

@@ -8,6 +8,7 @@ pub(super) mod hook;
 pub(super) mod review;
 mod sandboxed;
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use hook::Hook;
 
 use super::attributes::{Attributes, Operation};
@@ -42,7 +43,7 @@ pub trait Conditions: Send + Sync {
         context: &'a PluginContext,
         conditions: &'a [(String, String)],
         attributes: &'a Attributes<'_>,
-    ) -> BoxFuture<'a, Result<bool, String>>;
+    ) -> BoxFuture<'a, Result<bool>>;
 }
 
 /// The mutating or the validating webhook plugin.
@@ -105,12 +106,12 @@ impl Webhooks {
             Err(why) if hook.ignores_failure => {
                 tracing::warn!(
                     webhook = hook.name,
-                    why,
+                    error = format!("{why:#}"),
                     "failed to evaluate webhook match conditions, failing open"
                 );
                 Ok(None)
             }
-            Err(why) => Err(a.forbidden(why)),
+            Err(why) => Err(a.forbidden(format!("{why:#}"))),
         }
     }
 
@@ -310,12 +311,20 @@ async fn call(
             }
         }
         Err(why) if hook.ignores_failure => {
-            tracing::warn!(webhook = hook.name, why, "failed to call webhook, failing open");
+            tracing::warn!(
+                webhook = hook.name,
+                error = format!("{why:#}"),
+                "failed to call webhook, failing open"
+            );
             Ok(None)
         }
         Err(why) => {
-            tracing::warn!(webhook = hook.name, why, "failed to call webhook, failing closed");
-            Err(failed(&hook.name, &why))
+            tracing::warn!(
+                webhook = hook.name,
+                error = format!("{why:#}"),
+                "failed to call webhook, failing closed"
+            );
+            Err(failed(&hook.name, &format!("{why:#}")))
         }
     }
 }
@@ -325,21 +334,21 @@ async fn try_call(
     a: &Attributes<'_>,
     (hook, kind): Invocation<'_, '_>,
     mutating: bool,
-) -> Result<AdmissionResponse, String> {
+) -> Result<AdmissionResponse> {
     let known = hook.versions.iter().find(|v| matches!(v.as_str(), "v1" | "v1beta1"));
     let version =
-        known.ok_or("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
-    let objects = converted_objects(context, a, kind).await.map_err(|e| e.message)?;
+        known.context("webhook does not accept known AdmissionReview versions (v1, v1beta1)")?;
+    let objects = converted_objects(context, a, kind).await.map_err(|e| anyhow!(e.message))?;
     let (uid, mut body) = review::request(a, kind, version, objects);
     if context.sandbox().is_some() {
         sandboxed::mark_dry_run(&mut body);
     }
-    let calling = |e: &CallError| format!("failed to call webhook: {e}");
+    let calling = |e: &CallError| anyhow!("failed to call webhook: {e}");
     let target = hook.target.as_ref().map_err(calling)?;
     let response =
         context.webhooks.call(target, &body, hook.timeout).await.map_err(|e| calling(&e))?;
     review::parse_response(&uid, version, &response, mutating)
-        .map_err(|why| format!("received invalid webhook response: {why}"))
+        .context("received invalid webhook response")
 }
 
 /// The new and the old object, converted to `kind`.

@@ -2,6 +2,7 @@
 
 use super::super::attributes::Attributes;
 use crate::ids;
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rkube_api::object::list;
@@ -81,25 +82,25 @@ pub fn parse_response(
     version: &str,
     review: &Value,
     mutating: bool,
-) -> Result<AdmissionResponse, String> {
+) -> Result<AdmissionResponse> {
     let response = &review["response"];
     if !response.is_object() {
-        return Err("webhook response was absent".into());
+        bail!("webhook response was absent");
     }
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let patch = STANDARD
         .decode(text(&response["patch"]))
-        .map_err(|e| format!("webhook returned response.patch that is not valid base64: {e}"))?;
+        .context("webhook returned response.patch that is not valid base64")?;
     if version == "v1" {
         let (api_version, kind) = (text(&review["apiVersion"]), text(&review["kind"]));
         if (api_version.as_str(), kind.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {
-            return Err(format!(
+            bail!(
                 "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {api_version}, Kind={kind}"
-            ));
+            );
         }
         let given = text(&response["uid"]);
         if given != uid {
-            return Err(format!("expected response.uid={uid:?}, got {given:?}"));
+            bail!("expected response.uid={uid:?}, got {given:?}");
         }
         check_patch(&patch, &text(&response["patchType"]), mutating)?;
     }
@@ -114,19 +115,19 @@ pub fn parse_response(
     })
 }
 
-fn check_patch(patch: &[u8], patch_type: &str, mutating: bool) -> Result<(), String> {
+fn check_patch(patch: &[u8], patch_type: &str, mutating: bool) -> Result<()> {
     if !mutating {
         return match (patch.is_empty(), patch_type.is_empty()) {
-            (false, _) => Err("validating webhook may not return response.patch".into()),
-            (_, false) => Err("validating webhook may not return response.patchType".into()),
+            (false, _) => Err(anyhow!("validating webhook may not return response.patch")),
+            (_, false) => Err(anyhow!("validating webhook may not return response.patchType")),
             (true, true) => Ok(()),
         };
     }
     match (patch.is_empty(), patch_type) {
         (true, "") | (false, "JSONPatch") => Ok(()),
-        (false, "") => Err("webhook returned response.patch but not response.patchType".into()),
-        (true, _) => Err("webhook returned response.patchType but not response.patch".into()),
-        (false, other) => Err(format!("invalid value of response.patchType: {other:?}")),
+        (false, "") => Err(anyhow!("webhook returned response.patch but not response.patchType")),
+        (true, _) => Err(anyhow!("webhook returned response.patchType but not response.patch")),
+        (false, other) => Err(anyhow!("invalid value of response.patchType: {other:?}")),
     }
 }
 
@@ -161,6 +162,7 @@ pub fn failed(name: &str, why: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn invalid_responses_are_rejected() {
@@ -186,10 +188,10 @@ mod tests {
                 "validating webhook may not return response.patch",
             ),
         ] {
-            assert_eq!(parse_response("u", "v1", &review(response), mutating).unwrap_err(), wanted);
+            assert_eq!(parse_response("u", "v1", &review(response), mutating).error_text(), wanted);
         }
         assert_eq!(
-            parse_response("u", "v1", &json!({}), true).unwrap_err(),
+            parse_response("u", "v1", &json!({}), true).error_text(),
             "webhook response was absent"
         );
     }

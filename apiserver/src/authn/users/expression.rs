@@ -1,5 +1,6 @@
 //! CEL expressions over a token's `claims`, or over the `user` mapped from them.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cel::ast::{Expr, ExprKind};
 use rkube_cel::{Activation, Budget, Env, ObjectTable, Program, Type};
 use serde_json::Value;
@@ -17,13 +18,13 @@ pub struct Expression {
 
 impl Expression {
     /// Compiles an expression over `claims` that must return one of the given types.
-    pub fn of_claims(source: &str, results: &[Type]) -> Result<Self, String> {
+    pub fn of_claims(source: &str, results: &[Type]) -> Result<Self> {
         let env = Env::default().with(CLAIMS, Type::map(Type::String, Type::Dyn));
         Self::compile(&env, CLAIMS, source, results)
     }
 
     /// Compiles a boolean expression over `user`.
-    pub fn of_user(source: &str) -> Result<Self, String> {
+    pub fn of_user(source: &str) -> Result<Self> {
         let fields = [
             ("username".into(), Type::String),
             ("uid".into(), Type::String),
@@ -35,30 +36,25 @@ impl Expression {
         Self::compile(&env, USER, source, &[Type::Bool])
     }
 
-    fn compile(
-        env: &Env,
-        variable: &'static str,
-        source: &str,
-        results: &[Type],
-    ) -> Result<Self, String> {
-        let program = Program::compile(env, source).map_err(|error| error.text)?;
+    fn compile(env: &Env, variable: &'static str, source: &str, results: &[Type]) -> Result<Self> {
+        let program = Program::compile(env, source).map_err(|error| anyhow!(error.text))?;
         match program.result_type() {
             result if *result == Type::Dyn || results.contains(result) => {
                 Ok(Expression { variable, program })
             }
-            result => Err(format!("must evaluate to {}, not {result}", results[0])),
+            result => Err(anyhow!("must evaluate to {}, not {result}", results[0])),
         }
     }
 
     /// Evaluates the expression with `input` as its variable.
-    pub fn evaluate(&self, input: &Value) -> Result<Value, String> {
+    pub fn evaluate(&self, input: &Value) -> Result<Value> {
         let activation = Activation::default().with(self.variable, input.into());
         let value = self.program.evaluate(&activation, &mut Budget::new(rkube_cel::PER_CALL_LIMIT));
         let source = &self.program.source;
-        let value = value.map_err(|error| format!("{source}: {error}"))?;
+        let value = value.with_context(|| source.to_owned())?;
         value
             .to_json()
-            .ok_or_else(|| format!("{source}: unsupported result type {}", value.type_of()))
+            .with_context(|| format!("{source}: unsupported result type {}", value.type_of()))
     }
 }
 

@@ -6,6 +6,7 @@ use super::mapping::Mapping;
 use crate::config::file::{self, each, require};
 use crate::identity::Identity;
 use crate::outbound::webhook_client::{Credentials, Target, WebhookClient, tls_config};
+use anyhow::{Context as _, Result, anyhow, bail};
 use jiff::Timestamp;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ struct Keys {
 
 impl Issuer {
     /// Parses the issuers of an `AuthenticationConfiguration`.
-    pub fn all(text: &str) -> Result<Vec<Self>, String> {
+    pub fn all(text: &str) -> Result<Vec<Self>> {
         let file: Configuration = file::of_kind(text, KIND, &VERSIONS)?;
         require(
             file.anonymous.is_none(),
@@ -56,7 +57,7 @@ impl Issuer {
         })
     }
 
-    fn new(spec: &Authenticator) -> Result<Self, String> {
+    fn new(spec: &Authenticator) -> Result<Self> {
         let issuer = &spec.issuer;
         let (url, ca_pem, audiences) =
             (&issuer.url, &issuer.certificate_authority, &issuer.audiences);
@@ -64,9 +65,8 @@ impl Issuer {
             issuer.egress_selector_type.is_empty(),
             "issuer.egressSelectorType: not supported",
         )?;
-        tls_config(ca_pem.as_bytes(), None)
-            .map_err(|why| format!("issuer.certificateAuthority: {why}"))?;
-        https(url, ca_pem).map_err(|why| format!("issuer.url: {why}"))?;
+        tls_config(ca_pem.as_bytes(), None).context("issuer.certificateAuthority")?;
+        https(url, ca_pem).context("issuer.url")?;
         require(!url.contains(['?', '#']), "issuer.url: must not contain a query or a fragment")?;
         require(
             !audiences.is_empty() && !audiences.contains(&String::new()),
@@ -85,8 +85,7 @@ impl Issuer {
         };
         Ok(Issuer {
             url: url.clone(),
-            discovery: https(&discovery, ca_pem)
-                .map_err(|why| format!("issuer.discoveryURL: {why}"))?,
+            discovery: https(&discovery, ca_pem).context("issuer.discoveryURL")?,
             ca_pem: ca_pem.clone(),
             audiences: audiences.clone(),
             mapping: Mapping::new(spec)?,
@@ -101,7 +100,7 @@ impl Issuer {
     }
 
     /// Verifies a token of this issuer and returns its user.
-    pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity, String> {
+    pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity> {
         let (received, algorithm) = (Instant::now(), jwt.algorithm()?);
         jwt.check(&self.audiences, Timestamp::now().as_duration().as_secs_f64())?;
         let is_signed = |keys: &Keys| jwt.is_signed(algorithm, &keys.known);
@@ -131,11 +130,11 @@ impl Issuer {
                 Err(why) => {
                     tracing::warn!(
                         issuer = self.url,
-                        why,
+                        error = format!("{why:#}"),
                         "failed to fetch the signing keys of OIDC issuer"
                     );
                     self.keys.send_modify(|keys| {
-                        (keys.fetch_started, keys.error) = (fetch_started, Some(why))
+                        (keys.fetch_started, keys.error) = (fetch_started, Some(format!("{why:#}")))
                     });
                 }
             }
@@ -144,34 +143,27 @@ impl Issuer {
         }
     }
 
-    async fn fetch_keys(&self, client: &WebhookClient) -> Result<Vec<Value>, String> {
-        let found =
-            get(client, &self.discovery).await.map_err(|why| format!("discovery: {why}"))?;
+    async fn fetch_keys(&self, client: &WebhookClient) -> Result<Vec<Value>> {
+        let found = get(client, &self.discovery).await.context("discovery")?;
         if found["issuer"] != self.url {
-            return Err(format!(
-                "discovery: the document names a different issuer, {}",
-                found["issuer"]
-            ));
+            bail!("discovery: the document names a different issuer, {}", found["issuer"]);
         }
-        let of_keys = |why| format!("jwks_uri: {why}");
+
         let place =
-            https(found["jwks_uri"].as_str().unwrap_or(""), &self.ca_pem).map_err(of_keys)?;
-        let set = get(client, &place).await.map_err(of_keys)?;
-        set["keys"]
-            .as_array()
-            .cloned()
-            .ok_or_else(|| of_keys("the response contains no keys".into()))
+            https(found["jwks_uri"].as_str().unwrap_or(""), &self.ca_pem).context("jwks_uri")?;
+        let set = get(client, &place).await.context("jwks_uri")?;
+        set["keys"].as_array().cloned().context("jwks_uri: the response contains no keys")
     }
 }
 
-fn https(url: &str, ca_pem: &str) -> Result<Target, String> {
+fn https(url: &str, ca_pem: &str) -> Result<Target> {
     require(url.starts_with("https://"), "the URL scheme must be https")?;
     Target::at(url, ca_pem, Credentials::default())
 }
 
-async fn get(client: &WebhookClient, target: &Target) -> Result<Value, String> {
-    let bytes = client.fetch(target, None, FETCH_TIMEOUT).await.map_err(|e| e.to_string())?;
-    serde_json::from_slice(&bytes).map_err(|_| "the response is not valid JSON".into())
+async fn get(client: &WebhookClient, target: &Target) -> Result<Value> {
+    let bytes = client.fetch(target, None, FETCH_TIMEOUT).await?;
+    serde_json::from_slice(&bytes).map_err(|_| anyhow!("the response is not valid JSON"))
 }
 
 #[cfg(test)]
@@ -190,7 +182,7 @@ mod tests {
             let mut jwt = good.clone();
             json_patch::merge(&mut jwt, &serde_yaml::from_str(change).unwrap());
             let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "jwt": [jwt]});
-            Issuer::all(&file.to_string()).err()
+            Issuer::all(&file.to_string()).err().map(|error| format!("{error:#}"))
         };
         let email = "claimMappings: {username: {expression: claims.email}}";
         let verified = "claimValidationRules:\n- expression: claims.?email_verified.orValue(true)";
@@ -214,6 +206,9 @@ mod tests {
             assert!(error.starts_with("jwt[0]") && error.contains(why), "{error}");
         }
         let file = json!({"apiVersion": VERSIONS[0], "kind": KIND, "anonymous": {}});
-        assert!(Issuer::all(&file.to_string()).is_err_and(|why| why.starts_with("anonymous")));
+        assert!(
+            Issuer::all(&file.to_string())
+                .is_err_and(|why| why.to_string().starts_with("anonymous"))
+        );
     }
 }

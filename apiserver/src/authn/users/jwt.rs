@@ -1,6 +1,7 @@
 //! Verifies JWTs of external issuers (RFC 7515, 7519) against JSON Web Keys (RFC 7517). Pure.
 
 use crate::config::file::require;
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{
@@ -42,7 +43,7 @@ impl<'a> Jwt<'a> {
     }
 
     /// The signature algorithm that the header specifies.
-    pub fn algorithm(&self) -> Result<Algorithm, String> {
+    pub fn algorithm(&self) -> Result<Algorithm> {
         require(self.head["crit"].is_null(), "critical headers are not supported")?;
         Ok(match text(&self.head["alg"]) {
             "RS256" => Algorithm::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
@@ -54,17 +55,17 @@ impl<'a> Jwt<'a> {
             "ES256" => Algorithm::Ecdsa("P-256", &signature::ECDSA_P256_SHA256_FIXED),
             "ES384" => Algorithm::Ecdsa("P-384", &signature::ECDSA_P384_SHA384_FIXED),
             "ES512" => Algorithm::Es512,
-            other => return Err(format!("the algorithm {other:?} is not supported")),
+            other => bail!("the algorithm {other:?} is not supported"),
         })
     }
 
     /// Checks the token's audience, and its validity period at `now`.
-    pub fn check(&self, audiences: &[String], now: f64) -> Result<(), String> {
+    pub fn check(&self, audiences: &[String], now: f64) -> Result<()> {
         let named = &self.claims["aud"];
         let named = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
         let is_ours = audiences.iter().any(|ours| named.iter().any(|audience| audience == ours));
         require(is_ours, "the token is for another audience")?;
-        let end = self.claims["exp"].as_f64().ok_or("the token has no expiry")?;
+        let end = self.claims["exp"].as_f64().context("the token has no expiry")?;
         require(now < end, "the token has expired")?;
         let start = self.claims.get("nbf").map_or(Some(now), Value::as_f64);
         require(

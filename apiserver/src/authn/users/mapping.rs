@@ -5,6 +5,7 @@ use super::configuration::{Authenticator, ClaimMapping, ClaimRule, ExtraMapping}
 use super::expression::{Expression, reads_claim};
 use crate::config::file::{each, require};
 use crate::identity::Identity;
+use anyhow::{Context as _, Result, anyhow, bail};
 use rkube_cel::Type;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,11 +36,11 @@ enum Source {
 
 impl Mapping {
     /// Validates and compiles the configuration. An error begins with the field path.
-    pub fn new(spec: &Authenticator) -> Result<Self, String> {
+    pub fn new(spec: &Authenticator) -> Result<Self> {
         let mappings = &spec.claim_mappings;
         let source = |field: &str, mapping, results: &[Type]| {
             Source::new(mapping, field != "uid", results)
-                .map_err(|why| format!("claimMappings.{field}: {why}"))
+                .with_context(|| format!("claimMappings.{field}"))
         };
         let several = [Type::list(Type::String), Type::list(Type::Dyn), Type::String, Type::Null];
         let username = source("username", &mappings.username, &[Type::String])?;
@@ -53,7 +54,7 @@ impl Mapping {
                 check_key(key)?;
                 require(keys.insert(key), "key: duplicate value")?;
                 let value = Expression::of_claims(value_expression, &several);
-                let value = value.map_err(|why| format!("valueExpression: {why}"))?;
+                let value = value.context("valueExpression")?;
                 Ok((key.clone(), Source::Expression(value.into())))
             },
         )?;
@@ -74,21 +75,18 @@ impl Mapping {
     }
 
     /// Applies the rules and mappings to the claims.
-    pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
+    pub fn identity(&self, claims: &Value) -> Result<Identity> {
         self.claim_rules.iter().try_for_each(|rule| rule.check(claims))?;
         if matches!(&self.username, Source::Claim { name, .. } if name == "email") {
             let verified = claims.get("email_verified");
             require(verified.is_none_or(|is| *is == true), "email not verified")?;
         }
-        let user = self.username.one(claims).map_err(|why| format!("username: {why}"))?;
-        let groups = self.groups.several(claims).map_err(|why| format!("groups: {why}"))?;
-        let uid = self.uid.one(claims).map_err(|why| format!("uid: {why}"))?;
+        let user = self.username.one(claims).context("username")?;
+        let groups = self.groups.several(claims).context("groups")?;
+        let uid = self.uid.one(claims).context("uid")?;
         let mut extra = BTreeMap::new();
         for (key, source) in &self.extra {
-            extra.insert(
-                key.clone(),
-                source.several(claims).map_err(|why| format!("{key}: {why}"))?,
-            );
+            extra.insert(key.clone(), source.several(claims).with_context(|| key.to_owned())?);
         }
         extra.retain(|_, values| !values.is_empty());
         extra.extend(
@@ -102,7 +100,7 @@ impl Mapping {
 
 /// Requires a check of `email_verified` if the username comes from `email`, because many issuers let users enter any
 /// address.
-fn check_email(spec: &Authenticator) -> Result<(), String> {
+fn check_email(spec: &Authenticator) -> Result<()> {
     let username = &spec.claim_mappings.username.expression;
     let rules = spec.claim_validation_rules.iter().map(|rule| &rule.expression);
     let extra = spec.claim_mappings.extra.iter().map(|extra| &extra.value_expression);
@@ -115,7 +113,7 @@ fn check_email(spec: &Authenticator) -> Result<(), String> {
 
 /// Validates an extra key. Kubernetes' domains are reserved, because their keys carry facts such as the node that a
 /// token is bound to.
-fn check_key(key: &str) -> Result<(), String> {
+fn check_key(key: &str) -> Result<()> {
     let (domain, path) = key.split_once('/').unwrap_or_default();
     let is_plain = key.bytes().all(|b| b.is_ascii_graphic() && !b.is_ascii_uppercase());
     require(
@@ -127,7 +125,7 @@ fn check_key(key: &str) -> Result<(), String> {
 }
 
 impl Rule {
-    fn of_claims(rule: &ClaimRule) -> Result<Self, String> {
+    fn of_claims(rule: &ClaimRule) -> Result<Self> {
         require(
             rule.claim.is_empty() != rule.expression.is_empty(),
             "claim: exactly one of claim and expression is required",
@@ -147,21 +145,17 @@ impl Rule {
         )
     }
 
-    fn holds(
-        compile: fn(&str) -> Result<Expression, String>,
-        source: &str,
-        message: &str,
-    ) -> Result<Self, String> {
+    fn holds(compile: fn(&str) -> Result<Expression>, source: &str, message: &str) -> Result<Self> {
         Ok(Rule::Holds {
-            condition: compile(source).map_err(|why| format!("expression: {why}"))?.into(),
+            condition: compile(source).context("expression")?.into(),
             denial: format!("validation expression '{source}' failed: {message}"),
         })
     }
 
-    fn check(&self, input: &Value) -> Result<(), String> {
+    fn check(&self, input: &Value) -> Result<()> {
         match self {
             Rule::Equals { claim, value } if input[claim] == *value => Ok(()),
-            Rule::Equals { claim, value } => Err(format!("the claim {claim} is not {value:?}")),
+            Rule::Equals { claim, value } => Err(anyhow!("the claim {claim} is not {value:?}")),
             Rule::Holds { condition, denial: denial_message } => {
                 require(condition.evaluate(input)? == true, denial_message)
             }
@@ -170,44 +164,44 @@ impl Rule {
 }
 
 impl Source {
-    fn new(mapping: &ClaimMapping, is_prefixed: bool, results: &[Type]) -> Result<Self, String> {
+    fn new(mapping: &ClaimMapping, is_prefixed: bool, results: &[Type]) -> Result<Self> {
         match (mapping.claim.as_str(), mapping.expression.as_str(), &mapping.prefix) {
-            (_, _, Some(_)) if !is_prefixed => Err("prefix is not supported".into()),
-            ("", _, Some(_)) => Err("prefix may be set only with claim".into()),
+            (_, _, Some(_)) if !is_prefixed => Err(anyhow!("prefix is not supported")),
+            ("", _, Some(_)) => Err(anyhow!("prefix may be set only with claim")),
             ("", "", None) => Ok(Source::Nothing),
             ("", source, None) => {
                 Ok(Source::Expression(Expression::of_claims(source, results)?.into()))
             }
             (_, "", None) if is_prefixed => {
-                Err("prefix is required when claim is set, but may be \"\"".into())
+                Err(anyhow!("prefix is required when claim is set, but may be \"\""))
             }
             (name, "", prefix) => {
                 Ok(Source::Claim { name: name.into(), prefix: prefix.clone().unwrap_or_default() })
             }
-            _ => Err("claim and expression are mutually exclusive".into()),
+            _ => Err(anyhow!("claim and expression are mutually exclusive")),
         }
     }
 
     /// Returns the prefix and the value that this source yields for the claims.
-    fn read(&self, claims: &Value) -> Result<(&str, Value), String> {
+    fn read(&self, claims: &Value) -> Result<(&str, Value)> {
         match self {
             Source::Nothing => Ok(("", "".into())),
             Source::Claim { name, .. }
                 if claims[name].is_null() && !claims["_claim_names"][name].is_null() =>
             {
-                Err("distributed claims are not supported".into())
+                Err(anyhow!("distributed claims are not supported"))
             }
             Source::Claim { name, prefix } => Ok((prefix, claims[name].clone())),
             Source::Expression(expression) => Ok(("", expression.evaluate(claims)?)),
         }
     }
 
-    fn one(&self, claims: &Value) -> Result<String, String> {
+    fn one(&self, claims: &Value) -> Result<String> {
         let (prefix, value) = self.read(claims)?;
         prefixed(prefix, &value)
     }
 
-    fn several(&self, claims: &Value) -> Result<Vec<String>, String> {
+    fn several(&self, claims: &Value) -> Result<Vec<String>> {
         let (prefix, value) = self.read(claims)?;
         let all = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
         all.iter().filter(|v| !v.is_null() && *v != "").map(|v| prefixed(prefix, v)).collect()
@@ -215,10 +209,10 @@ impl Source {
 }
 
 /// Prefixes a string. An empty string stays empty, so that a bare prefix never becomes a name.
-fn prefixed(prefix: &str, value: &Value) -> Result<String, String> {
+fn prefixed(prefix: &str, value: &Value) -> Result<String> {
     match value.as_str() {
         Some("") => Ok(String::new()),
         Some(text) => Ok(format!("{prefix}{text}")),
-        None => Err(format!("expected a string, got {value}")),
+        None => Err(anyhow!("expected a string, got {value}")),
     }
 }

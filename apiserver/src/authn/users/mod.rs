@@ -12,6 +12,7 @@ use crate::config::file::{self, SettingsError, require};
 use crate::identity::{AUTHENTICATED, Identity, UNAUTHENTICATED};
 use crate::outbound::webhook_client::WebhookClient;
 use crate::outbound::webhook_file;
+use anyhow::{Context as _, Result, anyhow, bail};
 use issuer::Issuer;
 use jwt::Jwt;
 use std::path::Path;
@@ -56,17 +57,17 @@ impl Users {
         token: &str,
         audiences: &[String],
         own: &str,
-    ) -> Result<(Identity, Vec<String>), String> {
+    ) -> Result<(Identity, Vec<String>)> {
         let jwt = Jwt::parse(token);
         let issued = jwt
             .as_ref()
             .and_then(|jwt| Some((self.issuers.iter().find(|i| i.is_named_in(jwt))?, jwt)));
         let (mut identity, mut valid_for) = match (issued, &self.webhook) {
-            (Some((issuer, jwt)), _) => {
-                (issuer.identify(jwt).await.map_err(|why| format!("oidc: {why}"))?, Vec::new())
+            (Some((issuer, jwt)), _) => (issuer.identify(jwt).await.context("oidc")?, Vec::new()),
+            (None, Some(webhook)) => {
+                webhook.review(client, token, audiences).await.map_err(anyhow::Error::msg)?
             }
-            (None, Some(webhook)) => webhook.review(client, token, audiences).await?,
-            (None, None) => return Err("invalid bearer token".into()),
+            (None, None) => bail!("invalid bearer token"),
         };
         // If the authenticator returns no audiences, the token is valid for this server only.
         if valid_for.is_empty() {

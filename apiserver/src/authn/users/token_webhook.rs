@@ -38,7 +38,7 @@ pub struct TokenWebhook {
 }
 
 impl TokenWebhook {
-    pub fn new(target: Target, config: TokenWebhookConfig) -> Result<Self, String> {
+    pub fn new(target: Target, config: TokenWebhookConfig) -> anyhow::Result<Self> {
         require(target.has_tls(), "the server URL must use https, because tokens are sent to it")?;
         Ok(TokenWebhook {
             target,

@@ -148,7 +148,7 @@ async fn probe(api: &Arc<Core>, remote: &Remote) -> Condition {
     let why = match result {
         Ok(Ok((StatusCode::OK, _))) => return Condition::available("Passed", "all checks passed"),
         Ok(Ok((code, _))) => format!("bad status from {url}: {}", code.as_u16()),
-        Ok(Err(why)) => format!("failing or missing response from {url}: Get {url:?}: {why}"),
+        Ok(Err(why)) => format!("failing or missing response from {url}: Get {url:?}: {why:#}"),
         Err(_) => {
             format!(
                 "failing or missing response from {url}: Get {url:?}: context deadline exceeded"

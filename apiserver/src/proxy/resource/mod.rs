@@ -17,6 +17,7 @@ use crate::http::response;
 use crate::identity::Peer;
 use crate::outbound::dial::{self};
 use crate::proxy::kubelet::authorize_create;
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
@@ -65,7 +66,8 @@ pub async fn proxy(
     }
     let on_upgrade = parts.extensions.remove::<OnUpgrade>();
     let reached = connect(api, location).await;
-    let (mut sender, backend) = reached.map_err(|why| unreachable(upgrades, &why))?;
+    let (mut sender, backend) =
+        reached.map_err(|why| unreachable(upgrades, &format!("{why:#}")))?;
     let request = outgoing(cx, &parts, upgrades, body)?;
     let sent = sender.send_request(request).await;
     let reply = sent.map_err(|e| unreachable(upgrades, &with_cause(&e)))?;
@@ -125,7 +127,7 @@ fn with_cause(error: &hyper::Error) -> String {
 }
 
 /// Connects to the target. Also returns the backend's address as it appears in links.
-async fn connect(api: &Core, location: Location) -> Result<(Sender, String), String> {
+async fn connect(api: &Core, location: Location) -> Result<(Sender, String)> {
     let (tls, stream, address) = match location {
         Location::Kubelet(kubelet) => {
             let sender = api.kubelets.connect(&kubelet).await?;
@@ -145,12 +147,12 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String), Str
             let name = ServerName::from(address.ip());
             let attempt = TlsConnector::from(client_config()).connect(name, stream);
             let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, attempt).await;
-            let stream = stream.map_err(|_| "net/http: TLS handshake timeout".to_owned())?;
-            handshake(stream.map_err(|e| format!("tls: {e}"))?).await
+            let stream = stream.map_err(|_| anyhow!("net/http: TLS handshake timeout"))?;
+            handshake(stream.context("tls")?).await
         }
         false => handshake(stream).await,
     };
-    Ok((sender.map_err(|e| e.to_string())?.0, address_text(address, tls)))
+    Ok((sender?.0, address_text(address, tls)))
 }
 
 /// The TLS configuration for pods and node ports. The certificate is not verified, because no CA is known for it and no

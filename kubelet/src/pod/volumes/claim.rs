@@ -5,6 +5,7 @@ use super::nfs::Export;
 use super::source::Source;
 use super::{Sources, in_background};
 use crate::objects::Objects;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,
 };
@@ -26,35 +27,36 @@ pub struct Bound {
 ///
 /// # Errors
 /// The claim or its volume is missing, or not ready for this pod.
-pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Option<Bound>, String> {
+pub async fn find(pod: &Pod, volume: &Volume, objects: &Objects) -> Result<Option<Bound>> {
     let Some(name) = claims::claim_name(&pod.metadata, volume) else { return Ok(None) };
     let namespace = pod.namespace().unwrap_or_default();
-    let claim = objects.claim(&namespace, &name).await.map_err(|error| error.to_string())?;
+    let claim = objects.claim(&namespace, &name).await?;
     if volume.ephemeral.is_some() {
         let pod_name = format!("{namespace}/{}", pod.name_any());
-        claims::check_owner(&claim, &pod_name, &pod.uid().unwrap_or_default())?;
+        claims::check_owner(&claim, &pod_name, &pod.uid().unwrap_or_default())
+            .map_err(anyhow::Error::msg)?;
     }
     // A terminating claim's protection finalizer may have been removed before this pod arrived. A running pod is what
     // keeps the finalizer in place.
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     if claim.metadata.deletion_timestamp.is_some() && phase != Some("Running") {
-        return Err(format!("PVC {name:?} is being deleted"));
+        bail!("PVC {name:?} is being deleted");
     }
     let bound_to = bound_volume(&claim)?.to_owned();
-    let volume = objects.volume(&bound_to).await.map_err(|error| error.to_string())?;
+    let volume = objects.volume(&bound_to).await?;
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if !reference.is_some_and(|reference| claims::refers_to(reference, &claim)) {
-        return Err(format!("volume {bound_to} isn't bound to PVC {namespace}/{name}"));
+        bail!("volume {bound_to} isn't bound to PVC {namespace}/{name}");
     }
     Ok(Some(Bound { claim, volume }))
 }
 
 /// The name of the volume that a claim is bound to.
-fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str> {
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
     match (phase, claims::volume_name(claim)) {
         (Some("Bound"), volume) if !volume.is_empty() => Ok(volume),
-        _ => Err(format!("PVC {:?} is not bound", claim.name_any())),
+        _ => Err(anyhow!("PVC {:?} is not bound", claim.name_any())),
     }
 }
 
@@ -63,8 +65,8 @@ impl Bound {
     ///
     /// # Errors
     /// The volume's type is unsupported, or its data is missing.
-    pub async fn source(&self, sources: &Sources<'_>) -> Result<Source, String> {
-        let spec = self.volume.spec.as_ref().ok_or("the volume has no spec")?;
+    pub async fn source(&self, sources: &Sources<'_>) -> Result<Source> {
+        let spec = self.volume.spec.as_ref().context("the volume has no spec")?;
         let (name, is_block) =
             (self.volume.name_any(), spec.volume_mode.as_deref() == Some("Block"));
         if claims::annotation(&self.volume.metadata, claims::PROVISIONED_BY)
@@ -84,7 +86,7 @@ impl Bound {
         match (&spec.local, &spec.host_path) {
             (Some(local), _) => local_source(&name, local, spec),
             (None, Some(_)) if is_block => {
-                Err(format!("volume {name} is a hostPath, which can't be a block device"))
+                Err(anyhow!("volume {name} is a hostPath, which can't be a block device"))
             }
             (None, Some(host)) => {
                 let path = PathBuf::from(&host.path);
@@ -92,7 +94,7 @@ impl Bound {
                 // A hostPath keeps the ownership that the administrator gave it.
                 Ok(Source::Files { path, takes_group: false })
             }
-            (None, None) => Err(format!("{} volumes are not supported", kind(spec))),
+            (None, None) => Err(anyhow!("{} volumes are not supported", kind(spec))),
         }
     }
 }
@@ -102,15 +104,15 @@ fn local_source(
     volume: &str,
     local: &LocalVolumeSource,
     spec: &PersistentVolumeSpec,
-) -> Result<Source, String> {
+) -> Result<Source> {
     let path = PathBuf::from(&local.path);
     let found = fs::metadata(&path)
-        .map_err(|_| format!("path {path:?} of volume {volume} does not exist"))?;
+        .map_err(|_| anyhow!("path {path:?} of volume {volume} does not exist"))?;
     match (found.file_type().is_block_device(), spec.volume_mode.as_deref() == Some("Block")) {
         (true, true) => Ok(Source::Device(path)),
         (true, false) => Ok(Source::Disk(Disk::of(local, spec))),
         (false, false) => Ok(Source::Files { path, takes_group: true }),
-        (false, true) => Err(format!(
+        (false, true) => Err(anyhow!(
             "path {path:?} of volume {volume} is not a block device, which volumeMode Block requires"
         )),
     }
@@ -126,6 +128,7 @@ fn kind(spec: &PersistentVolumeSpec) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use serde_json::json;
 
     #[test]
@@ -136,14 +139,14 @@ mod tests {
             local_source("v", spec.local.as_ref().unwrap(), &spec)
         };
         let files = Source::Files { path: "/".into(), takes_group: true };
-        assert_eq!(of_node("/", "Filesystem"), Ok(files));
+        assert_eq!(of_node("/", "Filesystem").unwrap(), files);
         assert_eq!(
-            of_node("/no/such", "Filesystem"),
-            Err("path \"/no/such\" of volume v does not exist".into())
+            of_node("/no/such", "Filesystem").error_text(),
+            "path \"/no/such\" of volume v does not exist"
         );
         let expected =
             "path \"/dev/null\" of volume v is not a block device, which volumeMode Block requires";
-        assert_eq!(of_node("/dev/null", "Block"), Err(expected.into()));
+        assert_eq!(of_node("/dev/null", "Block").error_text(), expected);
         let nfs = json!({"accessModes": [], "nfs": {"server": "s", "path": "/"}});
         assert_eq!(kind(&serde_json::from_value(nfs).unwrap()), "nfs");
     }
@@ -154,7 +157,7 @@ mod tests {
             let claim = json!({"metadata": {"name": "c"}, "spec": {"volumeName": volume}, "status": {"phase": phase}});
             serde_json::from_value(claim).unwrap()
         };
-        assert_eq!(bound_volume(&claim("Bound", "v")), Ok("v"));
-        assert_eq!(bound_volume(&claim("Pending", "v")), Err("PVC \"c\" is not bound".into()));
+        assert_eq!(bound_volume(&claim("Bound", "v")).unwrap(), "v");
+        assert_eq!(bound_volume(&claim("Pending", "v")).error_text(), "PVC \"c\" is not bound");
     }
 }

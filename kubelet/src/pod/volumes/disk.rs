@@ -1,6 +1,7 @@
 //! Mounts the filesystem of a host block device as a volume. A blank device is formatted first.
 
 use super::mounter::{output, run};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{LocalVolumeSource, PersistentVolumeSpec};
 use std::ffi::OsString;
 use std::fs;
@@ -37,8 +38,8 @@ impl Disk {
     ///
     /// # Errors
     /// The disk holds another filesystem, or a tool is missing or fails.
-    pub async fn mount(&self, target: &Path) -> Result<(), String> {
-        fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
+    pub async fn mount(&self, target: &Path) -> Result<()> {
+        fs::create_dir_all(target).with_context(|| target.display().to_string())?;
         let _making = FORMAT_LOCK.lock().await;
         if self.is_blank().await? {
             self.create_filesystem().await?;
@@ -50,18 +51,18 @@ impl Disk {
         arguments.extend([(&self.device).into(), target.into()]);
         run("mount", "mount", arguments, Path::new("/"), COMMAND_TIMEOUT)
             .await
-            .map_err(|why| self.device_error(&why))
+            .with_context(|| self.shown())
     }
 
     /// Whether the disk has no known signature: no filesystem, partition table, or RAID or LVM membership.
-    async fn is_blank(&self) -> Result<bool, String> {
+    async fn is_blank(&self) -> Result<bool> {
         let arguments = [OsString::from("--probe"), (&self.device).into()];
         let probed =
             output("blkid", "util-linux", arguments, Path::new("/"), COMMAND_TIMEOUT).await;
-        probed.and_then(|probed| found_nothing(&probed)).map_err(|why| self.device_error(&why))
+        probed.and_then(|probed| found_nothing(&probed)).with_context(|| self.shown())
     }
 
-    async fn create_filesystem(&self) -> Result<(), String> {
+    async fn create_filesystem(&self) -> Result<()> {
         let (tool, package) = match self.kind.as_str() {
             "xfs" => ("mkfs.xfs", "xfsprogs"),
             "btrfs" => ("mkfs.btrfs", "btrfs-progs"),
@@ -69,9 +70,10 @@ impl Disk {
             "ext3" => ("mkfs.ext3", "e2fsprogs"),
             "ext4" => ("mkfs.ext4", "e2fsprogs"),
             kind => {
-                return Err(self.device_error(&format!(
-                    "it is unformatted, and formatting as {kind} is not supported"
-                )));
+                bail!(
+                    "{}: it is unformatted, and formatting as {kind} is not supported",
+                    self.shown()
+                );
             }
         };
         tracing::info!(device = %self.device.display(), kind = self.kind, "formatting device");
@@ -79,27 +81,28 @@ impl Disk {
         let options: &[&str] = if self.kind.starts_with("ext") { &["-q", "-m0"] } else { &["-q"] };
         let arguments = options.iter().map(OsString::from).chain([(&self.device).into()]);
         let made = run(tool, package, arguments, Path::new("/"), FORMAT_TIMEOUT).await;
-        made.map_err(|why| self.device_error(&format!("{tool}: {why}")))
+        made.with_context(|| format!("{}: {tool}", self.shown()))
     }
 
-    fn device_error(&self, why: &str) -> String {
-        format!("device {}: {why}", self.device.display())
+    fn shown(&self) -> String {
+        format!("device {}", self.device.display())
     }
 }
 
 /// Whether `blkid --probe` found no signature. Any doubt is an error, because a blank disk is formatted.
-fn found_nothing(blkid: &Output) -> Result<bool, String> {
+fn found_nothing(blkid: &Output) -> Result<bool> {
     match blkid.status.code() {
         Some(0) => Ok(false),
         // The status is also 2 for a device that cannot be opened, but then there is a message.
         Some(2) if blkid.stderr.is_empty() => Ok(true),
-        _ => Err(format!("blkid: {}", rkube_process::child::failure(blkid))),
+        _ => Err(anyhow!("blkid: {}", rkube_process::child::failure(blkid))),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
     use std::process::Command;
 
     /// A loop device backed by a 64 MiB file, detached on drop.
@@ -142,14 +145,14 @@ mod tests {
         let both = [place("one"), place("other")];
         let (first, second) = (disk.disk("ext4"), disk.disk("ext4"));
         let mounted = tokio::join!(first.mount(&both[0]), second.mount(&both[1]));
-        assert_eq!(mounted, (Ok(()), Ok(())));
+        mounted.0.and(mounted.1).unwrap();
         fs::write(both[0].join("kept"), "1").unwrap();
         assert_eq!(fs::read_to_string(both[1].join("kept")).unwrap(), "1");
         for target in &both {
             crate::mounts::unmount_below(target).unwrap();
         }
 
-        let error = disk.disk("xfs").mount(&both[0]).await.unwrap_err();
+        let error = disk.disk("xfs").mount(&both[0]).await.error_text();
         assert!(error.starts_with(&format!("device {}: ", disk.0)), "{error}");
         disk.disk("ext4").mount(&both[0]).await.unwrap();
         assert!(both[0].join("kept").exists(), "existing data is preserved");

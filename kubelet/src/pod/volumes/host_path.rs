@@ -1,20 +1,21 @@
 //! hostPath volumes: checks the path's type, and creates the path for the `…OrCreate` types.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::fs::{self, FileType};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 /// Checks that the path has the requested type, creating it first for the `…OrCreate` types.
-pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("hostPath {}: {error}", path.display());
+pub fn prepare(path: &Path, kind: &str) -> Result<()> {
+    let failed = || format!("hostPath {}", path.display());
     match kind {
         "DirectoryOrCreate" if !path.exists() => {
-            fs::create_dir_all(path).map_err(failed)?;
-            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).map_err(failed)?;
+            fs::create_dir_all(path).with_context(failed)?;
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).with_context(failed)?;
         }
         "FileOrCreate" if !path.exists() => {
             let mut options = fs::OpenOptions::new();
-            options.create_new(true).write(true).mode(0o644).open(path).map_err(failed)?;
+            options.create_new(true).write(true).mode(0o644).open(path).with_context(failed)?;
         }
         _ => {}
     }
@@ -25,16 +26,16 @@ pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
         "Socket" => FileType::is_socket,
         "CharDevice" => FileType::is_char_device,
         "BlockDevice" => FileType::is_block_device,
-        other => return Err(format!("unknown hostPath type {other}")),
+        other => bail!("unknown hostPath type {other}"),
     };
     match fs::metadata(path) {
         Ok(found) if is(&found.file_type()) => Ok(()),
-        Ok(_) => Err(format!(
+        Ok(_) => Err(anyhow!(
             "hostPath type check failed: {} is not a {}",
             path.display(),
             type_name(kind)
         )),
-        Err(_) => Err(format!(
+        Err(_) => Err(anyhow!(
             "hostPath type check failed: {} is not a {}",
             path.display(),
             type_name(kind)
@@ -55,6 +56,7 @@ fn type_name(kind: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn host_path_type_is_enforced() {
@@ -63,7 +65,7 @@ mod tests {
         assert!(prepare(&made, "Directory").is_err());
         assert!(prepare(&made, "DirectoryOrCreate").is_ok() && made.is_dir());
         assert!(prepare(&file, "FileOrCreate").is_ok() && file.is_file());
-        assert!(prepare(&file, "Socket").unwrap_err().ends_with("f is not a socket file"));
+        assert!(prepare(&file, "Socket").error_text().ends_with("f is not a socket file"));
         assert!(prepare(Path::new("/dev/null"), "CharDevice").is_ok());
         assert!(prepare(&dir.path().join("none"), "").is_ok());
     }

@@ -12,6 +12,7 @@ use super::mounter::run;
 use super::source::{files_path, is_mounted_for_pod};
 use crate::files::{names, remove_dir_if_exists};
 use crate::mounts::unmount_below;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};
 use rkube_process::file;
@@ -46,13 +47,13 @@ pub async fn mount(
     pod_dir: &Path,
     uid: &str,
     volumes: &BTreeMap<&str, &ImageVolumeSource>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>> {
     let mut references = BTreeMap::new();
     for (name, source) in volumes {
         let image = source.reference.as_deref().unwrap_or_default();
         let mounted = mount_one(runtime, pod_dir, uid, name, image).await;
-        let record = mounted.map_err(|why| {
-            format!("failed to mount image volume: ImageVolumeMountFailed: image {image:?}: {why}")
+        let record = mounted.with_context(|| {
+            format!("failed to mount image volume: ImageVolumeMountFailed: image {image:?}")
         })?;
         references.insert((*name).to_owned(), record.reference);
     }
@@ -65,24 +66,25 @@ async fn mount_one(
     uid: &str,
     volume: &str,
     image: &str,
-) -> Result<ImageRecord, String> {
+) -> Result<ImageRecord> {
     let (home, target) = (home(pod_dir, volume), files_path(pod_dir, volume));
-    if is_mounted_for_pod(pod_dir, volume).map_err(|error| error.to_string())? {
-        return read(&home).ok_or_else(|| format!("{} is missing or unreadable", home.display()));
+    if is_mounted_for_pod(pod_dir, volume)? {
+        return read(&home).with_context(|| format!("{} is missing or unreadable", home.display()));
     }
-    let found = runtime.image_status(image).await.map_err(|error| error.message)?;
-    let found = found.ok_or("the image is no longer present on the node")?;
+    let found = runtime.image_status(image).await.map_err(|error| anyhow!(error.message))?;
+    let found = found.context("the image is no longer present on the node")?;
     let reference = found.digests.first().unwrap_or(&found.id).clone();
     let record = ImageRecord { version: VERSION, id: found.id, reference };
-    let text = serde_json::to_vec(&record).map_err(|error| error.to_string())?;
+    let text = serde_json::to_vec(&record)?;
     let begin = || -> io::Result<()> {
         fs::create_dir_all(home.join("none"))?;
         fs::create_dir_all(&target)?;
         file::write(&home.join("image.json"), &text, file::PUBLIC)
     };
-    begin().map_err(|error| format!("{}: {error}", home.display()))?;
+    begin().with_context(|| home.display().to_string())?;
     let view = runtime.view_image(&record.id, &key(uid, volume)).await;
-    let (dir, arguments) = command(&view.map_err(|error| error.message)?, &home.join("none"));
+    let (dir, arguments) =
+        command(&view.map_err(|error| anyhow!(error.message))?, &home.join("none"));
     let arguments = arguments.into_iter().chain([target.into()]);
     run("mount", "mount", arguments, &dir, MOUNT_TIMEOUT).await?;
     Ok(record)
@@ -92,22 +94,17 @@ async fn mount_one(
 ///
 /// # Errors
 /// The runtime does not respond, or unmounting fails.
-pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<(), String> {
+pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<()> {
     for volume in volumes(pod_dir) {
         release_one(runtime, pod_dir, uid, &volume).await?;
     }
     Ok(())
 }
 
-async fn release_one(
-    runtime: &dyn Runtime,
-    pod_dir: &Path,
-    uid: &str,
-    volume: &str,
-) -> Result<(), String> {
+async fn release_one(runtime: &dyn Runtime, pod_dir: &Path, uid: &str, volume: &str) -> Result<()> {
     unmount_below(&files_path(pod_dir, volume))
-        .map_err(|error| format!("failed to unmount volume {volume}: {error}"))?;
-    runtime.remove_view(&key(uid, volume)).await.map_err(|error| error.to_string())
+        .with_context(|| format!("failed to unmount volume {volume}"))?;
+    Ok(runtime.remove_view(&key(uid, volume)).await?)
 }
 
 /// Mounts a container's image for the duration of `read`, which gets its root and runs on a blocking thread.
@@ -121,7 +118,7 @@ pub async fn with_files<T: Send + 'static>(
     container: &str,
     image: &str,
     read: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
+) -> Result<T> {
     // The name of a volume has no dot.
     let volume = format!("{container}.image");
     let (home, root) = (home(pod_dir, &volume), files_path(pod_dir, &volume));
@@ -130,10 +127,10 @@ pub async fn with_files<T: Send + 'static>(
         release_one(runtime, pod_dir, uid, &volume).await?;
     }
     let mounted = mount_one(runtime, pod_dir, uid, &volume, image).await;
-    mounted.map_err(|why| format!("failed to mount image {image:?}: {why}"))?;
-    let result = super::in_background(move || read(&root).map_err(|error| error.to_string())).await;
+    mounted.with_context(|| format!("failed to mount image {image:?}"))?;
+    let result = super::in_background(move || Ok(read(&root)?)).await;
     release_one(runtime, pod_dir, uid, &volume).await?;
-    remove_dir_if_exists(&home).map_err(|error| format!("{}: {error}", home.display()))?;
+    remove_dir_if_exists(&home).with_context(|| home.display().to_string())?;
     result
 }
 

@@ -25,6 +25,7 @@ use crate::csi::{self, Csi, PublishRequest, Published};
 use crate::local::Volumes;
 use crate::mounts::{is_mount, unmount_below};
 use crate::objects::{Key, Objects};
+use anyhow::{Context as _, Result, anyhow, bail};
 use claim::Bound;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
 use kube::ResourceExt;
@@ -92,23 +93,23 @@ pub struct Sources<'a> {
 
 impl Sources<'_> {
     /// Creates or updates the volumes that the containers use. The error names the volume and the cause.
-    pub async fn prepare(&self) -> Result<(), String> {
+    pub async fn prepare(&self) -> Result<()> {
         for volume in mounted::volumes(self.pod) {
-            self.prepare_one(volume).await.map_err(|error| {
-                format!("MountVolume.SetUp failed for volume \"{}\" : {error}", volume.name)
+            self.prepare_one(volume).await.with_context(|| {
+                format!("MountVolume.SetUp failed for volume \"{}\" ", volume.name)
             })?;
         }
         Ok(())
     }
 
     /// The location of a volume's data, unless it is in the pod's directory.
-    async fn source(&self, volume: &Volume) -> Result<Option<Source>, String> {
+    async fn source(&self, volume: &Volume) -> Result<Option<Source>> {
         if let Some(nfs) = &volume.nfs {
             return Ok(Some(Source::Export(Export::of(nfs, &[]))));
         }
         let bound = claim::find(self.pod, volume, self.objects).await?;
         if let Some(bound) = &bound {
-            exclusive::acquire(self.dir, &bound.volume).map_err(|error| error.to_string())?;
+            exclusive::acquire(self.dir, &bound.volume)?;
         }
         match (self.csi_request(volume, bound.as_ref()), &bound) {
             (Some(wanted), _) => {
@@ -155,7 +156,11 @@ impl Sources<'_> {
             }
         };
         if let Err(error) = refreshed.await {
-            tracing::warn!(error, volume = volume.name, "failed to refresh volume contents");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                volume = volume.name,
+                "failed to refresh volume contents"
+            );
         }
     }
 
@@ -172,15 +177,13 @@ impl Sources<'_> {
         Some(Group { id, only_if_root_differs: policy == "OnRootMismatch" })
     }
 
-    async fn prepare_one(&self, volume: &Volume) -> Result<(), String> {
+    async fn prepare_one(&self, volume: &Volume) -> Result<()> {
         let path = source_path(self.dir, volume);
         if volume.image.is_some() {
             // Containers that mount it wait for it as for their own image.
             return Ok(());
         }
-        if is_external(self.pod, volume)
-            && is_mounted_for_pod(self.dir, &volume.name).map_err(|error| error.to_string())?
-        {
+        if is_external(self.pod, volume) && is_mounted_for_pod(self.dir, &volume.name)? {
             self.refresh(volume).await;
             return Ok(());
         }
@@ -192,10 +195,10 @@ impl Sources<'_> {
             return host_path::prepare(&path, host.type_.as_deref().unwrap_or_default());
         }
         if let Some(empty) = &volume.empty_dir {
-            return empty_dir(&path, empty, group).map_err(|error| error.to_string());
+            return Ok(empty_dir(&path, empty, group)?);
         }
         let files = payload::collect(self.pod, volume, self.place, self.objects).await?;
-        let files = files.ok_or_else(|| format!("{} volumes are not supported", kind(volume)))?;
+        let files = files.with_context(|| format!("{} volumes are not supported", kind(volume)))?;
         let in_memory = payload::is_secret(volume);
         let write = move || -> io::Result<()> {
             fs::create_dir_all(&path)?;
@@ -204,15 +207,15 @@ impl Sources<'_> {
             }
             write_atomically(&path, &files, group)
         };
-        in_background(move || write().map_err(|error| error.to_string())).await
+        in_background(move || Ok(write()?)).await
     }
 }
 
 /// Runs disk I/O on a blocking thread.
 async fn in_background<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(work).await?
 }
 
 /// The name of the volume's source field.

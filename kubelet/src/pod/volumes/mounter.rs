@@ -1,5 +1,6 @@
 //! Runs `mount` and similar tools, which may hang forever, as processes that can be killed.
 
+use anyhow::{Context as _, Result, anyhow, bail};
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -17,11 +18,11 @@ pub async fn run<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
     dir: &Path,
     limit: Duration,
-) -> Result<(), String> {
+) -> Result<()> {
     let output = output(tool, package, arguments, dir, limit).await?;
     match output.status.success() {
         true => Ok(()),
-        false => Err(rkube_process::child::failure(&output).replace('\n', " ")),
+        false => bail!(rkube_process::child::failure(&output).replace('\n', " ")),
     }
 }
 
@@ -35,28 +36,29 @@ pub async fn output<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
     dir: &Path,
     limit: Duration,
-) -> Result<Output, String> {
+) -> Result<Output> {
     let mut command = Command::new(tool);
     command.args(arguments).current_dir(dir).stdin(Stdio::null()).kill_on_drop(true);
     match tokio::time::timeout(limit, command.output()).await {
         Ok(Ok(output)) => Ok(output),
-        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Err(format!(
+        Ok(Err(error)) if error.kind() == ErrorKind::NotFound => Err(anyhow!(
             "{tool} is not installed on this node; install the package that provides it ({package})"
         )),
-        Ok(Err(error)) => Err(format!("cannot run {tool}: {error}")),
-        Err(_) => Err(format!("{tool} timed out after {} s", limit.as_secs())),
+        Ok(Err(error)) => Err(anyhow!("cannot run {tool}: {error}")),
+        Err(_) => Err(anyhow!("{tool} timed out after {} s", limit.as_secs())),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[tokio::test]
     async fn missing_hanging_and_failing_tools_are_reported() {
         let (soon, late) = (Duration::from_millis(10), Duration::from_secs(60));
         let run = async |tool: &str, arguments: &[&str], limit| {
-            run(tool, "some-package", arguments, Path::new("/"), limit).await.unwrap_err()
+            run(tool, "some-package", arguments, Path::new("/"), limit).await.error_text()
         };
         let expected = "mount.none is not installed on this node; install the package that provides it (some-package)";
         assert_eq!(run("mount.none", &[], late).await, expected);

@@ -5,6 +5,7 @@
 
 use super::mounter::run;
 use crate::mounts::{is_network, kind_of};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -48,11 +49,11 @@ impl Export {
     ///
     /// # Errors
     /// The mount fails, or `mount.nfs` is not installed.
-    pub async fn mount(&self, target: &Path) -> Result<(), String> {
-        fs::create_dir_all(target).map_err(|error| format!("{}: {error}", target.display()))?;
+    pub async fn mount(&self, target: &Path) -> Result<()> {
+        fs::create_dir_all(target).with_context(|| target.display().to_string())?;
         let mounted =
             run("mount.nfs", PACKAGE, self.arguments(target), Path::new("/"), MOUNT_TIMEOUT);
-        mounted.await.map_err(|why| format!("failed to mount {}: {why}", self.source))
+        mounted.await.with_context(|| format!("failed to mount {}", self.source))
     }
 }
 
@@ -60,20 +61,21 @@ impl Export {
 ///
 /// # Errors
 /// Its NFS server does not respond.
-pub async fn check(volume: &Path) -> Result<(), String> {
-    let kind = kind_of(volume).map_err(|error| error.to_string())?;
+pub async fn check(volume: &Path) -> Result<()> {
+    let kind = kind_of(volume)?;
     if !kind.is_some_and(|kind| is_network(&kind)) {
         return Ok(());
     }
     let arguments = [OsStr::new("--file-system"), volume.as_os_str()];
     let stat = run("stat", "coreutils", arguments, Path::new("/"), CHECK_TIMEOUT);
-    stat.await.map_err(|why| format!("the volume's NFS server is not responding: {why}"))
+    stat.await.context("the volume's NFS server is not responding")
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::{files_path, mount_sub_path, remove};
     use super::*;
+    use rkube_testing::ErrorText;
     use std::process::Command;
     use std::time::Instant;
 
@@ -122,14 +124,14 @@ mod tests {
         assert_eq!(write_error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
         check(&files("data")).await.unwrap();
         mount_sub_path(&files("data"), "a/b", &pod.path().join("subpaths/c/0")).unwrap();
-        let mount_error = export("/none", None).mount(&files("none")).await.unwrap_err();
+        let mount_error = export("/none", None).mount(&files("none")).await.error_text();
         assert!(
             mount_error.starts_with("failed to mount 127.0.0.1:/none: mount.nfs: "),
             "{mount_error}"
         );
 
         sh("rpc.nfsd 0");
-        let check_error = check(&files("data")).await.unwrap_err();
+        let check_error = check(&files("data")).await.error_text();
         assert_eq!(
             check_error,
             "the volume's NFS server is not responding: stat timed out after 10 s"

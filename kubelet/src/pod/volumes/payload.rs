@@ -3,6 +3,7 @@
 use super::writer::{Payload, PayloadFile};
 use crate::objects::{Key, Objects};
 use crate::pod::env::{Placement, field_value, optional, resource_value};
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
@@ -53,7 +54,7 @@ pub async fn collect(
     volume: &Volume,
     place: &Placement,
     objects: &Objects,
-) -> Result<Option<Payload>, String> {
+) -> Result<Option<Payload>> {
     let namespace = pod.namespace().unwrap_or_default();
     let mut files = Payload::new();
     if let Some(source) = &volume.config_map {
@@ -86,13 +87,13 @@ async fn project(
     place: &Placement,
     objects: &Objects,
     files: &mut Payload,
-) -> Result<(), String> {
+) -> Result<()> {
     let unknown = [
         ("clusterTrustBundle", source.cluster_trust_bundle.is_some()),
         ("podCertificate", source.pod_certificate.is_some()),
     ];
     if let Some((name, _)) = unknown.iter().find(|(_, is_set)| *is_set) {
-        return Err(format!("projected.sources.{name} is not supported"));
+        bail!("projected.sources.{name} is not supported");
     }
     let namespace = pod.namespace().unwrap_or_default();
     if let Some(from) = &source.config_map {
@@ -140,7 +141,7 @@ async fn token(
     pod: &Pod,
     source: &ServiceAccountTokenProjection,
     objects: &Objects,
-) -> Result<String, String> {
+) -> Result<String> {
     let account = pod.spec.as_ref().and_then(|s| s.service_account_name.as_deref());
     let spec = TokenRequestSpec {
         audiences: source.audience.clone().map(|audience| vec![audience]),
@@ -155,7 +156,7 @@ async fn token(
     };
     let namespace = pod.namespace().unwrap_or_default();
     let token = objects.token(&namespace, account.unwrap_or("default"), spec).await;
-    token.map_err(|error| error.to_string())
+    Ok(token?)
 }
 
 type Data = BTreeMap<String, Vec<u8>>;
@@ -187,7 +188,7 @@ impl<'a> Items<'a> {
         Self { list, mode, optional: optional == Some(true) }
     }
 
-    fn pick(&self, data: &Data, what: &str, into: &mut Payload) -> Result<(), String> {
+    fn pick(&self, data: &Data, what: &str, into: &mut Payload) -> Result<()> {
         let Some(list) = self.list else {
             let file = |data: &Vec<u8>| PayloadFile {
                 data: data.clone(),
@@ -207,7 +208,7 @@ impl<'a> Items<'a> {
                     );
                 }
                 None if self.optional => {}
-                None => return Err(format!("references non-existent {what} key: {}", item.key)),
+                None => bail!("references non-existent {what} key: {}", item.key),
             }
         }
         Ok(())
@@ -220,7 +221,7 @@ fn downward<'a>(
     mode: Option<i32>,
     place: &Placement,
     into: &mut Payload,
-) -> Result<(), String> {
+) -> Result<()> {
     for item in items {
         let value = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => field_value(pod, field, place)?,
@@ -241,6 +242,7 @@ fn downward<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_testing::ErrorText;
 
     #[test]
     fn token_files_are_readable_by_the_pod_user_or_group() {
@@ -284,8 +286,8 @@ mod tests {
         let pick = |optional| {
             Items::new(Some(&missing), None, optional).pick(&data, "secret", &mut Payload::new())
         };
-        assert_eq!(pick(None), Err("references non-existent secret key: z".into()));
-        assert_eq!(pick(Some(true)), Ok(()));
+        assert_eq!(pick(None).error_text(), "references non-existent secret key: z");
+        pick(Some(true)).unwrap();
         let mut all = Payload::new();
         Items::new(None, None, None).pick(&data, "configmap", &mut all).unwrap();
         assert_eq!(all.len(), 2);

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::pod::env::Env;
 use crate::pod::views::sub_path;
 use crate::rooted::Handle;
+use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeSpec, Pod, Volume, VolumeMount};
 use kube::ResourceExt;
 use rkube_runtime::EventType;
@@ -28,14 +29,16 @@ pub async fn run(
     container: &Container,
     image: &str,
     env: &Env,
-) -> Result<(), String> {
-    let paths = rkube_api::docker::container_options(&pod.metadata, &container.name)?.populate;
+) -> Result<()> {
+    let paths = rkube_api::docker::container_options(&pod.metadata, &container.name)
+        .map_err(anyhow::Error::msg)?
+        .populate;
     let mounts = container.volume_mounts.iter().flatten();
     for mount in mounts.filter(|mount| paths.contains(&mount.mount_path)) {
         let path = &mount.mount_path;
         let warning = populate(context, pod, container, image, mount, sub_path(mount, env)).await;
         let warning = warning
-            .map_err(|why| format!("failed to fill the volume at {path} from the image: {why}"))?;
+            .with_context(|| format!("failed to fill the volume at {path} from the image"))?;
         if let Some(warning) = warning {
             let (name, message) = (container.name.as_str(), format!("Volume at {path}: {warning}"));
             context.recorder.pod(pod, Some(name), EventType::Warning, "NotPopulated", message);
@@ -52,10 +55,10 @@ async fn populate(
     image: &str,
     mount: &VolumeMount,
     sub_path: Option<String>,
-) -> Result<Option<String>, String> {
-    let spec = pod.spec.as_ref().ok_or("the pod has no spec")?;
+) -> Result<Option<String>> {
+    let spec = pod.spec.as_ref().context("the pod has no spec")?;
     let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name);
-    let volume = volume.ok_or("the pod has no such volume")?;
+    let volume = volume.context("the pod has no such volume")?;
     let bound = claim::find(pod, volume, &context.objects).await?;
     if let Some(why) = why_not(volume, bound.as_ref().and_then(|b| b.volume.spec.as_ref())) {
         return Ok(Some(format!("not filled from the image, because {why}")));
@@ -63,14 +66,14 @@ async fn populate(
     let uid = pod.uid().unwrap_or_default();
     let pod_dir = context.config.pod_dir(&uid);
     let root = files_path(&pod_dir, &volume.name);
-    let key = root.metadata().map_err(|error| format!("{}: {error}", root.display()))?;
+    let key = root.metadata().with_context(|| root.display().to_string())?;
     // The guard moves to each blocking task, which outlives a cancelled start.
     let guard = context.writing.acquire(&format!("{}:{}", key.dev(), key.ino())).await;
     let inspect = move || -> io::Result<_> {
         let target = Handle::from(subpath::find(&root, sub_path.as_deref().unwrap_or_default())?);
         Ok(fill::recover(&target)?.then_some((target, guard)))
     };
-    let empty = in_background(move || inspect().map_err(|error| error.to_string())).await?;
+    let empty = in_background(move || Ok(inspect()?)).await?;
     let Some((target, guard)) = empty else { return Ok(None) };
 
     let (source, privileges) = (PathBuf::from(&mount.mount_path), privileges(container));

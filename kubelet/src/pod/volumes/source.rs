@@ -7,6 +7,7 @@ use super::disk::Disk;
 use super::nfs::Export;
 use super::{Group, Sources, in_background};
 use crate::mounts::{mounts_below, unmount_below};
+use anyhow::{Context as _, Result, anyhow, bail};
 use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::io;
@@ -55,7 +56,7 @@ pub fn is_mounted_for_pod(pod_dir: &Path, volume: &str) -> io::Result<bool> {
 
 impl Source {
     /// Mounts the volume for a pod and applies its `fsGroup`.
-    pub async fn mount_for_pod(self, sources: &Sources<'_>, volume: &str) -> Result<(), String> {
+    pub async fn mount_for_pod(self, sources: &Sources<'_>, volume: &str) -> Result<()> {
         let (files, device) = (files_path(sources.dir, volume), device_path(sources.dir, volume));
         match self {
             Self::Files { path, takes_group } => {
@@ -72,7 +73,7 @@ impl Source {
                 in_background(move || {
                     let given = group.map_or(Ok(()), |group| group.apply(&files));
                     // A mounted volume counts as set up, so unmount it on failure.
-                    given.or_else(|error| unmount_below(&files).and(Err(error))).map_err(text)
+                    Ok(given.or_else(|error| unmount_below(&files).and(Err(error)))?)
                 })
                 .await
             }
@@ -85,24 +86,20 @@ impl Source {
     }
 }
 
-async fn bind_files(path: PathBuf, group: Option<Group>, target: PathBuf) -> Result<(), String> {
+async fn bind_files(path: PathBuf, group: Option<Group>, target: PathBuf) -> Result<()> {
     in_background(move || {
-        let path = path.canonicalize().map_err(text)?;
-        group.map_or(Ok(()), |group| group.apply(&path)).map_err(text)?;
+        let path = path.canonicalize()?;
+        group.map_or(Ok(()), |group| group.apply(&path))?;
         bind(&path, &target)
     })
     .await
 }
 
-fn text(error: io::Error) -> String {
-    error.to_string()
-}
-
-fn bind(source: &Path, target: &Path) -> Result<(), String> {
-    let source = source.canonicalize().map_err(text)?;
-    create_mount_point(&source, target).map_err(text)?;
+fn bind(source: &Path, target: &Path) -> Result<()> {
+    let source = source.canonicalize()?;
+    create_mount_point(&source, target)?;
     mount(Some(&source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .map_err(|errno| format!("failed to bind-mount {}: {errno}", source.display()))
+        .with_context(|| format!("failed to bind-mount {}", source.display()))
 }
 
 /// Creates a mount point of the same type as the source.

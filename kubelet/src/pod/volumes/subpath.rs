@@ -8,6 +8,7 @@
 //! a deleted file. So a bind mount is reused only while it still refers to the path's target.
 
 use crate::mounts::mounts_below;
+use anyhow::{Context as _, Result, anyhow, bail};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -25,9 +26,9 @@ const MAX_OPEN_ATTEMPTS: usize = 5;
 ///
 /// # Errors
 /// The path leads out of the volume, or I/O fails.
-pub fn mount_sub_path(volume: &Path, sub_path: &str, target: &Path) -> Result<PathBuf, String> {
+pub fn mount_sub_path(volume: &Path, sub_path: &str, target: &Path) -> Result<PathBuf> {
     bind(volume, sub_path, target)
-        .map_err(|error| format!("failed to prepare subPath {sub_path:?} of volume: {error}"))
+        .with_context(|| format!("failed to prepare subPath {sub_path:?} of volume"))
 }
 
 fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<PathBuf> {

@@ -2,15 +2,13 @@
 //! curl, which proxies loopback and supports neither ports nor `*.example.com`.
 
 use super::{Proxy, host_and_port, is_https};
+use anyhow::{Context as _, Result, anyhow, bail};
 use http::Uri;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// Returns the proxy for a URL, given the environment's variables.
-pub fn select(
-    url: &Uri,
-    variable: impl Fn(&str) -> Option<String>,
-) -> Result<Option<Proxy>, String> {
+pub fn select(url: &Uri, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Proxy>> {
     let get = |name: &str| lookup(&variable, name);
     let name = if is_https(url) { "HTTPS_PROXY" } else { "HTTP_PROXY" };
     let Some(proxy) = get(name) else { return Ok(None) };
@@ -24,7 +22,7 @@ pub fn select(
     {
         return Ok(None);
     }
-    proxy.parse().map(Some).map_err(|error| format!("invalid {name}: {error}"))
+    proxy.parse().map(Some).map_err(|error| anyhow!("invalid {name}: {error}"))
 }
 
 /// The value of a variable, or else of its lower-case form. An empty value counts as unset.
@@ -67,7 +65,7 @@ fn covers(entry: &str, host: &str, ip: Option<IpAddr>, port: u16) -> bool {
 mod tests {
     use super::*;
 
-    fn selected(url: &str, variables: &[(&str, &str)]) -> Result<Option<String>, String> {
+    fn selected(url: &str, variables: &[(&str, &str)]) -> Result<Option<String>> {
         let variable = |name: &str| Some(variables.iter().find(|v| v.0 == name)?.1.to_owned());
         Ok(select(&url.parse().unwrap(), variable)?.map(|proxy| proxy.to_string()))
     }
@@ -109,23 +107,23 @@ mod tests {
     fn the_scheme_selects_the_variable() {
         let variables = [("HTTPS_PROXY", ""), ("https_proxy", "socks5://u:p@s.test")];
         let expected = Some("socks5://s.test:1080".to_owned());
-        assert_eq!(selected("https://a.test", &variables), Ok(expected));
-        assert_eq!(selected("http://a.test", &variables), Ok(None));
+        assert_eq!(selected("https://a.test", &variables).unwrap(), expected);
+        assert_eq!(selected("http://a.test", &variables).unwrap(), None);
         let variables = [("HTTP_PROXY", "upper.test"), ("http_proxy", "lower.test")];
         let expected = Some("http://upper.test:80".to_owned());
-        assert_eq!(selected("http://a.test", &variables), Ok(expected));
+        assert_eq!(selected("http://a.test", &variables).unwrap(), expected);
     }
 
     #[test]
     fn an_invalid_proxy_is_an_error_only_where_it_would_be_used() {
         for proxy in ["ftp://user:secret@p.test", "http://user:secret@p .test", "p.test:x"] {
             let variables = [("HTTPS_PROXY", proxy)];
-            let error = selected("https://a.test", &variables).unwrap_err();
+            let error = selected("https://a.test", &variables).unwrap_err().to_string();
             assert!(
                 error.starts_with("invalid HTTPS_PROXY") && !error.contains("secret"),
                 "{error}"
             );
-            assert_eq!(selected("https://127.0.0.1", &variables), Ok(None));
+            assert_eq!(selected("https://127.0.0.1", &variables).unwrap(), None);
         }
     }
 }

@@ -7,6 +7,7 @@ pub use environment::no_proxy_with;
 pub use stream::Stream;
 
 use crate::tls::{self, Verifier};
+use anyhow::{Context as _, Result, anyhow, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{HOST, PROXY_AUTHORIZATION};
@@ -60,17 +61,17 @@ impl ProxyError {
 pub(crate) struct ResolveError(io::Error);
 
 impl std::str::FromStr for Proxy {
-    type Err = String;
+    type Err = anyhow::Error;
 
     /// Reads `[SCHEME://][USER[:PASSWORD]@]HOST[:PORT]`. An error does not repeat the password.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("http", text));
         let scheme = scheme.to_lowercase();
         let default_port = match scheme.as_str() {
             "http" => 80,
             "https" => 443,
             "socks5" | "socks5h" => 1080,
-            _ => return Err("the scheme must be http, https or socks5".into()),
+            _ => bail!("the scheme must be http, https or socks5"),
         };
         let (user, address) = rest.rsplit_once('@').map_or((None, rest), |(u, a)| (Some(u), a));
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
@@ -82,7 +83,7 @@ impl std::str::FromStr for Proxy {
             None => format!("{scheme}://{address}:{default_port}"),
         };
         let url = url.parse().ok().filter(|url: &Uri| url.port().is_some());
-        Ok(Proxy { url: url.ok_or("expected a URL such as http://HOST:3128")?, credentials })
+        Ok(Proxy { url: url.context("expected a URL such as http://HOST:3128")?, credentials })
     }
 }
 
@@ -98,7 +99,7 @@ impl Proxy {
     ///
     /// # Errors
     /// If the selected variable is not a valid URL, because a direct connection would bypass the user's setting.
-    pub fn from_environment(url: &Uri) -> Result<Option<Self>, String> {
+    pub fn from_environment(url: &Uri) -> Result<Option<Self>> {
         environment::select(url, |name| std::env::var(name).ok())
     }
 
