@@ -1,10 +1,10 @@
 //! Upstream's CustomResourceDefinition fixtures, and helpers that create and delete them.
 
 use crate::rest::{self, unique, until};
-use anyhow::{Context, Result};
-use kube::Api;
+use anyhow::Result;
+
 use kube::Client;
-use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
+
 use serde_json::{Value, json};
 
 pub const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -23,13 +23,6 @@ pub fn definition(group: &str, name: &str, scope: &str, versions: Value) -> Valu
             "plural": format!("{name}s"), "singular": name,
             "kind": name, "listKind": format!("{name}List")}},
     })
-}
-
-/// A cluster-scoped definition with one version and a unique name.
-pub fn random() -> Value {
-    let versions = json!([{"name": "v1beta1", "served": true, "storage": true,
-        "schema": {"openAPIV3Schema": open_schema()}}]);
-    definition("mygroup.example.com", &format!("foo{}a", unique()), "Cluster", versions)
 }
 
 /// A cluster-scoped definition with two versions of this schema and a unique name.
@@ -96,26 +89,4 @@ async fn is_discovered(client: &Client, definition: &Value, version: &str) -> Re
     let plural = text(definition, "/spec/names/plural");
     let resources = response.ok()?["resources"].take();
     Ok(resources.as_array().is_some_and(|all| all.iter().any(|r| r["name"] == plural)))
-}
-
-/// The API resource of one version of a CRD.
-pub fn resource(definition: &Value, version: &str) -> ApiResource {
-    let (group, kind) = (text(definition, "/spec/group"), text(definition, "/spec/names/kind"));
-    let kind = GroupVersionKind::gvk(group, version, kind);
-    ApiResource::from_gvk_with_plural(&kind, text(definition, "/spec/names/plural"))
-}
-
-/// The API of a cluster-scoped custom resource.
-pub fn objects(client: &Client, definition: &Value, version: &str) -> Api<DynamicObject> {
-    Api::all_with(client.clone(), &resource(definition, version))
-}
-
-/// An object of the resource with this name and the fields of `more`.
-pub fn object(resource: &ApiResource, name: &str, more: Value) -> Result<DynamicObject> {
-    let mut object = json!({"apiVersion": resource.api_version, "kind": resource.kind,
-        "metadata": {"name": name}});
-    for (key, value) in more.as_object().context("fields")? {
-        object[key] = value.clone();
-    }
-    Ok(serde_json::from_value(object)?)
 }

@@ -6,8 +6,6 @@ use std::os::unix::fs::symlink;
 
 /// The image that runs the servers of [`crate::server`].
 pub const SERVER: &str = "registry.rkube.local/server:1";
-/// An image that runs until it is stopped.
-pub const WEB: &str = "registry.rkube.local/web:1";
 
 /// Returns a directory with all images as OCI layouts.
 pub fn all() -> tempfile::TempDir {

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds an image as an OCI layout: one binary, its shared libraries, and the file /about in a separate
-# layer. The image sets RKUBE_TEST_SERVER in its environment. Requires umoci and binutils.
+# Builds an image as an OCI layout: one binary and its shared libraries.
+# The image sets RKUBE_TEST_SERVER in its environment. Requires umoci and binutils.
 set -eu
 program=${1:?usage: image.sh PROGRAM LAYOUT TAG}
 layout=$2
@@ -19,7 +19,5 @@ ldd "$program" | grep -o '/[^ ]*' | while read -r library; do
     cp -L "$library" "$root$library"
 done
 umoci --log warn repack --image "$layout:$tag" "$work/bundle"
-echo "rkube's test server" >"$work/about"
-umoci --log warn insert --image "$layout:$tag" "$work/about" /about
 umoci --log warn config --image "$layout:$tag" --config.entrypoint /server \
     --config.env RKUBE_TEST_SERVER=yes

@@ -1,7 +1,7 @@
 //! Raw HTTP requests and responses, for tests that check what a typed client hides.
 
 use anyhow::{Context, Result, ensure};
-use http::{HeaderMap, Method, Request};
+use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
@@ -15,7 +15,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub struct ApiResponse {
     pub status: u16,
-    pub headers: HeaderMap,
     pub text: String,
 }
 
@@ -51,7 +50,7 @@ pub async fn send(
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await?.to_bytes();
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    Ok(ApiResponse { status: parts.status.as_u16(), headers: parts.headers, text })
+    Ok(ApiResponse { status: parts.status.as_u16(), text })
 }
 
 pub async fn get(client: &Client, path: &str) -> Result<ApiResponse> {

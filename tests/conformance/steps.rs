@@ -120,15 +120,6 @@ pub async fn pods(ctx: &TestContext<'_>, selector: &str) -> Result<Vec<Pod>> {
     Ok(api::<Pod>(ctx).list(&ListParams::default().labels(selector)).await?.items)
 }
 
-/// Waits until each pod that matches a selector is ready, and returns them.
-pub async fn ready_pods(ctx: &TestContext<'_>, selector: &str) -> Result<Vec<Pod>> {
-    let mut ready = Vec::new();
-    for pod in pods(ctx, selector).await? {
-        ready.push(wait(ctx, &pod.name_any(), is_ready).await?);
-    }
-    Ok(ready)
-}
-
 /// Runs a command in a container and returns its standard output.
 pub async fn exec(
     ctx: &TestContext<'_>,
