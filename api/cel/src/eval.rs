@@ -120,7 +120,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
                 return match self.expr(condition)? {
                     Value::Bool(true) => self.expr(then),
                     Value::Bool(false) => self.expr(otherwise),
-                    _ => Err("no such overload".into()),
+                    _ => Err(EvalError::NoOverload),
                 };
             }
             ("@not_strictly_false", [arg]) => return self.not_strictly_false(arg),
@@ -150,7 +150,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
             match (self.program.regexes.get(&expr.id), self.program.functions.get(&expr.id)) {
                 (Some(regex), _) => crate::library::strings::with_regex(function, regex, values),
                 (None, Some(builtin)) => builtin(values),
-                (None, None) => Err("no such overload".into()),
+                (None, None) => Err(EvalError::NoOverload),
             }?;
         // Large results are charged by length. Otherwise a value could be doubled repeatedly for one unit each time.
         self.budget.charge(result_cost(function, &result))?;
@@ -169,7 +169,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
             (_, Err(EvalError::CostLimit)) => Err(EvalError::CostLimit),
             (Err(error), _) | (Ok(Value::Bool(_)), Err(error)) => Err(error),
             (Ok(Value::Bool(_)), Ok(Value::Bool(_))) => Ok(Value::Bool(!decides)),
-            _ => Err("no such overload".into()),
+            _ => Err(EvalError::NoOverload),
         }
     }
 
@@ -187,7 +187,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
             (Value::Optional(Some(value)), "orValue") => Ok((*value).clone()),
             (value @ Value::Optional(Some(_)), _) => Ok(value),
             (Value::Optional(None), _) => self.expr(other),
-            _ => Err("no such overload".into()),
+            _ => Err(EvalError::NoOverload),
         }
     }
 
@@ -271,7 +271,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
             ("_?_:_", [condition, grow, same]) if is_accu(same) => match self.expr(condition)? {
                 Value::Bool(true) => self.step(grow, accu),
                 Value::Bool(false) => self.take(accu),
-                _ => Err("no such overload".into()),
+                _ => Err(EvalError::NoOverload),
             },
             ("_+_", [same, added]) if is_accu(same) => {
                 let ExprKind::List { items, .. } = &added.kind else { return self.expr(step) };
@@ -279,7 +279,7 @@ impl<'p, 'a, 'b> Evaluator<'p, 'a, 'b> {
                 let [item] = items.as_slice() else { return self.expr(step) };
                 let item = self.expr(item)?;
                 let Value::List(mut list) = self.take(accu)? else {
-                    return Err("no such overload".into());
+                    return Err(EvalError::NoOverload);
                 };
                 Arc::make_mut(&mut list).items.push(item);
                 Ok(Value::List(list))
@@ -314,7 +314,7 @@ fn is_accu(expr: &Expr) -> bool {
 fn unwrap_optional(value: Value) -> Result<Option<Value>, EvalError> {
     match value {
         Value::Optional(inner) => Ok(inner.map(|v| (*v).clone())),
-        _ => Err("no such overload".into()),
+        _ => Err(EvalError::NoOverload),
     }
 }
 
@@ -329,7 +329,7 @@ impl<'r> Items<'r> {
         match range {
             Value::List(list) => Ok(Items::List(list.items.iter().enumerate(), two)),
             Value::Map(map) => Ok(Items::Map(map.iter())),
-            _ => Err("no such overload".into()),
+            _ => Err(EvalError::NoOverload),
         }
     }
 
@@ -351,7 +351,7 @@ fn present(value: &Value, field: &str) -> Result<bool, EvalError> {
         Value::Optional(None) => Ok(false),
         Value::Optional(Some(inner)) => present(inner, field),
         Value::Null => Err(format!("no such key: {field}").into()),
-        _ => Err("no such overload".into()),
+        _ => Err(EvalError::NoOverload),
     }
 }
 

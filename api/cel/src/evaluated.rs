@@ -8,6 +8,9 @@ pub enum EvalError {
     /// A runtime error with cel-go's message. `||` and `&&` may absorb it.
     #[error("{0}")]
     Runtime(String),
+    /// A runtime error: no variant of a function accepts the types of its arguments.
+    #[error("no such overload")]
+    NoOverload,
     /// The cost budget is exhausted.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
@@ -33,5 +36,5 @@ pub type Builtin = fn(&[Value]) -> Evaluated;
 
 /// The error for arguments that match no overload.
 pub(super) fn no_overload() -> Evaluated {
-    Err("no such overload".into())
+    Err(EvalError::NoOverload)
 }

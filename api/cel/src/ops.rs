@@ -255,9 +255,7 @@ fn compare_double(d: f64, whole: i128) -> Option<Ordering> {
 fn ordered(args: &[Value], predicate: fn(Ordering) -> bool) -> Evaluated {
     match args {
         [Value::Double(a), _] | [_, Value::Double(a)] if a.is_nan() => Ok(Value::Bool(false)),
-        [a, b] => compare(a, b)
-            .map(|o| Value::Bool(predicate(o)))
-            .ok_or_else(|| EvalError::from("no such overload")),
+        [a, b] => compare(a, b).map(|o| Value::Bool(predicate(o))).ok_or(EvalError::NoOverload),
         _ => no_overload(),
     }
 }

@@ -160,7 +160,7 @@ impl Program {
         });
         if let Some(issue) = first_error {
             let text = format!("program instantiation failed: {}", issue.message);
-            return Err(CompileError { text, issues: vec![issue] });
+            return Err(CompileError { text, issues: vec![issue], is_instantiation: true });
         }
         Ok(Program { source: source.into(), expr, checked, functions, regexes, ty })
     }

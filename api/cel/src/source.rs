@@ -18,6 +18,8 @@ pub struct CompileError {
     /// All errors, each followed by its source line and a caret.
     pub text: String,
     pub issues: Vec<Issue>,
+    /// Whether the expression is well-typed, but has an invalid constant such as a regular expression.
+    pub is_instantiation: bool,
 }
 
 impl CompileError {
@@ -25,7 +27,7 @@ impl CompileError {
     pub fn new(source: &str, mut issues: Vec<Issue>) -> Self {
         issues.sort_by_key(|issue| issue.position);
         let shown: Vec<String> = issues.iter().map(|issue| show(source, issue)).collect();
-        CompileError { text: shown.join("\n"), issues }
+        CompileError { text: shown.join("\n"), issues, is_instantiation: false }
     }
 }
 

@@ -93,10 +93,10 @@ impl LazyFields for Variables<'_> {
             }
             Some((_, Ok(program))) => {
                 program.evaluate(&self.activation(), budget).map_err(|error| match error {
-                    EvalError::Runtime(why) => {
+                    EvalError::CostLimit => error,
+                    why => {
                         format!("composited variable \"{name}\" fails to evaluate: {why}").into()
                     }
-                    limit => limit,
                 })
             }
         };

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 /// The exit code after an interrupt, as in a shell and in Docker Compose.
 pub const INTERRUPTED: u8 = 130;
 
+const NO_PLANS: &str = "the server does not support plans";
+
 /// A command's failure. `Display` is the text for stderr, as kubectl prints it, without a trailing newline.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -18,6 +20,9 @@ pub enum Error {
     /// A client-side error.
     #[error("error: {0}")]
     Message(String),
+    /// The server has no plan API.
+    #[error("error: {NO_PLANS}")]
+    NoPlans,
     /// A message that is printed without a prefix.
     #[error("{0}")]
     Plain(String),
@@ -186,6 +191,7 @@ impl Error {
         match self {
             Error::Status(s) => s.message.clone(),
             Error::Message(m) => m.clone(),
+            Error::NoPlans => NO_PLANS.into(),
             other => other.to_string(),
         }
     }

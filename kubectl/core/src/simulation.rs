@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 /// How long a command may wait for a copy that is at rest before it counts as stuck.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(20);
-const UNSUPPORTED: &str = "the server does not support plans";
 
 /// Whether [`Simulation::run`] failed because the server has no plan API, or denies access to it.
 pub fn is_unavailable(error: &Error) -> bool {
-    error.is_forbidden() || matches!(error, Error::Message(message) if message == UNSUPPORTED)
+    error.is_forbidden() || matches!(error, Error::NoPlans)
 }
 
 /// A copy of the cluster. The server discards it after a few seconds without a request.
@@ -38,7 +37,7 @@ impl<'a> Simulation<'a> {
     ) -> Result<T> {
         let Created { id, .. } = post(cluster, plan::PLANS).await.map_err(|error| {
             match error.status().map(|status| status.code) {
-                Some(404 | 405) => Error::msg(UNSUPPORTED),
+                Some(404 | 405) => Error::NoPlans,
                 _ => error,
             }
         })?;

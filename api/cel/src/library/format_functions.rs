@@ -1,5 +1,6 @@
 //! The functions of named formats: `format.dns1123Label().validate(name)`.
 
+use crate::evaluated::EvalError;
 use crate::evaluated::{Builtin, no_overload};
 use crate::format::named;
 use crate::value::Value;
@@ -12,7 +13,7 @@ pub fn builtin(name: &str) -> Option<Builtin> {
             match name {
                 $(concat!("format.", $name) => {
                     let made: Builtin = |_| {
-                        named($name).map(Value::Format).ok_or_else(|| "no such overload".into())
+                        named($name).map(Value::Format).ok_or(EvalError::NoOverload)
                     };
                     return Some(made);
                 })*

@@ -9,6 +9,7 @@ pub(crate) mod strings;
 pub mod time;
 mod url_functions;
 
+use crate::evaluated::EvalError;
 use crate::evaluated::{Builtin, Evaluated, no_overload};
 use crate::value::Value;
 use crate::{authz, convert, ops};
@@ -55,7 +56,7 @@ fn operators(name: &str) -> Option<Builtin> {
             [value] => Ok(Value::Type(Arc::new(value.type_of()))),
             _ => no_overload(),
         },
-        "dyn" => |args| args.first().cloned().ok_or_else(|| "no such overload".into()),
+        "dyn" => |args| args.first().cloned().ok_or(EvalError::NoOverload),
         "optional.of" => |args| match args {
             [value] => Ok(Value::Optional(Some(Arc::new(value.clone())))),
             _ => no_overload(),
@@ -158,6 +159,6 @@ fn compare_operands(args: &[Value]) -> Result<Ordering, crate::evaluated::EvalEr
     match args {
         [Value::Quantity(a), Value::Quantity(b)] => Ok(a.cmp(b)),
         [Value::Semver(a), Value::Semver(b)] => Ok(a.compare(b)),
-        _ => Err("no such overload".into()),
+        _ => Err(EvalError::NoOverload),
     }
 }

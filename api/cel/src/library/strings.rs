@@ -149,7 +149,7 @@ fn limit(args: &[Value]) -> Result<Option<usize>, EvalError> {
     match args {
         [] => Ok(None),
         [Value::Int(limit)] => Ok(usize::try_from(*limit).ok()),
-        _ => Err("no such overload".into()),
+        _ => Err(EvalError::NoOverload),
     }
 }
 

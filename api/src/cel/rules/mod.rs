@@ -233,7 +233,7 @@ impl Findings<'_> {
                     "'{error}': no further validation rules will be run due to call cost exceeds limit for rule: {text}"
                 )));
             }
-            Outcome::Error(EvalError::Runtime(cause)) if cause.starts_with("no such overload") => {
+            Outcome::Error(cause @ EvalError::NoOverload) => {
                 self.errors.push(invalid(format!(
                     "'{cause}': call arguments did not match a supported operator, function or macro signature for rule: {text}"
                 )));

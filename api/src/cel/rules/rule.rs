@@ -56,7 +56,7 @@ pub fn env(shape: &Shape, table: &Arc<dyn ObjectTypes>, optional_old: bool) -> E
 /// # Errors
 /// The detail for an `Invalid value` field error.
 pub fn compile(env: &Env, text: &str) -> Result<Program, String> {
-    let failed = |e: CompileError| match e.text.starts_with("program instantiation failed") {
+    let failed = |e: CompileError| match e.is_instantiation {
         true => e.text,
         false => format!("compilation failed: {e}"),
     };
