@@ -1,6 +1,6 @@
 //! What a build needs from the node's agent.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use async_trait::async_trait;
 use rkube_cri::Store;
 use rkube_cri::config::{LinuxContainerConfig, PodSandboxConfig};

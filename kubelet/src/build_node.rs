@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::pod::build_sandbox;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::images::{PullPolicy, copy_name, registry};

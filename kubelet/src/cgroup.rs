@@ -16,7 +16,7 @@ pub use usage::{Limits, MemoryPeak, Usage};
 use crate::pod::resize;
 use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
 use crate::processes;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, bail};
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;

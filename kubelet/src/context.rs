@@ -21,7 +21,7 @@ use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
 use crate::starts::Starts;
 use crate::user_namespaces::UserNamespaces;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Client;

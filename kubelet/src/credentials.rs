@@ -4,7 +4,7 @@
 //! within one label; the path is a prefix of the image's path. All matching entries are tried: longer paths first, then
 //! exact hosts before patterns.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};

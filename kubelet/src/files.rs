@@ -1,6 +1,6 @@
 //! Reads and removes directories and small state files.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;

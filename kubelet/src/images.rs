@@ -11,7 +11,7 @@ use crate::pod::mounted;
 use crate::push::{Registry, hosts};
 use crate::recorder::Recorder;
 use crate::sharing::{self, SharedImage, Sharing};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::{Client, ResourceExt};
 use rkube_api::images::{

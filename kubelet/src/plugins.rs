@@ -4,7 +4,7 @@ use crate::calls::await_response;
 use crate::context::Context;
 use crate::csi::{self, Failure};
 use crate::inotify::DirWatcher;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use rkube_cri::channel;
 use rkube_proto::plugins::registration_client::RegistrationClient;
 use rkube_proto::plugins::{InfoRequest, PluginInfo, RegistrationStatus};

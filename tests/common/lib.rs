@@ -10,6 +10,8 @@ pub mod ports;
 pub mod run;
 pub mod seeds;
 
+use std::time::Duration;
+
 /// Lets a test compare an error with its text.
 pub trait ErrorText {
     /// The error with its causes. Panics on success.
@@ -21,4 +23,19 @@ impl<T, E: std::fmt::Display> ErrorText for Result<T, E> {
     fn error_text(self) -> String {
         format!("{:#}", self.err().expect("an error"))
     }
+}
+
+/// Longer than any operation takes, even on an emulated machine.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Polls for a condition that no event signals. [`run::eventually`] is the blocking form.
+pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+    let wait = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, wait)
+        .await
+        .unwrap_or_else(|_| panic!("not in time: {what}"));
 }

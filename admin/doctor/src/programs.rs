@@ -2,7 +2,7 @@
 
 use crate::finding::Finding;
 use crate::setup::{Nodes, Setup};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use rkube_kubelet::Cgroups;
 use rkube_kubelet::oci_runtime::{self, Choice};
 use rkube_net::cni;

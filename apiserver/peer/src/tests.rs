@@ -14,6 +14,7 @@ use rcgen::{
 };
 use rkube_proto::peer::{Hello, LinkReply, LinkRequest};
 use rkube_store::{Identity, Member, MemberInfo, Role, Transport};
+use rkube_testing::eventually;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -182,23 +183,13 @@ impl Node {
 
     /// Waits until there is a link to a peer.
     async fn linked(&self, peer: u64) {
-        until(|| self.metrics(peer).sending).await;
+        eventually("the link sends", || self.metrics(peer).sending).await;
     }
 }
 
 fn listed(id: u64, address: &str) -> Member {
     let peer_address = address.to_owned();
     Member { id, role: Role::Voter, info: MemberInfo { peer_address, ..MemberInfo::default() } }
-}
-
-/// Polls a condition that has no notification.
-async fn until(condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, wait).await.expect("the condition comes true");
 }
 
 /// Starts two members and links them in both directions.

@@ -3,7 +3,7 @@
 use crate::config::file::{self, each, require};
 use crate::http::request_info::RequestInfo;
 use crate::identity::Identity;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 

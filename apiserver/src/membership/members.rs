@@ -4,7 +4,7 @@
 use crate::core::Core;
 use crate::ids::HexId;
 use crate::outbound::peers::PeerStatus;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use rkube_store::{Leadership, Member, Progress, Role, Status};
 use serde_json::{Value, json};
 use std::collections::HashMap;

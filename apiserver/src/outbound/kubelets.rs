@@ -7,7 +7,7 @@ use crate::http::body::BoxError;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::storage::Storage;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body::Body as HttpBody;

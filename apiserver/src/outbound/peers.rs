@@ -1,6 +1,6 @@
 //! The interface for querying the status of other members.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use futures::future::BoxFuture;
 use rkube_store::Member;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use crate::config::file;
 use crate::outbound::webhook_client::{Credentials, Target};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;

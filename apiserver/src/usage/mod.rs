@@ -7,7 +7,7 @@ mod scrape;
 pub use history::{Amount, NodeUsage};
 
 use crate::outbound::kubelets::Kubelets;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use history::History;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};

@@ -1,7 +1,7 @@
 //! The sandboxes of a build. Consecutive steps reuse one; concurrent steps each get their own, with its own ports.
 
 use crate::node::{Node, Sandbox};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use rkube_dockerfile::Network;
 use std::sync::Arc;

@@ -9,6 +9,7 @@ use rkube_runtime::{
     client::{LEADER_TERM, instrument},
     leader::LeaseTimes,
 };
+use rkube_testing::eventually;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
@@ -67,23 +68,17 @@ fn label(caches: &Caches, name: &str) -> Option<String> {
     node.metadata.labels.as_ref()?.get("l").cloned()
 }
 
-async fn until(mut test: impl FnMut() -> bool) {
-    let wait = async {
-        while !test() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(10), wait).await.expect("the condition holds in time");
-}
-
 #[tokio::test]
 async fn kind_is_listed_once_and_watched_from_the_list_revision() {
     let log = Requests::default();
     let caches = Caches::new(client(log.clone(), nodes));
     let (first, second) = (caches.store::<Node>(), caches.store::<Node>());
     first.wait_synced().await;
-    until(|| label(&caches, "a").as_deref() == Some("new") && second.len() == 1).await;
-    until(|| log.lock().len() == 3).await;
+    eventually("the cache is current", || {
+        label(&caches, "a").as_deref() == Some("new") && second.len() == 1
+    })
+    .await;
+    eventually("three requests", || log.lock().len() == 3).await;
     let uris: Vec<String> = log.lock().iter().map(|(_, uri, _)| uri.clone()).collect();
     assert!(uris[1].contains("resourceVersion=10") && uris[1].contains("allowWatchBookmarks=true"));
     assert!(uris[2].contains("resourceVersion=12"), "{uris:?}");
@@ -95,7 +90,7 @@ async fn write_carries_the_term_and_updates_the_cache_immediately() {
     let (log, lost) = (Requests::default(), CancellationToken::new());
     let kube = client(log.clone(), nodes);
     let caches = Caches::new(kube.clone());
-    until(|| label(&caches, "a").as_deref() == Some("new")).await;
+    eventually("the cache is current", || label(&caches, "a").as_deref() == Some("new")).await;
     let writer = instrument(kube, Metrics::default(), Some(7), lost.clone());
     let writer = Client::new(writer, caches.clone(), "me");
     let patch = || Patch::Merge(json!({"metadata": {"labels": {"l": "patched"}}}));
@@ -144,7 +139,7 @@ async fn lease_is_created_renewed_and_released() {
     );
     assert_eq!(term.number, 4);
     let writes = || log.lock().iter().filter(|(m, ..)| *m == Method::PATCH).count();
-    until(|| writes() >= 3).await;
+    eventually("three writes", || writes() >= 3).await;
     assert!(!term.lost.is_cancelled());
     let before = writes();
     term.release().await;

@@ -1,7 +1,7 @@
 //! Per-pod networking on this node: host ports, embedded DNS servers, and enforcing NetworkPolicies from a pod's first
 //! packet.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;

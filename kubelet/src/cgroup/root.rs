@@ -5,7 +5,7 @@
 
 use super::{Cgroups, below, names};
 use crate::pod::resources::PodLimits;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use std::fs;
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Fetches the API objects that CSI calls need: the CSIDriver, Secrets and service account tokens.
 
 use super::Csi;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};

@@ -1,7 +1,7 @@
 //! Waits until the attach/detach controller has attached a volume to this node.
 
 use super::{Csi, WAIT_TIMEOUT};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::api::Api;

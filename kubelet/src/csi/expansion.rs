@@ -5,7 +5,7 @@ use super::driver::{Driver, text};
 use super::volume::Volume;
 use super::volumes::PublishRequest;
 use crate::calls::CallError;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;

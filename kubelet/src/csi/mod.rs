@@ -24,7 +24,7 @@ use crate::config::KubeletConfig;
 use crate::keyed_locks::KeyedLocks;
 use crate::objects::Objects;
 use crate::recorder::Recorder;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use driver::Driver;
 use kube::Client;
 use kubelet_root::KubeletRoot;

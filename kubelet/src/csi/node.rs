@@ -2,7 +2,7 @@
 //! with each driver's node ID.
 
 use super::Csi;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

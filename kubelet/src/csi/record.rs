@@ -3,7 +3,7 @@
 //! Each volume has a file in `<data dir>/csi/volumes`. An agent that restarts, even during a call, reads there what
 //! must be undone.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use rkube_api::csi::unique_name;
 use rkube_process::file;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use super::Csi;
 use super::driver::Driver;
 use super::node::{Info, NodeError};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use rkube_proto::plugins::PluginInfo;
 use std::path::Path;
 

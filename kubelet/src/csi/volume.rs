@@ -1,7 +1,7 @@
 //! Describes a pod's volume in CSI terms. Pure.
 
 use super::driver::Capabilities;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::{CSIVolumeSource, PersistentVolume, Pod, SecretReference};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kube::ResourceExt;

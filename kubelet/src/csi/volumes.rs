@@ -6,7 +6,7 @@ use super::record::{Publication, Record};
 use super::volume::{FsGroupHandler, Volume};
 use super::{Csi, send_if_changed};
 use crate::mounts::kind_of;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use rkube_proto::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest};

@@ -5,7 +5,7 @@
 
 use crate::pod::containers::{Role, specs};
 use crate::pod::resources::whole;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::selector::qualified_name_error;
 use rkube_proto::devices::ContainerPreferredAllocationRequest as Question;

@@ -6,7 +6,7 @@
 
 use super::grant::Grant;
 use crate::files::{read_versioned, remove_if_exists};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! gRPC client for a device plugin.
 
 use crate::calls::await_response_within;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use parking_lot::Mutex;
 use rkube_process::backoff::RECONNECT;
 use rkube_proto::devices::device_plugin_client::DevicePluginClient;

@@ -4,7 +4,7 @@
 //! The runtime normally reads the specs, but one without CDI (containerd 1.6) silently ignores the names. For such a
 //! runtime the agent applies the edits that CRI can express and rejects all others.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use rkube_cri::config::{self as cri, ContainerConfig};
 use serde::Deserialize;
 use serde_json::Value;

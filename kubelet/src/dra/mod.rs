@@ -15,7 +15,7 @@ pub use claim::has_claims;
 
 use crate::config::KubeletConfig;
 use crate::keyed_locks::KeyedLocks;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use claim::Claim;
 use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod};

@@ -2,7 +2,7 @@
 
 use super::claim::Claim;
 use crate::files::{read_versioned, remove_if_exists};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -155,6 +155,6 @@ mod tests {
                 .starts_with("the claim may be in use by pod u2")
         );
         records.forget("u2").unwrap();
-        assert_eq!(records.is_shared("u1", &claim).unwrap(), false);
+        assert!(!records.is_shared("u1", &claim).unwrap());
     }
 }

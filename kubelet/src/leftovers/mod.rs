@@ -13,7 +13,7 @@ pub use machine::{Machine, Stopped};
 use crate::context::Context;
 use crate::pod::labels::POD_UID;
 use crate::pods::Known;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -5,7 +5,7 @@
 
 use super::tools::run;
 use super::{Backend, CreateError, Volumes, users};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use std::ffi::OsStr;

@@ -3,7 +3,7 @@
 
 use super::{Backend, CreateError, create_data_dir};
 use crate::node::machine::disk_usage;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

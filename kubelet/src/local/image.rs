@@ -5,7 +5,7 @@
 use super::tools::{ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir};
 use crate::mounts::is_mount;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;

@@ -3,7 +3,7 @@
 
 use super::tools::run;
 use super::{Backend, CreateError, create_data_dir, data};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use sha2::{Digest, Sha256};
 use std::ffi::OsString;
 use std::fs;

@@ -1,6 +1,6 @@
 //! The persisted metadata of a local volume.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::fs;

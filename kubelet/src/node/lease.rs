@@ -1,7 +1,7 @@
 //! Renews the node's Lease in a dedicated task, so that other work cannot delay it.
 
 use crate::config::KubeletConfig;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};

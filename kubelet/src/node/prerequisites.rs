@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::overlay;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, bail};
 use rkube_api::family::Family;
 use rkube_net::cni;
 use rkube_process::programs;

@@ -20,7 +20,7 @@ use crate::node::machine::max_tasks;
 use crate::oci_runtime::RUNC_HANDLER;
 use crate::pod::containers::{Role, find_any};
 use crate::user_namespaces;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;

@@ -10,7 +10,7 @@
 use super::lifecycle;
 use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
 use crate::user_namespaces::{self, IDS_PER_POD};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};
 use kube::ResourceExt;
 use rkube_api::docker::NETWORKS;

@@ -3,7 +3,7 @@
 use super::prober::Prober;
 use super::probes::{Check, Failure, http_check, run_check};
 use super::runtime_queries::PollDelays;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};

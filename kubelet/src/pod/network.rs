@@ -2,7 +2,7 @@
 
 use super::actions::Job;
 use super::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use rkube_cri::Sandbox;
 use std::fs;
 use std::io;

@@ -5,7 +5,7 @@
 //! could not be run has no result and counts neither as a success nor as a failure.
 
 use super::prober::Prober;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{
     Container, ExecAction, GRPCAction, HTTPGetAction, Probe, TCPSocketAction,
 };

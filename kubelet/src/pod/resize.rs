@@ -6,7 +6,7 @@
 
 use super::resources::Amount;
 use crate::pod::containers::specs;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::actions::Job;
 use crate::user_namespaces::{Grant, IdRange, is_requested};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::Container;
 use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 

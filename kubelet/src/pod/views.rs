@@ -3,7 +3,7 @@
 use super::env::{Env, expand};
 use super::start::{TERMINATION_LOG, message_file};
 use super::volumes::{device_path, mount_sub_path, source_path};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 use rkube_cri::config::{Device, Mount, MountPropagation};
 use std::fs;

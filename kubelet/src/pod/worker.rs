@@ -15,7 +15,7 @@ use super::status::{self, Node};
 use super::{resize, volumes};
 use crate::context::Context;
 use crate::pod::containers::{find, find_any, specs};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;

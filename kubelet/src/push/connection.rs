@@ -1,7 +1,7 @@
 //! Sends one HTTP request to a registry, through the environment's proxy if there is one.
 
 use super::hosts::Host;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};

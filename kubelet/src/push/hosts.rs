@@ -1,6 +1,6 @@
 //! Selects the server for a push or a pull from containerd's `hosts.toml` files.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use http::Uri;
 use std::io::ErrorKind;
 use std::net::IpAddr;

@@ -6,7 +6,7 @@
 
 use super::handler::{Body, Query, Shared, full, text};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};

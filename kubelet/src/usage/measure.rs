@@ -8,7 +8,7 @@ use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pods::Known;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod as ApiPod;
 use kube::ResourceExt;

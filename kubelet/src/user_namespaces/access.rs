@@ -6,7 +6,7 @@
 //! Before that, everything beside the path is closed to other users, so that a process that escapes from its container
 //! cannot use the permission to read the volumes of other pods.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};

@@ -11,7 +11,7 @@ pub use access::Grant;
 use crate::config::KubeletConfig;
 use crate::files::{read_versioned, remove_if_exists};
 use access::Access;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use pool::HostIds;

@@ -1,7 +1,7 @@
 //! Decides which ranges of host IDs a node may give to pods.
 
 use super::{IDS_PER_POD, IdRange};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use nix::unistd::User;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;

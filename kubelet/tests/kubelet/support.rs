@@ -17,22 +17,10 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio_stream::wrappers::BroadcastStream;
 
-/// Longer than any operation takes, even on an emulated machine.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Polls for a condition that no event signals.
-pub async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what}"));
-}
+pub use rkube_testing::{TEST_TIMEOUT, eventually};
 
 /// Gives this thread, and the threads that it starts, a private mount namespace.
 pub fn with_own_mounts() {

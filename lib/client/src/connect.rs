@@ -1,7 +1,7 @@
 //! Builds a client for one server. kube's own clients have neither HTTP/2 pings nor Go's rules for
 //! certificates and proxies.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Uri};

@@ -1,6 +1,6 @@
 //! Finds and runs the host's programs, and parses their versions.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -5,7 +5,7 @@ use super::super::webhook::{Conditions, review};
 use crate::admission::PluginContext;
 use crate::authz;
 use crate::identity::{Identity, service_account_groups, service_account_user};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::Result;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkube_api::cel::policy;

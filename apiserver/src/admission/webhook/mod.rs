@@ -8,7 +8,7 @@ pub(super) mod hook;
 pub(super) mod review;
 mod sandboxed;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use hook::Hook;
 
 use super::attributes::{Attributes, Operation};

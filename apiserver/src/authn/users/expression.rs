@@ -1,6 +1,6 @@
 //! CEL expressions over a token's `claims`, or over the `user` mapped from them.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use rkube_cel::ast::{Expr, ExprKind};
 use rkube_cel::{Activation, Budget, Env, ObjectTable, Program, Type};
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! Verifies JWTs of external issuers (RFC 7515, 7519) against JSON Web Keys (RFC 7517). Pure.
 
 use crate::config::file::require;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{

@@ -5,7 +5,7 @@ use super::configuration::{Authenticator, ClaimMapping, ClaimRule, ExtraMapping}
 use super::expression::{Expression, reads_claim};
 use crate::config::file::{each, require};
 use crate::identity::Identity;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use rkube_cel::Type;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use crate::config::file::{self, SettingsError, require};
 use crate::identity::{AUTHENTICATED, Identity, UNAUTHENTICATED};
 use crate::outbound::webhook_client::WebhookClient;
 use crate::outbound::webhook_file;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use issuer::Issuer;
 use jwt::Jwt;
 use std::path::Path;

@@ -17,7 +17,7 @@ use crate::http::response;
 use crate::identity::Peer;
 use crate::outbound::dial::{self};
 use crate::proxy::kubelet::authorize_create;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::body::Incoming;

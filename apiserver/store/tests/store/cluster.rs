@@ -9,6 +9,7 @@ use rkube_store::{
     Author, Bootstrap, Command, ENTRY_VERSION, GapReason, Identity, Member, MemberChange,
     MemberInfo, Outcome, Role, Scope, Selector, Stamp, Store, StoreConfig, StoreError, Transport,
 };
+use rkube_testing::eventually;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,14 +24,6 @@ fn named(dir: &Path, name: &str, bootstrap: Bootstrap) -> StoreConfig {
     config.bootstrap = bootstrap;
     config.info = MemberInfo { name: name.into(), ..MemberInfo::default() };
     config
-}
-
-async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
 }
 
 async fn join(net: &Net, first: &Store, dir: &Path, name: &str, id: u64) -> Store {

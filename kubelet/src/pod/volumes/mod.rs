@@ -25,7 +25,7 @@ use crate::csi::{self, Csi, PublishRequest, Published};
 use crate::local::Volumes;
 use crate::mounts::{is_mount, unmount_below};
 use crate::objects::{Key, Objects};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use claim::Bound;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
 use kube::ResourceExt;

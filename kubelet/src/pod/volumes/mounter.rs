@@ -1,6 +1,6 @@
 //! Runs `mount` and similar tools, which may hang forever, as processes that can be killed.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;

@@ -5,7 +5,7 @@
 
 use super::mounter::run;
 use crate::mounts::{is_network, kind_of};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use std::ffi::{OsStr, OsString};
 use std::fs;

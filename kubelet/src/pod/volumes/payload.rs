@@ -3,7 +3,7 @@
 use super::writer::{Payload, PayloadFile};
 use crate::objects::{Key, Objects};
 use crate::pod::env::{Placement, field_value, optional, resource_value};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, bail};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::pod::env::Env;
 use crate::pod::views::sub_path;
 use crate::rooted::Handle;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeSpec, Pod, Volume, VolumeMount};
 use kube::ResourceExt;
 use rkube_runtime::EventType;

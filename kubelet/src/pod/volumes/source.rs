@@ -7,7 +7,7 @@ use super::disk::Disk;
 use super::nfs::Export;
 use super::{Group, Sources, in_background};
 use crate::mounts::{mounts_below, unmount_below};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::io;

@@ -8,7 +8,7 @@
 //! a deleted file. So a bind mount is reused only while it still refers to the path's target.
 
 use crate::mounts::mounts_below;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

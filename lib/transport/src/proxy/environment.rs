@@ -2,7 +2,7 @@
 //! curl, which proxies loopback and supports neither ports nor `*.example.com`.
 
 use super::{Proxy, host_and_port, is_https};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use http::Uri;
 use ipnet::IpNet;
 use std::net::IpAddr;

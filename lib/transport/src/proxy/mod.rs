@@ -7,7 +7,7 @@ pub use environment::no_proxy_with;
 pub use stream::Stream;
 
 use crate::tls::{self, Verifier};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{HOST, PROXY_AUTHORIZATION};
