@@ -64,7 +64,7 @@ async fn try_proxy_request(
     let mut outgoing = Request::new(body);
     let path = parts.uri.path_and_query().map_or("/", |p| p.as_str());
     *outgoing.method_mut() = parts.method.clone();
-    *outgoing.uri_mut() = path.parse().map_err(|e| anyhow!("{e}"))?;
+    *outgoing.uri_mut() = path.parse()?;
     *outgoing.headers_mut() = headers(parts.headers, identity, remote);
     let backend_response = sender.send_request(outgoing).await?;
     if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -126,7 +126,7 @@ pub async fn fetch(
     let own = Identity::component("system:kube-aggregator");
     let mut request = Request::new(empty());
     *request.method_mut() = Method::GET;
-    *request.uri_mut() = path.parse().map_err(|e| anyhow!("{e}"))?;
+    *request.uri_mut() = path.parse()?;
     let mut sent = HeaderMap::new();
     sent.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
     for (name, value) in extra {

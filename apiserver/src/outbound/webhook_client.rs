@@ -331,7 +331,7 @@ impl WebhookClient {
     }
 
     async fn connect(&self, target: &Target, place: Backend) -> Result<Connection> {
-        let url: http::Uri = target.url(None).parse().map_err(|e| anyhow!("{e}"))?;
+        let url: http::Uri = target.url(None).parse()?;
         let proxy = match &target.at {
             Location::Host(host, _) => {
                 Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))

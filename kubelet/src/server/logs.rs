@@ -8,7 +8,7 @@ use crate::deleted_logs::DeletedLogs;
 use crate::inotify::DirWatcher;
 use crate::log_files::{self, Line, Segment};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{Response, StatusCode};

@@ -2,7 +2,7 @@
 
 use super::handler::{Body, Shared, json, text};
 use crate::local::VolumeError;
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Result, anyhow};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
