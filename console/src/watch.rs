@@ -2,7 +2,6 @@
 
 use crate::page::Page;
 use crate::source::{Feed, Loaded};
-use futures::StreamExt;
 use http::Method;
 use rkube_api::object::{list, text};
 use rkube_api::uri::escape;

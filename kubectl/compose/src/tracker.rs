@@ -3,7 +3,6 @@
 
 use super::session::Session;
 use super::state::Snapshot;
-use futures::StreamExt;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, text};

@@ -1,6 +1,5 @@
 //! `delete`: deletes objects by file, name or selector, and waits until they are gone.
 
-use futures::StreamExt;
 use rkube_kubectl_core::change::DryRun;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::deletion::{options, propagation, wait_gone};

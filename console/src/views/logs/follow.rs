@@ -2,7 +2,6 @@
 
 use crate::ansi::{self, Run};
 use crate::app::Exit;
-use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::error::Error;
