@@ -155,7 +155,7 @@ fn only_traffic_that_leaves_the_cluster_is_proxied() {
 }
 
 fn certificates_made_by_openssl_are_accepted() {
-    let made = concat!(env!("CARGO_MANIFEST_DIR"), "/transport/tests/certificates");
+    let made = concat!(env!("CARGO_MANIFEST_DIR"), "/lib/transport/tests/certificates");
     let server = Server::start_with(|data, port| {
         let pem = std::fs::read_to_string(format!("{made}/ca.pem")).unwrap();
         let (key, certificate) = pem.split_at(pem.find("-----BEGIN CERTIFICATE").unwrap());

@@ -13,7 +13,8 @@ fn json_keys_are_in_the_type_table_or_listed() {
     let (mut unused, mut unknown) = (others.clone(), BTreeSet::new());
     // Compose files have their own schema.
     for (path, code) in product_sources().filter(|(path, _)| !path.starts_with("compose")) {
-        for key in looked_up(&code).filter(|key| !fields.contains(key)) {
+        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for key in lines.flat_map(looked_up).filter(|key| !fields.contains(key)) {
             unused.remove(key);
             if !others.contains(key) {
                 unknown.insert(format!("{}: {key}", path.display()));

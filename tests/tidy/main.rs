@@ -332,7 +332,7 @@ fn product_sources() -> impl Iterator<Item = (PathBuf, String)> {
     all_sources().into_iter().filter_map(|path| {
         let relative = path.strip_prefix(root()).unwrap().to_owned();
         let is_test = |part: &str| {
-            ["tests", "testing", "sim", "fuzz", "fuzzing"]
+            ["tests", "testing", "sim", "simulation", "fuzz", "fuzzing"]
                 .iter()
                 .any(|word| part.trim_end_matches(".rs").ends_with(word))
         };
