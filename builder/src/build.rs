@@ -143,8 +143,7 @@ impl Build {
     }
 
     async fn resolve(&self, name: &ImageName) -> Result<(Image, Descriptor, Layers)> {
-        let image = self.progress.until_cancelled(self.node.resolve(&name.reference)).await?;
-        let image = image?;
+        let image = self.progress.until_cancelled(self.node.resolve(&name.reference)).await??;
         let config: Image = serde_json::from_slice(&image.config)
             .context("the image has an invalid configuration")?;
         let found = config.platform();

@@ -10,7 +10,7 @@ use http::{Request, Response, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
-use rkube_transport::http::{connect, handshake};
+use rkube_transport::http::{connect, handshake, resolve_location};
 use rkube_transport::tls::{self, Verifier};
 use std::io;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub async fn get(url: &str) -> Result<(i64, impl Stream<Item = io::Result<Bytes>
             tokio::time::timeout(READ_TIMEOUT, request(&url)).await.context("no response")??;
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         if let Some(location) = header(LOCATION).filter(|_| response.status().is_redirection()) {
-            url = redirect(&url, location).context("invalid redirect")?;
+            url = resolve_location(&url, location).context("invalid redirect")?;
             continue;
         }
         if !response.status().is_success() {
@@ -55,22 +55,6 @@ fn authority(url: &Uri) -> (Option<&str>, &str) {
     authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host))
 }
 
-/// The target of a redirect. Only a relative one inherits the credentials.
-fn redirect(from: &Uri, location: &str) -> Result<Uri> {
-    let scheme = from.scheme_str().unwrap_or_default();
-    let origin =
-        format!("{scheme}://{}", from.authority().map_or("", |authority| authority.as_str()));
-    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':'));
-    let url = match location.as_bytes() {
-        _ if has_scheme => location.to_owned(),
-        [b'/', b'/', ..] => format!("{scheme}:{location}"),
-        [b'/', ..] => format!("{origin}{location}"),
-        [b'?', ..] => format!("{origin}{}{location}", from.path()),
-        _ => format!("{origin}{}/{location}", from.path().rsplit_once('/').unwrap_or_default().0),
-    };
-    Ok(url.parse()?)
-}
-
 async fn request(url: &Uri) -> Result<Response<Incoming>> {
     let ((user, host), scheme) = (authority(url), url.scheme_str().unwrap_or_default());
     if !["http", "https"].contains(&scheme) {
@@ -84,7 +68,7 @@ async fn request(url: &Uri) -> Result<Response<Incoming>> {
         request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
     }
     let mut request = request.body(Empty::<Bytes>::new())?;
-    let tls = Arc::new(tls::client(Verifier::system()).with_no_client_auth());
+    let tls = || Arc::new(tls::client(Verifier::system()).with_no_client_auth());
     let stream = connect(&mut request, tls).await.map_err(|error| anyhow!(error))?;
     Ok(handshake(stream).await?.0.send_request(request).await?)
 }
@@ -103,7 +87,10 @@ mod tests {
             ("y", "https://user:word@a.test:8443/files/y"),
             ("?page=2", "https://user:word@a.test:8443/files/x?page=2"),
         ] {
-            assert_eq!(redirect(&from.parse().unwrap(), location).unwrap().to_string(), expected);
+            assert_eq!(
+                resolve_location(&from.parse().unwrap(), location).unwrap().to_string(),
+                expected
+            );
         }
         assert_eq!(redacted(from), "https://a.test:8443/files/x");
     }

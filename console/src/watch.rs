@@ -140,19 +140,18 @@ impl Page {
             let is_wanted = |object: &Value| object["metadata"]["name"] == name;
             loop {
                 // A list has a revision from which a watch misses nothing. That of the object may have expired.
-                let found =
-                    match feed.http().get(&format!("{}limit={PAGE_ITEMS}", request.prefix)).await {
-                        Err(error) if error.status().is_some() => {
-                            // The user may be allowed to get the object, but not to list it.
-                            feed.set(match feed.http().get(&path).await {
-                                Err(error) if error.is_not_found() => None,
-                                result => Some(result?),
-                            });
-                            sleep(POLL_INTERVAL).await;
-                            continue;
-                        }
-                        result => result?,
-                    };
+                let found = match feed.http().get(&request.page("")).await {
+                    Err(error) if error.status().is_some() => {
+                        // The user may be allowed to get the object, but not to list it.
+                        feed.set(match feed.http().get(&path).await {
+                            Err(error) if error.is_not_found() => None,
+                            result => Some(result?),
+                        });
+                        sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    result => result?,
+                };
                 let mut object = list(&found["items"]).iter().find(|item| is_wanted(item)).cloned();
                 if let Some(Value::Object(fields)) = &mut object {
                     fields.insert("apiVersion".into(), api_version.as_str().into());
@@ -181,8 +180,8 @@ pub fn named(resource: &ApiResource, namespace: &str, name: &str) -> String {
 }
 
 struct Request {
-    /// The path with its query, ending in `?` or `&`.
-    prefix: String,
+    /// May have a query.
+    path: String,
     accept: &'static str,
 }
 
@@ -230,8 +229,14 @@ impl Identity {
 
 impl Request {
     fn new(path: &str, accept: &'static str) -> Self {
-        let separator = if path.contains('?') { '&' } else { '?' };
-        Request { prefix: format!("{path}{separator}"), accept }
+        Request { path: path.into(), accept }
+    }
+
+    /// The path of one page. `token` is empty for the first.
+    fn page(&self, token: &str) -> String {
+        let separator = if self.path.contains('?') { '&' } else { '?' };
+        let from = if token.is_empty() { "" } else { "&continue=" };
+        format!("{}{separator}limit={PAGE_ITEMS}{from}{}", self.path, escape(token))
     }
 
     /// Publishes the whole collection, and returns its revision. A table's first page is published ahead of the rest.
@@ -241,9 +246,7 @@ impl Request {
         project: &impl Fn(S) -> Option<T>,
     ) -> Result<String> {
         let fetch = async |token: &str| {
-            let from = if token.is_empty() { "" } else { "&continue=" };
-            let path = format!("{}limit={PAGE_ITEMS}{from}{}", self.prefix, escape(token));
-            feed.http().bytes(Method::GET, &path, self.accept, JSON, Vec::new()).await
+            feed.http().bytes(Method::GET, &self.page(token), self.accept, JSON, Vec::new()).await
         };
         let (mut objects, mut body) = (Objects::default(), fetch("").await?);
         loop {
@@ -277,8 +280,8 @@ impl Request {
         revision: String,
         on_event: impl Fn(&Value) -> Result<()>,
     ) -> Result<()> {
-        let path = &self.prefix[..self.prefix.len() - 1];
-        match feed.http().changes(path, self.accept, revision, |event| on_event(&event)).await {
+        match feed.http().changes(&self.path, self.accept, revision, |event| on_event(&event)).await
+        {
             Err(error) if error.status().is_some_and(|status| matches!(status.code, 403..=405)) => {
                 sleep(POLL_INTERVAL).await;
                 Ok(())

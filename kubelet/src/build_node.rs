@@ -60,8 +60,7 @@ impl Node for BuildNode {
         let mut registry =
             self.context.images.repository(reference, auth).map_err(|error| anyhow!(error.0))?;
         let content = registry.get_blob(&layer.digest).await.map_err(|error| anyhow!(error.0))?;
-        let written = store.write_blob(content, Some(layer), Map::new()).await;
-        written?;
+        store.write_blob(content, Some(layer), Map::new()).await?;
         Ok(())
     }
 

@@ -92,9 +92,7 @@ async fn register(context: &Context, socket: &Path) -> Result<()> {
         Err(Failure::Rejected(why)) => why.clone(),
     };
     let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error: error.clone() };
-    let notified =
-        await_response("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await;
-    notified?;
+    await_response("NotifyRegistrationStatus", plugin.notify_registration_status(status)).await?;
     // A rejected plugin is not retried: it fixes the problem itself and creates a new socket.
     match outcome {
         Ok(()) => tracing::info!(plugin = info.name, kind = info.r#type, "plugin registered"),
@@ -109,19 +107,14 @@ async fn register(context: &Context, socket: &Path) -> Result<()> {
 
 async fn install(context: &Context, socket: &Path, info: &PluginInfo) -> Result<(), Failure> {
     let endpoint = if info.endpoint.is_empty() { socket } else { Path::new(&info.endpoint) };
-    match Kind::parse(&info.r#type).map_err(|error| Failure::Rejected(format!("{error:#}")))? {
+    match Kind::parse(&info.r#type).map_err(Failure::rejected)? {
         Kind::Storage => csi::install(&context.csi, socket, endpoint, info).await,
-        Kind::Claims => context
-            .dra
-            .drivers
-            .register(socket, endpoint, info)
-            .map_err(|error| Failure::Rejected(format!("{error:#}"))),
+        Kind::Claims => {
+            context.dra.drivers.register(socket, endpoint, info).map_err(Failure::rejected)
+        }
         Kind::Devices => {
             let versions = &info.supported_versions;
-            context
-                .devices
-                .register(&info.name, versions, endpoint)
-                .map_err(|error| Failure::Rejected(format!("{error:#}")))
+            context.devices.register(&info.name, versions, endpoint).map_err(Failure::rejected)
         }
     }
 }

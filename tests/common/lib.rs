@@ -29,13 +29,16 @@ impl<T, E: std::fmt::Display> ErrorText for Result<T, E> {
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Polls for a condition that no event signals. [`run::eventually`] is the blocking form.
-pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn eventually(what: &str, condition: impl FnMut() -> bool) {
+    within(TEST_TIMEOUT, what, condition).await;
+}
+
+/// Like [`eventually`], with another timeout.
+pub async fn within(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(TEST_TIMEOUT, wait)
-        .await
-        .unwrap_or_else(|_| panic!("not in time: {what}"));
+    tokio::time::timeout(timeout, wait).await.unwrap_or_else(|_| panic!("not in time: {what}"));
 }

@@ -13,7 +13,7 @@ pub const TESTS: &[Test] = tests! {
 
 async fn filters(ctx: &TestContext<'_>) -> Result<()> {
     let mut talker = pod("logs");
-    let talk = "for i in 1 2 3; do echo $i; sleep 1; done; echo a longer last line; sleep 1000";
+    let talk = "for i in 1 2 3; do echo $i; done; echo a longer last line; sleep 1000";
     talker["spec"]["containers"][0]["command"] = json!(["/bin/sh", "-c", talk]);
     let pods = ctx.path("v1", "pods");
     ctx.rest().create(&pods, &talker).await?;

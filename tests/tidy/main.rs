@@ -359,14 +359,14 @@ fn string_errors_do_not_spread() {
     const LIMIT: usize = 348;
     let has_string_error = |arguments: &&str| {
         let mut depth = 1;
-        let end = arguments.replace("->", "  ").find(|c| {
+        let end = arguments.find(|c| {
             depth += i32::from(c == '<') - i32::from(c == '>');
             depth == 0
         });
         end.is_some_and(|end| arguments[..end].ends_with(", String"))
     };
     let count = |path: &PathBuf| {
-        let text = std::fs::read_to_string(path).unwrap();
+        let text = std::fs::read_to_string(path).unwrap().replace("->", "  ");
         let arguments = text.match_indices("Result<").map(|(at, start)| &text[at + start.len()..]);
         arguments.filter(has_string_error).count()
     };

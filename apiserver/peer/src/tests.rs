@@ -14,7 +14,7 @@ use rcgen::{
 };
 use rkube_proto::peer::{Hello, LinkReply, LinkRequest};
 use rkube_store::{Identity, Member, MemberInfo, Role, Transport};
-use rkube_testing::eventually;
+use rkube_testing::within;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ impl Node {
 
     /// Waits until there is a link to a peer.
     async fn linked(&self, peer: u64) {
-        eventually("the link sends", || self.metrics(peer).sending).await;
+        within(TEST_TIMEOUT, "the link sends", || self.metrics(peer).sending).await;
     }
 }
 

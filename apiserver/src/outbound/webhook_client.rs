@@ -19,6 +19,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
+use rkube_transport::Cause;
 use rkube_transport::proxy::{self, Proxy};
 use rkube_transport::tls::{self, Verifier};
 use rustls::ClientConfig;
@@ -369,9 +370,8 @@ pub fn tls_error_message(error: &std::io::Error) -> String {
     use rustls::CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForNameContext, UnknownIssuer,
     };
-    let cause = error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
-    let why = match cause {
-        Some(rustls::Error::InvalidCertificate(invalid)) => match invalid {
+    let why = match Cause::of(error) {
+        Some(Cause::Certificate(invalid)) => match invalid {
             // `BadSignature` occurs if another CA has the same name.
             UnknownIssuer | BadSignature => "certificate signed by unknown authority".into(),
             Expired | ExpiredContext { .. } => "certificate has expired or is not yet valid".into(),

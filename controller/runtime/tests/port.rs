@@ -9,10 +9,12 @@ use rkube_runtime::{
     client::{LEADER_TERM, instrument},
     leader::LeaseTimes,
 };
-use rkube_testing::eventually;
+use rkube_testing::within;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Requests = Arc<Mutex<Vec<(Method, String, Option<String>)>>>;
 
@@ -74,11 +76,11 @@ async fn kind_is_listed_once_and_watched_from_the_list_revision() {
     let caches = Caches::new(client(log.clone(), nodes));
     let (first, second) = (caches.store::<Node>(), caches.store::<Node>());
     first.wait_synced().await;
-    eventually("the cache is current", || {
+    within(WAIT_TIMEOUT, "the cache is current", || {
         label(&caches, "a").as_deref() == Some("new") && second.len() == 1
     })
     .await;
-    eventually("three requests", || log.lock().len() == 3).await;
+    within(WAIT_TIMEOUT, "three requests", || log.lock().len() == 3).await;
     let uris: Vec<String> = log.lock().iter().map(|(_, uri, _)| uri.clone()).collect();
     assert!(uris[1].contains("resourceVersion=10") && uris[1].contains("allowWatchBookmarks=true"));
     assert!(uris[2].contains("resourceVersion=12"), "{uris:?}");
@@ -90,7 +92,8 @@ async fn write_carries_the_term_and_updates_the_cache_immediately() {
     let (log, lost) = (Requests::default(), CancellationToken::new());
     let kube = client(log.clone(), nodes);
     let caches = Caches::new(kube.clone());
-    eventually("the cache is current", || label(&caches, "a").as_deref() == Some("new")).await;
+    within(WAIT_TIMEOUT, "the cache is current", || label(&caches, "a").as_deref() == Some("new"))
+        .await;
     let writer = instrument(kube, Metrics::default(), Some(7), lost.clone());
     let writer = Client::new(writer, caches.clone(), "me");
     let patch = || Patch::Merge(json!({"metadata": {"labels": {"l": "patched"}}}));
@@ -139,7 +142,7 @@ async fn lease_is_created_renewed_and_released() {
     );
     assert_eq!(term.number, 4);
     let writes = || log.lock().iter().filter(|(m, ..)| *m == Method::PATCH).count();
-    eventually("three writes", || writes() >= 3).await;
+    within(WAIT_TIMEOUT, "three writes", || writes() >= 3).await;
     assert!(!term.lost.is_cancelled());
     let before = writes();
     term.release().await;

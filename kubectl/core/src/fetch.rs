@@ -4,6 +4,7 @@ use http::{Request, Response, Uri, header::LOCATION};
 use http_body_util::{BodyExt, Limited};
 use kube::client::Body;
 use rkube_client::{Protocol, Route, chain};
+use rkube_transport::http::resolve_location;
 
 /// The same limit as upstream. GitHub release files need one or two redirects.
 const MAX_REDIRECTS: usize = 10;
@@ -15,7 +16,8 @@ pub async fn fetch(url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
         let response = get(&uri).await?;
         let status = response.status();
         if let Some(next) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
-            uri = resolve_redirect(&uri, next.to_str().map_err(|e| e.to_string())?)?;
+            let to = next.to_str().map_err(|e| e.to_string())?;
+            uri = resolve_location(&uri, to).map_err(|e| format!("redirected to {to:?}: {e}"))?;
             continue;
         }
         if !status.is_success() {
@@ -42,19 +44,6 @@ fn host(uri: &Uri) -> &str {
     uri.authority().map_or("", |authority| authority.as_str())
 }
 
-/// Resolves a redirect target: an absolute URL, or a path on the same server.
-fn resolve_redirect(from: &Uri, to: &str) -> Result<Uri, String> {
-    let scheme = from.scheme_str().unwrap_or("https");
-    let dir = from.path().rsplit_once('/').map_or("", |(dir, _)| dir);
-    let absolute = match to {
-        _ if to.contains("://") => to.to_owned(),
-        _ if to.starts_with("//") => format!("{scheme}:{to}"),
-        _ if to.starts_with('/') => format!("{scheme}://{}{to}", host(from)),
-        _ => format!("{scheme}://{}{dir}/{to}", host(from)),
-    };
-    absolute.parse().map_err(|e| format!("redirected to {to:?}: {e}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,8 +57,8 @@ mod tests {
             ("/c.yaml?d=2", "https://a:8443/c.yaml?d=2"),
             ("c.yaml", "https://a:8443/x/c.yaml"),
         ] {
-            assert_eq!(resolve_redirect(&from, to).unwrap().to_string(), expected);
+            assert_eq!(resolve_location(&from, to).unwrap().to_string(), expected);
         }
-        assert!(resolve_redirect(&from, "http://a b/").is_err());
+        assert!(resolve_location(&from, "http://a b/").is_err());
     }
 }

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use rkube_api::object::text;
 use rkube_kubectl_core::printers::tabwriter::{DESCRIBE, align};
-use rkube_kubectl_core::printers::text::{map_text, sorted_pairs};
+use rkube_kubectl_core::printers::text::sorted_pairs;
 use serde_json::Value;
 use std::fmt::Write;
 

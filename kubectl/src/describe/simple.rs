@@ -2,14 +2,15 @@
 
 use super::Page;
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::text::{map_text, or_none, plain, sorted_pairs};
+use rkube_kubectl_core::printers::table::labels_text;
+use rkube_kubectl_core::printers::text::{or_none, plain, sorted_pairs};
 use serde_json::Value;
 
 /// Describes a Service and its endpoints.
 pub fn service(page: &mut Page, service: &Value, slices: &[Value], events: Option<&[Value]>) {
     let spec = &service["spec"];
     page.header(service, true);
-    page.field(0, "Selector", map_text(&spec["selector"]));
+    page.field(0, "Selector", labels_text(&spec["selector"]));
     page.field(0, "Type", text(&spec["type"]));
     if spec["ipFamilyPolicy"].is_string() {
         page.field(0, "IP Family Policy", text(&spec["ipFamilyPolicy"]));

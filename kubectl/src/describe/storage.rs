@@ -3,7 +3,8 @@
 
 use super::{Page, date};
 use rkube_api::object::{list, number, text};
-use rkube_kubectl_core::printers::text::{map_text, or_none, plain, selector_text, sorted_pairs};
+use rkube_kubectl_core::printers::table::labels_text;
+use rkube_kubectl_core::printers::text::{or_none, plain, selector_text, sorted_pairs};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,9 +135,9 @@ pub fn storage_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
     let default =
         text(&metadata["annotations"]["storageclass.kubernetes.io/is-default-class"]) == "true";
     page.field(0, "IsDefaultClass", if default { "Yes" } else { "No" });
-    page.field(0, "Annotations", map_text(&metadata["annotations"]));
+    page.field(0, "Annotations", labels_text(&metadata["annotations"]));
     page.field(0, "Provisioner", text(&c["provisioner"]));
-    page.field(0, "Parameters", map_text(&c["parameters"]));
+    page.field(0, "Parameters", labels_text(&c["parameters"]));
     let expands = if c["allowVolumeExpansion"].is_null() {
         "<unset>"
     } else if c["allowVolumeExpansion"] == true {

@@ -3,6 +3,7 @@
 use super::deployment::conditions;
 use super::{Page, controller, date, pod};
 use rkube_api::object::{list, number, text};
+use rkube_kubectl_core::printers::table::labels_text;
 use rkube_kubectl_core::printers::text::{or_none, plain, selector_text};
 use serde_json::Value;
 
@@ -76,7 +77,7 @@ pub fn daemon_set(page: &mut Page, d: &Value, pods: &[Value], events: Option<&[V
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Selector", selector_text(&spec["selector"]));
-    page.field(0, "Node-Selector", super::map_text(&spec["template"]["spec"]["nodeSelector"]));
+    page.field(0, "Node-Selector", labels_text(&spec["template"]["spec"]["nodeSelector"]));
     page.labels("Labels", &metadata["labels"]);
     page.annotations("Annotations", &metadata["annotations"]);
     for (title, field) in [
@@ -248,7 +249,7 @@ pub fn replication_controller(
     let (metadata, spec, status) = (&rc["metadata"], &rc["spec"], &rc["status"]);
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
-    page.field(0, "Selector", super::map_text(&spec["selector"]));
+    page.field(0, "Selector", labels_text(&spec["selector"]));
     page.labels("Labels", &metadata["labels"]);
     page.annotations("Annotations", &metadata["annotations"]);
     page.field(

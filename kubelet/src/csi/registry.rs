@@ -15,6 +15,12 @@ pub enum Failure {
     Retryable(String),
 }
 
+impl Failure {
+    pub fn rejected(error: anyhow::Error) -> Self {
+        Self::Rejected(format!("{error:#}"))
+    }
+}
+
 /// Registers the driver at `endpoint`. It stays registered while its `socket` exists.
 pub async fn install(
     csi: &Csi,
@@ -22,14 +28,13 @@ pub async fn install(
     endpoint: &Path,
     info: &PluginInfo,
 ) -> Result<(), Failure> {
-    check(info).map_err(|error| Failure::Rejected(format!("{error:#}")))?;
+    check(info).map_err(Failure::rejected)?;
     let (driver, node) =
         Driver::connect(endpoint).await.map_err(|error| match error.is_unanswered() {
             true => Failure::Retryable(format!("{}: {error}", endpoint.display())),
             false => Failure::Rejected(error.to_string()),
         })?;
-    let node =
-        Info::of(&info.name, &node).map_err(|error| Failure::Rejected(format!("{error:#}")))?;
+    let node = Info::of(&info.name, &node).map_err(Failure::rejected)?;
     csi.announce(node).await.map_err(|error| match error {
         NodeError::Rejected(why) => Failure::Rejected(why),
         NodeError::Api(why) => Failure::Retryable(why),

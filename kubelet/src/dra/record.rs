@@ -60,7 +60,10 @@ impl Records {
     /// Another pod's checkpoint is unreadable. This lasts until that pod is prepared again or terminates.
     pub fn is_shared(&self, pod: &str, claim: &Claim) -> Result<bool> {
         for (other, claims) in self.pods.iter().filter(|(other, _)| *other != pod) {
-            let claims = claims.as_ref().map_err(|why| { anyhow!("the claim may be in use by pod {other}, whose checkpoint is unreadable: {why:#}")
+            let claims = claims.as_ref().map_err(|why| {
+                anyhow!(
+                    "the claim may be in use by pod {other}, whose checkpoint is unreadable: {why:#}"
+                )
             })?;
             if claims.iter().any(|held| held.uid == claim.uid) {
                 return Ok(true);

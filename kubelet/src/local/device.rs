@@ -137,8 +137,7 @@ pub fn attached(home: &Path) -> Option<PathBuf> {
 /// Detaches the volume's device.
 fn detach(home: &Path) -> Result<()> {
     let Some(device) = attached(home) else { return Ok(()) };
-    let detached = run("losetup", ["--detach".as_ref(), device.as_os_str()]);
-    detached?;
+    run("losetup", ["--detach".as_ref(), device.as_os_str()])?;
     Ok(())
 }
 

@@ -114,8 +114,7 @@ fn grow_offline(home: &Path) -> Result<()> {
         Ok(_) => Err(anyhow!("the volume can be expanded only when no pod uses it")),
         Err(_) => {
             let check = run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()]);
-            let grown = check.and_then(|_| run("resize2fs", [&image]));
-            grown?;
+            check.and_then(|_| run("resize2fs", [&image]))?;
             Ok(())
         }
     };

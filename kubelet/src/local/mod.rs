@@ -81,6 +81,12 @@ pub enum VolumeError {
     Failed(String),
 }
 
+impl VolumeError {
+    fn failed(error: anyhow::Error) -> Self {
+        Self::Failed(format!("{error:#}"))
+    }
+}
+
 /// A way to store a volume and enforce its size. `home` is the volume's directory.
 trait Backend: Send + Sync {
     /// Creates the empty volume.
@@ -159,9 +165,7 @@ impl Volumes {
     pub fn put_unlimited(&self, name: &str) -> Result<Volume, VolumeError> {
         check_name(name)?;
         let _changing = self.changing.lock();
-        let record = match Record::read(&self.dir.join(name))
-            .map_err(|error| VolumeError::Failed(format!("{error:#}")))?
-        {
+        let record = match Record::read(&self.dir.join(name)).map_err(VolumeError::failed)? {
             Some(record) => record,
             None => self.create_with(name, |temp_dir| {
                 let created = discard(temp_dir).and_then(|()| create_data_dir_as(temp_dir, 0o755));
@@ -181,23 +185,20 @@ impl Volumes {
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
         let bytes = bytes.max(MIN_VOLUME_BYTES);
-        let record =
-            match Record::read(&home).map_err(|error| VolumeError::Failed(format!("{error:#}")))? {
-                None => self.create(name, bytes, kinds)?,
-                Some(record) if !kinds.contains(&record.kept) => {
-                    let text = format!("volume {name} already exists with a different volumeMode");
-                    return Err(VolumeError::Invalid(text));
-                }
-                Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
-                Some(record) => self.grow(name, &record, bytes)?,
-            };
+        let record = match Record::read(&home).map_err(VolumeError::failed)? {
+            None => self.create(name, bytes, kinds)?,
+            Some(record) if !kinds.contains(&record.kept) => {
+                let text = format!("volume {name} already exists with a different volumeMode");
+                return Err(VolumeError::Invalid(text));
+            }
+            Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
+            Some(record) => self.grow(name, &record, bytes)?,
+        };
         self.describe(name, &record)
     }
 
     fn describe(&self, name: &str, record: &Record) -> Result<Volume, VolumeError> {
-        let path = self
-            .open_as(name, record)
-            .map_err(|error| VolumeError::Failed(format!("{error:#}")))?;
+        let path = self.open_as(name, record).map_err(VolumeError::failed)?;
         Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
     }
 
@@ -265,9 +266,7 @@ impl Volumes {
         })?;
         // An unreadable record must not prevent the removal.
         if let Ok(Some(record)) = Record::read(&home) {
-            self.backend(record.kept)
-                .forget(&home)
-                .map_err(|error| VolumeError::Failed(format!("{error:#}")))?;
+            self.backend(record.kept).forget(&home).map_err(VolumeError::failed)?;
         }
         let gone = self.dir.join(REMOVING_DIR);
         fs::create_dir_all(&gone).map_err(failed)?;

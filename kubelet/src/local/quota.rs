@@ -55,8 +55,7 @@ fn set_limit(home: &Path, bytes: u64) -> Result<()> {
             home.display()
         )
     })?;
-    let set = run("setquota", setquota_args(project(home), bytes, &disk));
-    set?;
+    run("setquota", setquota_args(project(home), bytes, &disk))?;
     Ok(())
 }
 

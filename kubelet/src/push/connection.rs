@@ -66,7 +66,7 @@ pub async fn send(
     tls: &Arc<ClientConfig>,
     mut request: Request<Content>,
 ) -> Result<Response<Content>, SendError> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect(&mut request, tls.clone())).await;
+    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect(&mut request, || tls.clone())).await;
     let stream = stream.unwrap_or_else(|_| Err("connection timed out".into()));
     let stream = stream.map_err(|error| match Cause::of(&*error) {
         Some(Cause::PlainPeer) => SendError::PlainHttp,

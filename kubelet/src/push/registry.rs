@@ -18,6 +18,7 @@ use rkube_api::images::{qualified, registry_and_path, repository};
 use rkube_api::uri::escape;
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor};
+use rkube_transport::http::resolve_location;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -336,14 +337,7 @@ fn location<B>(base: &Uri, response: &Response<B>) -> Result<Uri> {
     let header = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
     let target =
         header.ok_or_else(|| Error("the registry's response has no location".to_owned()))?;
-    let (scheme, authority) = (origin(base).0, base.authority().map_or("", |a| a.as_str()));
-    let directory = base.path().rsplit_once('/').map_or("", |(directory, _)| directory);
-    parse(&match target {
-        _ if target.starts_with("http://") || target.starts_with("https://") => target.to_owned(),
-        _ if target.starts_with("//") => format!("{scheme}:{target}"),
-        _ if target.starts_with('/') => format!("{scheme}://{authority}{target}"),
-        _ => format!("{scheme}://{authority}{directory}/{target}"),
-    })
+    resolve_location(base, target).map_err(invalid_url)
 }
 
 fn origin(url: &Uri) -> (&str, Option<&str>, u16) {
@@ -356,7 +350,11 @@ fn with_query(url: &Uri, query: &str) -> Result<Uri> {
 }
 
 fn parse(url: &str) -> Result<Uri> {
-    url.parse().map_err(|error| Error(format!("invalid registry URL: {error}")))
+    url.parse().map_err(invalid_url)
+}
+
+fn invalid_url(error: http::uri::InvalidUri) -> Error {
+    Error(format!("invalid registry URL: {error}"))
 }
 
 fn once(content: Bytes) -> Content {

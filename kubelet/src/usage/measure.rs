@@ -73,8 +73,7 @@ pub struct Traffic {
 pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
-    let stats = stats?;
-    let running = running?;
+    let (stats, running) = (stats?, running?);
     let (context, pods) = (Arc::clone(context), known.all());
     let look = move || collect_usage(&context, &pods, &stats, running);
     Ok(tokio::task::spawn_blocking(look).await?)

@@ -119,9 +119,13 @@ pub fn choose(ranges: &[IdRange], used: &BTreeSet<IdRange>, uid: &str) -> Result
     let digest = Sha256::digest(uid);
     let start = usize::from(u16::from_be_bytes([digest[0], digest[1]]));
     let mut candidates = ranges.iter().cycle().skip(start).take(ranges.len());
-    candidates.find(|range| !used.contains(range)).copied().with_context(|| format!("all {} ID ranges of this node are in use; give the user {OWNER} {IDS_PER_POD} subordinate IDs for each \
+    candidates.find(|range| !used.contains(range)).copied().with_context(|| {
+        format!(
+            "all {} ID ranges of this node are in use; give the user {OWNER} {IDS_PER_POD} subordinate IDs for each \
              pod in /etc/subuid and /etc/subgid",
-            ranges.len()))
+            ranges.len()
+        )
+    })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! is also the sandbox image.
 
 use crate::phase;
-use crate::support::{Api, TEST_TIMEOUT};
+use crate::support::{Api, eventually};
 use rkube_cri::{Containerd, Runtime};
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
@@ -32,15 +32,6 @@ fn sh(script: &str) -> String {
     let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
     assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
     String::from_utf8_lossy(&ended.stdout).trim().into()
-}
-
-async fn eventually(what: &str, is_so: impl Fn() -> bool) {
-    let wait = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, wait).await.expect(what);
 }
 
 impl Machine {

@@ -51,6 +51,9 @@ impl<'a> Cause<'a> {
                 _ => None,
             };
         }
+        if let Some(error) = error.downcast_ref() {
+            return Some(Cause::Proxy(error));
+        }
         match error.downcast_ref::<rustls::Error>() {
             Some(rustls::Error::InvalidCertificate(error)) => Some(Cause::Certificate(error)),
             Some(rustls::Error::InvalidMessage(_)) => Some(Cause::PlainPeer),
@@ -58,15 +61,13 @@ impl<'a> Cause<'a> {
             _ if error.downcast_ref().is_some_and(hyper::Error::is_timeout) => {
                 Some(Cause::PingTimeout)
             }
-            _ if error.source().is_some() || error.is::<ProxyError>() => {
-                error.downcast_ref().map(Cause::Proxy)
-            }
             // In TLS 1.3 an alert arrives after the handshake, and h2 keeps only the text of such an error.
-            _ => {
+            _ if error.source().is_none() => {
                 let text = error.to_string();
                 let is_meant = |alert: &_| text == rustls::Error::AlertReceived(*alert).to_string();
                 REJECTIONS.into_iter().find(is_meant).map(Cause::Rejected)
             }
+            _ => None,
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Single HTTP/1.1 connections, for the clients that need no pool.
 
 use crate::proxy::{self, Proxy, Stream};
-use http::Request;
 use http::header::HOST;
+use http::uri::InvalidUri;
+use http::{Request, Uri};
 use hyper::body::Body;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
@@ -14,13 +15,13 @@ use tokio_rustls::TlsConnector;
 use tower::BoxError;
 
 /// Connects to the server of a request's absolute URL, through the environment's proxy if there is one, and adapts
-/// the request to that connection. The caller adds a timeout.
+/// the request to that connection. `tls` is called only for HTTPS. The caller adds a timeout.
 ///
 /// # Errors
 /// If the server or the proxy cannot be reached, or TLS fails. [`crate::Cause`] tells these apart.
 pub async fn connect<B>(
     request: &mut Request<B>,
-    tls: Arc<ClientConfig>,
+    tls: impl FnOnce() -> Arc<ClientConfig>,
 ) -> Result<Stream, BoxError> {
     let url = request.uri().clone();
     let authority = url.authority().ok_or("the URL has no host")?;
@@ -37,7 +38,7 @@ pub async fn connect<B>(
         return Ok(stream);
     }
     let name = authority.host().trim_matches(['[', ']']).to_owned().try_into()?;
-    Ok(Stream::new(TlsConnector::from(tls).connect(name, stream).await?))
+    Ok(Stream::new(TlsConnector::from(tls()).connect(name, stream).await?))
 }
 
 /// Starts HTTP/1.1 with upgrades on a connection. The returned task drives it. It ends when the sender and the response
@@ -54,4 +55,23 @@ where
     // One stream type keeps hyper from being compiled again for each caller.
     let (sender, connection) = http1::handshake(TokioIo::new(Stream::new(stream))).await?;
     Ok((sender, tokio::spawn(connection.with_upgrades())))
+}
+
+/// The URL that a `Location` header means in the response for `from`. Only a relative one inherits the credentials.
+///
+/// # Errors
+/// If the result is not a valid URL.
+pub fn resolve_location(from: &Uri, location: &str) -> Result<Uri, InvalidUri> {
+    let scheme = from.scheme_str().unwrap_or_default();
+    let origin =
+        format!("{scheme}://{}", from.authority().map_or("", |authority| authority.as_str()));
+    let has_scheme = location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':'));
+    let url = match location.as_bytes() {
+        _ if has_scheme => location.to_owned(),
+        [b'/', b'/', ..] => format!("{scheme}:{location}"),
+        [b'/', ..] => format!("{origin}{location}"),
+        [b'?', ..] => format!("{origin}{}{location}", from.path()),
+        _ => format!("{origin}{}/{location}", from.path().rsplit_once('/').unwrap_or_default().0),
+    };
+    url.parse()
 }

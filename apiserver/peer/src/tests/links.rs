@@ -24,7 +24,10 @@ async fn frames_arrive_in_order_both_ways() {
     }
     let (sent, received) = (one.metrics(2), two.metrics(1));
     assert_eq!((sent.frames_sent, sent.frames_dropped), (u64::from(FRAMES), 0));
-    eventually("the link changes", || two.metrics(1).frames_received == u64::from(FRAMES)).await;
+    within(TEST_TIMEOUT, "the link changes", || {
+        two.metrics(1).frames_received == u64::from(FRAMES)
+    })
+    .await;
     assert_eq!(sent.bytes_sent, two.metrics(1).bytes_received);
     assert_eq!((sent.breaks, received.breaks), (0, 0));
 }
@@ -35,7 +38,7 @@ async fn frames_are_queued_until_the_first_link_is_up() {
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.send(2, "no such member yet");
     one.set_members(&[(2, &two.address)]);
-    eventually("the link changes", || one.peers.metrics().contains_key(&2)).await;
+    within(TEST_TIMEOUT, "the link changes", || one.peers.metrics().contains_key(&2)).await;
     loop {
         // Frames are dropped until the connection attempt has started.
         let dropped = one.metrics(2).frames_dropped;
@@ -151,11 +154,14 @@ async fn killed_member_is_reported_immediately_and_only_once() {
     });
     one.set_members(&[(2, &two.await.unwrap())]);
     one.linked(2).await;
-    eventually("the link changes", || one.metrics(2).receiving).await;
+    within(TEST_TIMEOUT, "the link changes", || one.metrics(2).receiving).await;
     // Drop all of the member's tasks and sockets, as if its process was killed.
     process.shutdown_background();
     assert_eq!(one.event().await, Event::Lost(2));
-    eventually("the link changes", || !one.metrics(2).sending && !one.metrics(2).receiving).await;
+    within(TEST_TIMEOUT, "the link changes", || {
+        !one.metrics(2).sending && !one.metrics(2).receiving
+    })
+    .await;
     one.send(2, "into the void");
     assert_eq!(one.metrics(2).breaks, 1, "both links broke for one reason");
     assert!(one.events.try_recv().is_err());
@@ -205,10 +211,10 @@ async fn unresponsive_member_is_detected() {
     }));
     one.set_members(&[(2, &through)]);
     one.linked(2).await;
-    eventually("the link changes", || two.metrics(1).receiving).await;
+    within(TEST_TIMEOUT, "the link changes", || two.metrics(1).receiving).await;
     silence.send(()).unwrap();
     assert_eq!(one.event().await, Event::Lost(2));
-    eventually("the link changes", || two.metrics(1).breaks == 1).await;
+    within(TEST_TIMEOUT, "the link changes", || two.metrics(1).breaks == 1).await;
 }
 
 #[tokio::test]
@@ -221,7 +227,7 @@ async fn address_change_reconnects_without_counting_a_break() {
     let _serving =
         AbortOnDropHandle::new(tokio::spawn(async move { peers.serve(elsewhere, stop).await }));
     one.set_members(&[(2, &moved)]);
-    eventually("the link changes", || one.metrics(2).links_made == 2).await;
+    within(TEST_TIMEOUT, "the link changes", || one.metrics(2).links_made == 2).await;
     one.send(2, "moved");
     assert_eq!(two.frame(1).await, "moved");
     assert_eq!((one.metrics(2).breaks, two.metrics(1).breaks), (0, 0));
@@ -234,7 +240,10 @@ async fn removed_member_is_disconnected() {
     one.set_members(&[(1, "")]);
     assert_eq!(two.event().await, Event::Lost(1));
     assert_eq!(two.event().await, Event::ReportedRemoved(1));
-    eventually("the link changes", || !one.metrics(2).sending && !one.metrics(2).receiving).await;
+    within(TEST_TIMEOUT, "the link changes", || {
+        !one.metrics(2).sending && !one.metrics(2).receiving
+    })
+    .await;
     assert_eq!(one.metrics(2).breaks, 0);
 }
 
@@ -252,7 +261,7 @@ async fn dropping_the_transport_closes_its_links() {
     let (mut one, two) = pair(&Ca::new()).await;
     drop(two.links);
     assert_eq!(one.event().await, Event::Lost(2));
-    eventually("the link changes", || !one.metrics(2).receiving).await;
+    within(TEST_TIMEOUT, "the link changes", || !one.metrics(2).receiving).await;
     assert!(one.metrics(2).sending, "the other direction stays");
 }
 

@@ -70,7 +70,7 @@ pub async fn proxy(
         reached.map_err(|why| unreachable(upgrades, &format!("{why:#}")))?;
     let request = outgoing(cx, &parts, upgrades, body)?;
     let sent = sender.send_request(request).await;
-    let reply = sent.map_err(|e| unreachable(upgrades, &with_cause(&e)))?;
+    let reply = sent.map_err(|e| unreachable(upgrades, &format!("{:#}", anyhow!(e))))?;
     if upgrades {
         return upgraded(api, on_upgrade, reply, sender);
     }
@@ -115,14 +115,6 @@ fn unreachable(upgrades: bool, why: &str) -> ApiError {
             let why = format!("error trying to reach service: {why}");
             ApiError::new(Reason::ServiceUnavailable, why)
         }
-    }
-}
-
-/// Formats a hyper error with its cause, without which it is uninformative.
-fn with_cause(error: &hyper::Error) -> String {
-    match std::error::Error::source(error) {
-        Some(cause) => format!("{error}: {cause}"),
-        None => error.to_string(),
     }
 }
 

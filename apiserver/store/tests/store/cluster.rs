@@ -9,9 +9,11 @@ use rkube_store::{
     Author, Bootstrap, Command, ENTRY_VERSION, GapReason, Identity, Member, MemberChange,
     MemberInfo, Outcome, Role, Scope, Selector, Stamp, Store, StoreConfig, StoreError, Transport,
 };
-use rkube_testing::eventually;
+use rkube_testing::within;
 use std::path::Path;
 use std::time::{Duration, Instant};
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Simulates the death of a member's process by dropping its connections.
 fn lose(net: &Net, id: u64, others: &[&Store]) {
@@ -34,7 +36,7 @@ async fn join(net: &Net, first: &Store, dir: &Path, name: &str, id: u64) -> Stor
     let store = Store::open(named(dir, name, bootstrap)).unwrap();
     net.connect(&store);
     let votes = |m: &Member| m.id == id && m.role == Role::Voter;
-    eventually("a voter", || store.members().iter().any(votes)).await;
+    within(WAIT_TIMEOUT, "a voter", || store.members().iter().any(votes)).await;
     store
 }
 
@@ -90,7 +92,7 @@ async fn new_leader_is_elected_when_the_leader_dies() {
     let message = alone.0.unwrap_err().to_string();
     assert!(message.contains('b') && message.contains('c'), "{message}");
     net.connect(&first);
-    eventually("a leader", || first.leader_contact() < Duration::from_secs(1)).await;
+    within(WAIT_TIMEOUT, "a leader", || first.leader_contact() < Duration::from_secs(1)).await;
     first.read_barrier().await.unwrap();
     assert!(first.view().get(&pod("x", "after")).is_some());
     first.shutdown().await.unwrap();
@@ -123,13 +125,14 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
         matches!(third.failed().await, StoreError::Failed(cause) if matches!(*cause, StoreError::Removed))
     );
     // The two remaining members apply the removal at different times.
-    eventually("the first knows", || first.was_removed(3) && first.members().len() == 2).await;
+    within(WAIT_TIMEOUT, "the first knows", || first.was_removed(3) && first.members().len() == 2)
+        .await;
     let again = MemberChange::Add { id: 3, info: MemberInfo::default() };
     assert!(matches!(first.change_members(again).await, Err(StoreError::Members(_))));
     // The leader can be removed too: it transfers its leadership first.
     let leader = first.identity().member_id;
     second.change_members(MemberChange::Remove(leader)).await.unwrap();
-    eventually("the old leader stops", || first.failure().is_some()).await;
+    within(WAIT_TIMEOUT, "the old leader stops", || first.failure().is_some()).await;
     apply(&second, put(&pod("x", "alone"), "1")).await;
     // A store reports its failure before it unlocks its directory.
     third.shutdown().await.unwrap_err();
@@ -160,7 +163,10 @@ async fn all_members_record_the_same_stamp_and_new_ones_report_the_snapshot() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
     let stores = three_voters(&net, dir.path()).await;
     let reads_stamps = |member: &Member| member.info.level == ENTRY_VERSION;
-    eventually("all levels", || stores.iter().all(|s| s.members().iter().all(reads_stamps))).await;
+    within(WAIT_TIMEOUT, "all levels", || {
+        stores.iter().all(|s| s.members().iter().all(reads_stamps))
+    })
+    .await;
     let stamp = Stamp::now(Author { user: "ada".into(), ..Author::default() });
     let command = Command { stamp: Some(stamp.clone().into()), ..put(&pod("x", "a"), "1") };
     apply(&stores[2], command).await;

@@ -17,11 +17,6 @@ pub fn or_none(text: &str) -> &str {
     if text.is_empty() { "<none>" } else { text }
 }
 
-/// Formats a map as `a=b,c=d`, or `<none>` if it is empty.
-pub fn map_text(map: &Value) -> String {
-    crate::printers::table::labels_text(map)
-}
-
 /// Formats a label selector: `a=b,c in (d,e)`.
 pub fn selector_text(selector: &Value) -> String {
     let mut terms: Vec<(String, String)> = sorted_pairs(&selector["matchLabels"])
