@@ -34,10 +34,14 @@ pub struct Undecodable {
 impl Undecodable {
     /// A stub object with only these fields, used to report the deletion.
     pub(crate) fn stub<K>(&self, decode: Decoder<K>) -> Option<K> {
+        decode(&self.stub_json()).ok()
+    }
+
+    fn stub_json(&self) -> String {
         let namespace = Some(&self.namespace).filter(|namespace| !namespace.is_empty());
         let metadata = json!({"namespace": namespace, "name": self.name, "uid": self.uid,
             "resourceVersion": self.resource_version});
-        decode(&json!({"metadata": metadata}).to_string()).ok()
+        json!({"metadata": metadata}).to_string()
     }
 }
 

@@ -22,8 +22,10 @@ use rkube_api::json_scan::Scanner;
 use rkube_api::typed::Decoder;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::from_str;
+use std::any::Any;
 use std::borrow::Cow;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -91,11 +93,14 @@ fn split_event(line: &str) -> serde_json::Result<(Cow<'_, str>, &str)> {
     kind.zip(object).ok_or_else(|| serde_json::Error::custom("watch event without type or object"))
 }
 
-/// The objects of a list.
-type Items<K> = Vec<Result<K, Box<Undecodable>>>;
+/// The decoded objects of one page. Their type is erased, so that the paging is compiled once and not for each kind.
+type Page = Box<dyn Any + Send>;
+
+/// Decodes the items of a page, given the kind that the list states for them.
+type DecodeItems = Arc<dyn Fn(&[&str], Option<&GroupVersionKind>) -> Page + Send + Sync>;
 
 /// Decodes one page of a list.
-fn decode_page<K>(decoder: Decoder<K>, resource: &str, text: &str) -> serde_json::Result<Items<K>> {
+fn decode_page(decode: &DecodeItems, text: &str) -> serde_json::Result<Page> {
     let (mut json, mut items) = (Scanner::new(text), Vec::new());
     let [mut api_version, mut kind] = [const { Cow::Borrowed("") }; 2];
     json.fields(|json, name| match &*name {
@@ -107,17 +112,16 @@ fn decode_page<K>(decoder: Decoder<K>, resource: &str, text: &str) -> serde_json
     })?;
     json.end()?;
     let kind = kind.strip_suffix("List").map(|kind| GroupVersionKind::new(&api_version, kind));
-    let decode = |item| decode::object(decoder, resource, item, kind.as_ref()).map_err(Box::new);
-    Ok(items.into_iter().map(decode).collect())
+    Ok(decode(&items, kind.as_ref()))
 }
 
 /// Waits for a page to be decoded, and returns the buffer that held its text.
-async fn append_page<K>(
-    task: AbortOnDropHandle<(serde_json::Result<Items<K>>, Vec<u8>)>,
-    all: &mut Items<K>,
+async fn append_page(
+    task: AbortOnDropHandle<(serde_json::Result<Page>, Vec<u8>)>,
+    pages: &mut Vec<Page>,
 ) -> kube::Result<Vec<u8>> {
-    let (items, buffer) = task.await.map_err(|error| kube::Error::Service(error.into()))?;
-    all.extend(items.map_err(SerdeError)?);
+    let (page, buffer) = task.await.map_err(|error| kube::Error::Service(error.into()))?;
+    pages.push(page.map_err(SerdeError)?);
     Ok(buffer)
 }
 
@@ -151,13 +155,41 @@ impl Collection {
         String::from_utf8(text).map_err(kube::Error::FromUtf8)
     }
 
-    /// Lists all objects. Each page but the last is decoded in a separate task, while the next ones are read.
+    /// Lists all objects.
     async fn list<K: Send + 'static>(
         self,
-        mut params: ListParams,
+        params: ListParams,
         decoder: Decoder<K>,
     ) -> kube::Result<List<K>> {
-        let (mut all, mut decoding, mut buffer) = (Vec::new(), VecDeque::new(), Vec::new());
+        let resource = self.resource().to_owned();
+        let decode: DecodeItems = Arc::new(move |items, kind| {
+            let (mut objects, mut skipped) = (Vec::with_capacity(items.len()), Skipped::default());
+            for item in items {
+                match decode::object(decoder, &resource, item, kind) {
+                    Ok(object) => objects.push(object),
+                    Err(object) => skipped.0.push(object),
+                }
+            }
+            Box::new((objects, skipped))
+        });
+        let (pages, revision) = self.pages(params, decode).await?;
+        let (mut items, mut skipped) = (Vec::new(), Skipped::default());
+        for page in pages {
+            let mut page = page.downcast::<(Vec<K>, Skipped)>().expect("the type of `decode`");
+            items.append(&mut page.0);
+            skipped.0.append(&mut page.1.0);
+        }
+        Ok((items, skipped, revision))
+    }
+
+    /// Reads all pages and the list's revision. Each page but the last is decoded in a separate task, while the next
+    /// ones are read.
+    async fn pages(
+        self,
+        mut params: ListParams,
+        decode: DecodeItems,
+    ) -> kube::Result<(Vec<Page>, String)> {
+        let (mut pages, mut decoding, mut buffer) = (Vec::new(), VecDeque::new(), Vec::new());
         let (last, revision) = loop {
             let text = self.page(&params, std::mem::take(&mut buffer)).await?;
             let metadata = Scanner::new(&text).enter("metadata").map(|mut json| json.decode());
@@ -167,26 +199,19 @@ impl Collection {
             if params.continue_token.is_none() {
                 break (text, resource_version.unwrap_or_default());
             }
-            let resource = self.resource().to_owned();
-            let task = async move { (decode_page(decoder, &resource, &text), text.into_bytes()) };
+            let decode = decode.clone();
+            let task = async move { (decode_page(&decode, &text), text.into_bytes()) };
             decoding.push_back(AbortOnDropHandle::new(tokio::spawn(task)));
             let is_full = decoding.len() > MAX_PAGES_DECODING;
             if let Some(oldest) = decoding.pop_front_if(|_| is_full) {
-                buffer = append_page(oldest, &mut all).await?;
+                buffer = append_page(oldest, &mut pages).await?;
             }
         };
         for page in decoding {
-            append_page(page, &mut all).await?;
+            append_page(page, &mut pages).await?;
         }
-        all.extend(decode_page(decoder, self.resource(), &last).map_err(SerdeError)?);
-        let (mut items, mut skipped) = (Vec::with_capacity(all.len()), Skipped::default());
-        for object in all {
-            match object {
-                Ok(object) => items.push(object),
-                Err(object) => skipped.0.push(*object),
-            }
-        }
-        Ok((items, skipped, revision))
+        pages.push(decode_page(&decode, &last).map_err(SerdeError)?);
+        Ok((pages, revision))
     }
 
     async fn watch(self, params: WatchParams, revision: String) -> kube::Result<Lines> {

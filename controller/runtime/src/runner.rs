@@ -5,7 +5,12 @@ use crate::{ClientError, Clock, Metrics, Plan, Reconcile, WorkQueue};
 use async_trait::async_trait;
 use futures::FutureExt;
 use std::{
-    error::Error, fmt::Debug, hash::Hash, panic::AssertUnwindSafe, sync::Arc, time::Instant,
+    error::Error,
+    fmt::Debug,
+    hash::Hash,
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 use tokio::task::JoinSet;
 use tracing::Instrument;
@@ -46,6 +51,46 @@ pub async fn run<C: Controller>(
     clock: Arc<dyn Clock>,
     metrics: Metrics,
 ) {
+    run_workers(controller, queue, workers, clock, metrics).await;
+}
+
+/// A [`Controller`] with all types but its key erased, so that controllers share the code of their workers.
+#[async_trait]
+trait AnyController<Key>: Send + Sync {
+    fn name(&self) -> &'static str;
+
+    /// Reconciles a key, and returns when to check it again.
+    async fn reconcile(&self, key: &Key, clock: &dyn Clock) -> Result<Option<Duration>, ActError>;
+}
+
+#[async_trait]
+impl<C: Controller> AnyController<C::Key> for C {
+    fn name(&self) -> &'static str {
+        Controller::name(self)
+    }
+
+    async fn reconcile(
+        &self,
+        key: &C::Key,
+        clock: &dyn Clock,
+    ) -> Result<Option<Duration>, ActError> {
+        let Some(view) = self.view(key) else { return Ok(None) };
+        let Plan { actions, recheck_after } = self.reconciler().reconcile(&view, clock.now());
+        for action in actions {
+            log_action(&action);
+            self.act(key, &view, action).await?;
+        }
+        Ok(recheck_after)
+    }
+}
+
+async fn run_workers<Key: Clone + Eq + Hash + Debug + Send + Sync + 'static>(
+    controller: Arc<dyn AnyController<Key>>,
+    queue: WorkQueue<Key>,
+    workers: usize,
+    clock: Arc<dyn Clock>,
+    metrics: Metrics,
+) {
     let mut tasks = JoinSet::new();
     for _ in 0..workers {
         let (controller, queue) = (controller.clone(), queue.clone());
@@ -64,16 +109,16 @@ pub async fn run<C: Controller>(
 }
 
 /// Takes one key and reconciles it. A panic counts as a failure of that key alone.
-async fn work<C: Controller>(
-    controller: &C,
-    queue: &WorkQueue<C::Key>,
+async fn work<Key: Clone + Eq + Hash + Debug + Send + Sync + 'static>(
+    controller: &dyn AnyController<Key>,
+    queue: &WorkQueue<Key>,
     clock: &dyn Clock,
     metrics: &Metrics,
 ) {
     let key = queue.take().await;
     let start = Instant::now();
     let span = tracing::debug_span!("reconcile", controller = controller.name(), ?key);
-    let work = reconcile(controller, &key, clock).instrument(span);
+    let work = controller.reconcile(&key, clock).instrument(span);
     let done = AssertUnwindSafe(work).catch_unwind().await;
     let result = match done {
         Ok(Ok(recheck_after)) => {
@@ -97,27 +142,11 @@ async fn work<C: Controller>(
     metrics.reconciled(controller.name(), result);
 }
 
-async fn reconcile<C: Controller>(
-    controller: &C,
-    key: &C::Key,
-    clock: &dyn Clock,
-) -> Result<Option<std::time::Duration>, ActError> {
-    let Some(view) = controller.view(key) else { return Ok(None) };
-    let Plan { actions, recheck_after } = controller.reconciler().reconcile(&view, clock.now());
-    for action in actions {
-        tracing::debug!(action = %Truncated(&action), "acting");
-        controller.act(key, &view, action).await?;
-    }
-    Ok(recheck_after)
-}
-
-/// Displays only the beginning of an action; whole objects would flood the log.
-struct Truncated<'a>(&'a dyn Debug);
-
-impl std::fmt::Display for Truncated<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let text = format!("{:?}", self.0);
-        f.write_str(text.get(..160).unwrap_or(&text))
+/// Logs only the beginning of an action; whole objects would flood the log.
+fn log_action(action: &dyn Debug) {
+    if tracing::enabled!(tracing::Level::DEBUG) {
+        let text = format!("{action:?}");
+        tracing::debug!(action = %text.get(..160).unwrap_or(&text), "acting");
     }
 }
 
@@ -127,7 +156,7 @@ fn report(
     controller: &str,
     key: &dyn Debug,
     error: &(dyn Error + Send + Sync + 'static),
-    again_after: std::time::Duration,
+    again_after: Duration,
 ) {
     let is_routine = |e: &ClientError| {
         let lost_race = e.is_conflict() || e.is_not_found() || e.is_already_exists();
@@ -146,7 +175,6 @@ mod tests {
     use crate::SystemClock;
     use jiff::Timestamp;
     use parking_lot::Mutex;
-    use std::time::Duration;
 
     struct Reconciler;
 

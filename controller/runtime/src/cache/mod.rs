@@ -16,6 +16,7 @@ pub use subscription::{Delta, Subscription};
 pub(crate) use trimmed::Trimmed;
 
 use crate::list_watch::ListWatch;
+use futures::{FutureExt, future::BoxFuture};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Api, api::ApiResource};
 use parking_lot::Mutex;
@@ -234,22 +235,26 @@ impl Caches {
     ) where
         K: Stored + kube::Resource + DeserializeOwned + Debug,
     {
-        let (tasks, store) = (self.shared.tasks.clone(), CloseOnDrop(store.clone()));
+        let store = CloseOnDrop(store.clone());
+        let name = format!("cache of {resource}");
         let (fields, resource) = (field_selector.to_owned(), resource.to_owned());
-        tokio::spawn(async move {
-            let store = &store;
-            let feed = || async {
-                let objects = ListWatch::decoding(api.clone(), Trimmed::read).fields(&fields);
-                match watch::feed(store.0.clone(), objects, &resource).await {}
-            };
-            let name = format!("cache of {resource}");
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = tasks.supervise(&name, feed) => {}
-            }
-        });
+        let feed = move || {
+            let objects = ListWatch::decoding(api.clone(), Trimmed::read).fields(&fields);
+            let (store, resource) = (store.0.clone(), resource.clone());
+            async move { match watch::feed(store, objects, &resource).await {} }.boxed()
+        };
+        self.supervise(name, Box::new(feed), stop);
+    }
+
+    /// Runs `feed` in a task until `stop` is cancelled. It is not generic, so that all kinds share the task's code.
+    fn supervise(&self, name: String, feed: Feed, stop: CancellationToken) {
+        let tasks = self.shared.tasks.clone();
+        tokio::spawn(async move { stop.run_until_cancelled(tasks.supervise(&name, feed)).await });
     }
 }
+
+/// Starts or restarts the watch of one store.
+type Feed = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Closes a store when its watch ends, also if the runtime shuts down and drops the watch's task.
 struct CloseOnDrop<K: Stored>(Store<K>);

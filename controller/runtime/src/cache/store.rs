@@ -162,6 +162,10 @@ impl<K: Stored> Store<K> {
     /// Calls `handler` for every existing object and then for every change, in order, until it returns false. It runs
     /// on the watch's task: it must be quick, and it may read any store but must not add handlers.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) -> bool + Send + Sync + 'static) {
+        self.add_handler(Box::new(handler));
+    }
+
+    fn add_handler(&self, handler: Handler<K>) {
         let handlers = self.shared.handlers.read();
         // No writer can be waiting for the state, because each one locks the handlers first. So the handler can read.
         let state = self.shared.state.read();
@@ -174,7 +178,7 @@ impl<K: Stored> Store<K> {
                 return;
             }
         }
-        handlers.lock().push(Box::new(handler));
+        handlers.lock().push(handler);
     }
 
     /// Stores an object from a watch event or write response, unless a newer version is stored.
