@@ -238,7 +238,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A namespace that is deleted on drop.
+/// A namespace that is deleted on drop. If its test has failed, the state of its pods is printed first.
 pub struct Namespace<'a> {
     cluster: &'a Cluster,
     pub name: String,
@@ -246,6 +246,13 @@ pub struct Namespace<'a> {
 
 impl Drop for Namespace<'_> {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            for command in [&["get", "events"][..], &["get", "pods", "--output=wide"], &["why"]] {
+                let output =
+                    self.cluster.rkubectl(&[command, &["--namespace", &self.name]].concat());
+                eprint!("{}{}", output.stdout, output.stderr);
+            }
+        }
         self.cluster.rkubectl(&["delete", "namespace", &self.name, "--wait=false"]);
     }
 }
