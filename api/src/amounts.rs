@@ -35,3 +35,20 @@ pub fn sum(all: impl Iterator<Item = Amounts>) -> Amounts {
     }
     sum.unwrap_or_default()
 }
+
+/// The largest binary unit that `bytes` reaches: its prefix, such as `Gi`, and its size. `None` below 1 KiB.
+pub fn binary_unit(bytes: i64) -> Option<(&'static str, i64)> {
+    let units =
+        ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"].into_iter().zip((1..=6).map(|n| 1 << (10 * n)));
+    units.take_while(|(_, size)| bytes >= *size).last()
+}
+
+/// `bytes` in its [`binary_unit`], rounded down to one decimal: `("3.2", "Gi")`.
+pub fn in_binary_unit(bytes: i64) -> Option<(String, &'static str)> {
+    let (prefix, size) = binary_unit(bytes)?;
+    let tenths = i128::from(bytes) * 10 / i128::from(size);
+    match (tenths / 10, tenths % 10) {
+        (whole, 0) => Some((whole.to_string(), prefix)),
+        (whole, tenth) => Some((format!("{whole}.{tenth}"), prefix)),
+    }
+}

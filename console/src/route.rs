@@ -86,7 +86,7 @@ pub fn namespace_segment(namespace: &str) -> &str {
 
 /// Whether a name stays one segment of an API path after the server has decoded it.
 pub fn is_path_segment(name: &str) -> bool {
-    !matches!(name, "" | "." | "..") && !name.contains(['/', '%'])
+    !name.is_empty() && rkube_api::registry::path_segment_errors(name).is_empty()
 }
 
 /// Later parameters replace earlier ones.

@@ -212,9 +212,8 @@ pub fn cpu_text(millicores: i64) -> String {
 
 /// Formats bytes: `48 MiB`, `1.5 GiB`.
 pub fn memory_text(bytes: i64) -> String {
-    let units = [("TiB", 1_i64 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
-    match units.into_iter().find(|(_, size)| bytes >= *size) {
-        Some((unit, size)) => format!("{} {unit}", rounded(bytes as f64 / size as f64)),
+    match rkube_api::amounts::binary_unit(bytes) {
+        Some((prefix, size)) => format!("{} {prefix}B", rounded(bytes as f64 / size as f64)),
         None if bytes == 0 => "0".into(),
         None => format!("{bytes} B"),
     }

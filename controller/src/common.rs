@@ -48,7 +48,7 @@ pub fn controlled_by(owner: &ObjectMeta, api_version: &str, kind: &str) -> Owner
 
 /// Truncates to whole seconds, the precision of API timestamps.
 pub fn seconds(at: Timestamp) -> Time {
-    Time(Timestamp::from_second(at.as_second()).unwrap_or(at))
+    Time(rkube_runtime::clock::whole_seconds(at))
 }
 
 /// Converts seconds from a spec to a duration.

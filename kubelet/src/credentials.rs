@@ -5,9 +5,6 @@
 //! exact hosts before patterns.
 
 use anyhow::{Context as _, Result, bail};
-use base64::Engine;
-use base64::alphabet::STANDARD;
-use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use k8s_openapi::api::core::v1::Secret;
 use rkube_api::images;
 use rkube_cri::config::AuthConfig;
@@ -18,10 +15,6 @@ use std::collections::BTreeMap;
 const DOCKER_HUB: &str = "docker.io";
 /// Older names of the same registry; `docker login` still writes the first.
 const DOCKER_HUB_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
-const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
 
 /// A registry, or a path prefix within one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,10 +143,8 @@ fn image_location(image: &str) -> RegistryLocation {
 fn auth_of(entry: Entry) -> Result<AuthConfig> {
     let Entry { mut username, mut password, auth, identity_token } = entry;
     if !auth.trim().is_empty() {
-        let decoded = BASE64.decode(auth.trim()).ok().and_then(|text| String::from_utf8(text).ok());
-        let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
-        let (user, secret) = pair.context("expected base64-encoded USER:PASSWORD")?;
-        (username, password) = (user.to_owned(), secret.to_owned());
+        (username, password) =
+            images::decode_auth(&auth).context("expected base64-encoded USER:PASSWORD")?;
     }
     Ok(AuthConfig { username, password, identity_token, ..AuthConfig::default() })
 }

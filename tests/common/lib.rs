@@ -1,6 +1,7 @@
 //! Code that several test suites share.
 
 pub mod browser;
+pub mod ca;
 pub mod cluster;
 pub mod console;
 pub mod gateway;

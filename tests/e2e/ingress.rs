@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use rkube_process::host::address_towards;
+use rkube_testing::ca::TestCa;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
@@ -189,22 +190,17 @@ fn until_closed(nodes: &[String]) {
     });
 }
 
-/// A test CA that issues certificates.
+/// A CA with its certificate in a file.
 pub struct Authority {
     file: tempfile::NamedTempFile,
-    issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
+    ca: TestCa,
 }
 
 impl Authority {
     pub fn new() -> Self {
-        let mut params = rcgen::CertificateParams::new(Vec::new()).expect("no names");
-        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        params.distinguished_name.push(rcgen::DnType::CommonName, "test authority");
-        let key = rkube_apiserver::pki::private_key::generate().expect("a key");
-        let certificate = params.self_signed(&key).expect("a certificate");
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        std::fs::write(file.path(), certificate.pem()).expect("a file");
-        Authority { file, issuer: rcgen::Issuer::new(params, key) }
+        let (ca, file) = (TestCa::default(), tempfile::NamedTempFile::new().expect("a file"));
+        std::fs::write(file.path(), ca.certificate().pem()).expect("a file");
+        Authority { file, ca }
     }
 
     pub fn path(&self) -> &str {
@@ -213,9 +209,7 @@ impl Authority {
 
     /// Issues a certificate for a host and stores it in a Secret.
     pub fn certify(&self, cluster: &Cluster, ns: &str, secret: &str, host: &str) {
-        let params = rcgen::CertificateParams::new(vec![host.to_owned()]).expect("a name");
-        let key = rkube_apiserver::pki::private_key::generate().expect("a key");
-        let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
+        let (certificate, key) = self.ca.issue("test", host, &[host.to_owned()]);
         let secret = serde_json::json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"namespace": ns, "name": secret},

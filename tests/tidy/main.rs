@@ -116,7 +116,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "rkube-admin",
             "rkube-api",
-            "rkube-apiserver",
             "rkube-doctor",
             "rkube-kubelet",
             "rkube-node",

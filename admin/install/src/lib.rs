@@ -11,10 +11,10 @@ use anyhow::{Context, Result, bail, ensure};
 use args::{CleanupArgs, InstallArgs, Role};
 use rkube_admin::args::DataDir;
 use rkube_admin::{client, member, token};
-use rkube_apiserver::pki::write_file;
 use rkube_doctor::{Nodes, Setup};
 use rkube_node::NodeArgs;
 use rkube_process::dir;
+use rkube_process::file::{self, PRIVATE, PUBLIC};
 use serde_json::json;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -76,9 +76,9 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     if !args.flags.is_empty() || !file.exists() {
         dir::make_private(Path::new(CONFIG_DIR))?;
         if let Ok(before) = std::fs::read(file) {
-            write_file(&file.with_extension("yaml.old"), &before, true)?;
+            write_file(&file.with_extension("yaml.old"), &before, PRIVATE)?;
         }
-        write_file(file, service.config.as_bytes(), true)?;
+        write_file(file, service.config.as_bytes(), PRIVATE)?;
     }
     service.start(true).await?;
     match &service.server {
@@ -220,7 +220,7 @@ impl Service {
         let command = format!("{} {role} --config {CONFIG_FILE}", programs::install()?.display());
         let unit = Path::new(UNIT_FILE);
         unit.parent().map(std::fs::create_dir_all).transpose()?;
-        write_file(unit, systemd::unit(&command).as_bytes(), false)?;
+        write_file(unit, systemd::unit(&command).as_bytes(), PUBLIC)?;
         if !systemd::is_running() {
             println!(
                 "This machine has no systemd. Configure its init system to keep this command running, and \
@@ -292,4 +292,8 @@ async fn print_join_commands(kubeconfig: &Path, port: u16) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn write_file(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+    file::update(path, content, mode).with_context(|| format!("failed to write {}", path.display()))
 }

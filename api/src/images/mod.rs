@@ -23,6 +23,7 @@ pub use name::{
 };
 
 use crate::uri::escape;
+use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -95,4 +96,11 @@ pub fn is_blob_path(path: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// The user and the password in the `auth` field of a Docker configuration, which is base64 with or without padding.
+pub fn decode_auth(auth: &str) -> Option<(String, String)> {
+    let bytes = STANDARD_NO_PAD.decode(auth.trim().trim_end_matches('=')).ok()?;
+    let (user, password) = str::from_utf8(&bytes).ok()?.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
 }

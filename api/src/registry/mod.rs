@@ -66,6 +66,7 @@ mod workload;
 pub use age::human_duration;
 pub use index::{bump_generation, index_terms};
 pub use kind::{Column, Conversion, Kind, Strategy, Subresource, Target};
+pub use names::path_segment as path_segment_errors;
 pub use priority_class::SYSTEM_PRIORITY_CLASSES;
 
 use std::cmp::Reverse;

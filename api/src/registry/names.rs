@@ -75,8 +75,8 @@ pub(super) fn wildcard_subdomain(text: &str) -> Vec<String> {
     wrong
 }
 
-/// A valid URL path segment, as required for RBAC names.
-pub(super) fn path_segment(text: &str) -> Vec<String> {
+/// The reasons why a name cannot be a URL path segment, as RBAC names must be.
+pub fn path_segment(text: &str) -> Vec<String> {
     if matches!(text, "." | "..") {
         return vec![format!("may not be '{text}'")];
     }

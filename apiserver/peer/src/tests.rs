@@ -8,13 +8,9 @@ use crate::dial::{Connection, connect};
 use crate::{Inbox, Links, PeerConfig, PeerStatus, PeerTls, Peers, Rejection, peer_name};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    PKCS_ECDSA_P256_SHA256,
-};
 use rkube_proto::peer::{Hello, LinkReply, LinkRequest};
 use rkube_store::{Identity, Member, MemberInfo, Role, Transport};
-use rkube_testing::within;
+use rkube_testing::{ca::TestCa, within};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,19 +29,13 @@ fn member(member_id: u64) -> Identity {
     Identity { cluster_id: CLUSTER_ID, member_id }
 }
 
-/// A certificate authority.
-struct Ca {
-    certificate: CertificateDer<'static>,
-    issuer: Issuer<'static, KeyPair>,
-}
+/// The CA of a cluster.
+#[derive(Default)]
+struct Ca(TestCa);
 
 impl Ca {
-    fn new() -> Self {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = params.self_signed(&key).unwrap().der().clone();
-        Ca { certificate, issuer: Issuer::new(params, key) }
+    fn certificate(&self) -> &CertificateDer<'static> {
+        self.0.certificate().der()
     }
 
     fn pair(
@@ -53,19 +43,14 @@ impl Ca {
         common_name: &str,
         sans: &[String],
     ) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        let mut params = CertificateParams::new(sans).unwrap();
-        params.distinguished_name.push(DnType::CommonName, common_name);
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        let (certificate, key) = self.0.issue("test", common_name, sans);
         (certificate.der().clone(), PrivateKeyDer::try_from(key.serialize_der()).unwrap())
     }
 
     /// A TLS configuration whose certificate has these names.
     fn named(&self, common_name: &str, sans: &[String]) -> PeerTls {
         let (certificate, key) = self.pair(common_name, sans);
-        PeerTls::new(&self.certificate, vec![certificate], key).unwrap()
+        PeerTls::new(self.certificate(), vec![certificate], key).unwrap()
     }
 
     fn member(&self, identity: Identity) -> PeerTls {

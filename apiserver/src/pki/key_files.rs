@@ -73,20 +73,9 @@ pub fn read_file(path: &Path) -> Result<Option<String>, PkiError> {
     }
 }
 
-fn is_written(path: &Path, bytes: &[u8], secret: bool) -> bool {
-    use std::os::unix::fs::PermissionsExt;
-    let open_to_others = |m: std::fs::Metadata| m.permissions().mode() & 0o077 != 0;
-    let fits = std::fs::metadata(path).is_ok_and(|m| !(secret && open_to_others(m)));
-    fits && std::fs::read(path).is_ok_and(|existing| existing == bytes)
-}
-
-/// Writes a file atomically. A secret is readable only by its owner. A file that already has the right content and mode
-/// is not rewritten, so that a restart needs no free disk space.
+/// Writes a file atomically, unless it is up to date. A secret is readable only by its owner.
 pub fn write_file(path: &Path, bytes: &[u8], secret: bool) -> Result<(), PkiError> {
-    if is_written(path, bytes, secret) {
-        return Ok(());
-    }
-    file::write(path, bytes, if secret { file::PRIVATE } else { file::PUBLIC })
+    file::update(path, bytes, if secret { file::PRIVATE } else { file::PUBLIC })
         .map_err(|source| PkiError::File { action: "failed to write", path: path.into(), source })
 }
 

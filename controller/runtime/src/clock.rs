@@ -46,3 +46,8 @@ impl Clock for ManualClock {
         *self.0.lock()
     }
 }
+
+/// Truncates a time to the second, which is the precision of `metav1.Time`.
+pub fn whole_seconds(at: Timestamp) -> Timestamp {
+    Timestamp::from_second(at.as_second()).unwrap_or(at)
+}

@@ -3,6 +3,7 @@
 //!
 //! [`Correlator`] decides without I/O; a [`Recorder`] sends occurrences to one writer task.
 
+use crate::clock::whole_seconds;
 use crate::{Cached, Caches, Client, Metrics, ObjectKey};
 use futures::FutureExt;
 use jiff::{SignedDuration, Timestamp};
@@ -366,8 +367,8 @@ fn event(
         reason: Some(o.reason.clone()),
         message: Some(message),
         count: Some(known.count),
-        first_timestamp: Some(Time(seconds(known.first))),
-        last_timestamp: Some(Time(seconds(known.last))),
+        first_timestamp: Some(Time(whole_seconds(known.first))),
+        last_timestamp: Some(Time(whole_seconds(known.last))),
         source: Some(EventSource {
             component: Some(component.into()),
             host: (!host.is_empty()).then(|| host.into()),
@@ -376,11 +377,6 @@ fn event(
         reporting_instance: Some(host.into()),
         ..Default::default()
     }
-}
-
-/// Truncates to whole seconds, the precision of API timestamps.
-pub(crate) fn seconds(at: Timestamp) -> Timestamp {
-    Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
 
 #[cfg(test)]

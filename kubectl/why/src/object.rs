@@ -138,12 +138,8 @@ pub fn amount(resource: &str, milli: i64) -> String {
     }
     let whole = milli / 1000;
     let is_bytes = ["memory", "storage", "hugepages-"].iter().any(|word| resource.contains(word));
-    let units = [("Ti", 1_i64 << 40), ("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)];
-    match units.into_iter().find(|(_, size)| is_bytes && whole >= *size) {
-        Some((unit, size)) => match whole.saturating_mul(10) / size {
-            tenths if tenths % 10 == 0 => format!("{}{unit}", tenths / 10),
-            tenths => format!("{}.{}{unit}", tenths / 10, tenths % 10),
-        },
+    match rkube_api::amounts::in_binary_unit(whole).filter(|_| is_bytes) {
+        Some((number, prefix)) => format!("{number}{prefix}"),
         None => whole.to_string(),
     }
 }

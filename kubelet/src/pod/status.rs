@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use rkube_cri::{self as cri, ContainerState as Cri};
+use rkube_runtime::clock::whole_seconds;
 use std::collections::BTreeMap;
 
 /// The node information in every pod status.
@@ -62,7 +63,7 @@ pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
         pod_ip: ips.first().cloned(),
         pod_ips: (!ips.is_empty()).then(|| ips.into_iter().map(|ip| PodIP { ip }).collect()),
         start_time: Some(
-            before.and_then(|s| s.start_time.clone()).unwrap_or(Time(seconds(state.since))),
+            before.and_then(|s| s.start_time.clone()).unwrap_or(Time(whole_seconds(state.since))),
         ),
         container_statuses: (!main.is_empty()).then_some(main),
         init_container_statuses: (!init.is_empty()).then_some(init),
@@ -143,10 +144,6 @@ pub fn active_deadline(state: &State) -> Option<Timestamp> {
     let limit = state.pod.spec.as_ref()?.active_deadline_seconds?;
     let started = state.pod.status.as_ref().and_then(|s| s.start_time.as_ref());
     Some(after(started.map_or(state.since, |t| t.0), limit))
-}
-
-fn seconds(at: Timestamp) -> Timestamp {
-    Timestamp::from_second(at.as_second()).unwrap_or(at)
 }
 
 fn spec_of(state: &State) -> Option<&PodSpec> {
@@ -315,7 +312,7 @@ fn condition(state: &State, name: &str, value: ConditionResult, now: Timestamp) 
         status: status.to_owned(),
         reason,
         message,
-        last_transition_time: Some(since.unwrap_or(Time(seconds(now)))),
+        last_transition_time: Some(since.unwrap_or(Time(whole_seconds(now)))),
         observed_generation: state.pod.metadata.generation,
         ..PodCondition::default()
     }
@@ -529,7 +526,8 @@ fn wait(reason: &str, message: &str) -> ContainerState {
 }
 
 fn shown(container: &cri::Container) -> ContainerState {
-    let at = |nanoseconds| Some(Time(seconds(time(nanoseconds).unwrap_or(Timestamp::UNIX_EPOCH))));
+    let at =
+        |nanoseconds| Some(Time(whole_seconds(time(nanoseconds).unwrap_or(Timestamp::UNIX_EPOCH))));
     if may_run(container) {
         return ContainerState {
             running: Some(ContainerStateRunning { started_at: at(container.started_at) }),

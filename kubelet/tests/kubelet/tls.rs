@@ -1,13 +1,10 @@
 //! Tests of the kubelet's server: authentication, authorization, metrics and logs.
 
 use crate::support::{Api, node_dir, with_own_mounts};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    PKCS_ECDSA_P256_SHA256,
-};
 use rkube_cri::FakeRuntime;
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
+use rkube_testing::ca::TestCa;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::json;
@@ -18,56 +15,37 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-pub struct Pki {
-    ca: String,
-    issuer: Issuer<'static, KeyPair>,
+/// A certificate and its key, for the loopback address and a user in the group `organization`.
+pub fn issue(ca: &TestCa, organization: &str) -> (String, String) {
+    let (certificate, key) = ca.issue(organization, "user", &["127.0.0.1".to_owned()]);
+    (certificate.pem(), key.serialize_pem())
 }
 
-impl Pki {
-    pub fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "test-ca");
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        let ca = params.self_signed(&key).unwrap().pem();
-        Self { ca, issuer: Issuer::new(params, key) }
-    }
-
-    pub fn issue(&self, organization: &str) -> (String, String) {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::OrganizationName, organization);
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-        (params.signed_by(&key, &self.issuer).unwrap().pem(), key.serialize_pem())
-    }
-}
-
-async fn get(port: u16, pki: &Pki, client: Option<(String, String)>, path: &str) -> String {
-    get_with(port, pki, client, path, "nobody").await
+async fn get(port: u16, ca: &TestCa, client: Option<(String, String)>, path: &str) -> String {
+    get_with(port, ca, client, path, "nobody").await
 }
 
 async fn get_with(
     port: u16,
-    pki: &Pki,
+    ca: &TestCa,
     client: Option<(String, String)>,
     path: &str,
     token: &str,
 ) -> String {
     let request = format!("GET {path} HTTP/1.1\r\nauthorization: Bearer {token}\r\n");
-    send_request(port, pki, client, &request, "").await
+    send_request(port, ca, client, &request, "").await
 }
 
 /// Sends a request that starts with `head`.
 pub async fn send_request(
     port: u16,
-    pki: &Pki,
+    ca: &TestCa,
     client: Option<(String, String)>,
     head: &str,
     body: &str,
 ) -> String {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(pki.ca.as_bytes()).unwrap()).unwrap();
+    roots.add(ca.certificate().der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -106,9 +84,9 @@ fn write(dir: &Path, name: &str, text: &str) -> std::path::PathBuf {
 }
 
 /// Settings for a node with a server on a free port. Also enters a private mount namespace.
-pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
+pub async fn served(dir: &Path, ca: &TestCa) -> KubeletConfig {
     with_own_mounts();
-    let (certificate, key) = pki.issue("system:nodes");
+    let (certificate, key) = issue(ca, "system:nodes");
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
     KubeletConfig {
         node_name: "n1".into(),
@@ -120,16 +98,16 @@ pub async fn served(dir: &Path, pki: &Pki) -> KubeletConfig {
         cgroup_root: String::new(),
         tls_cert_file: Some(write(dir, "cert", &certificate)),
         tls_private_key_file: Some(write(dir, "key", &key)),
-        client_ca_file: Some(write(dir, "ca", &pki.ca)),
+        client_ca_file: Some(write(dir, "ca", &ca.certificate().pem())),
         ..KubeletConfig::default()
     }
 }
 
 #[tokio::test]
 async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
-    let (pki, other) = (Pki::new(), Pki::new());
+    let (ca, other) = (TestCa::default(), TestCa::default());
     let dir = node_dir();
-    let config = served(&dir, &pki).await;
+    let config = served(&dir, &ca).await;
     let port = config.kubelet_port;
     let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));
     runtime.add_image("web:1");
@@ -150,24 +128,24 @@ async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
     );
     api.until(path, "running", |pod| pod.is_some_and(|p| p["status"]["phase"] == "Running")).await;
 
-    let masters = Some(pki.issue("system:masters"));
-    assert!(get(port, &pki, masters.clone(), "/healthz").await.ends_with("ok"));
-    assert!(get(port, &pki, Some(pki.issue("system:nodes")), "/pods").await.contains(" 403 "));
-    assert_eq!(get(port, &pki, Some(other.issue("system:masters")), "/pods").await, "refused");
-    assert!(get(port, &pki, None, "/pods").await.contains(" 401 "));
-    assert!(get(port, &pki, None, "/images").await.contains(" 403 "));
+    let masters = Some(issue(&ca, "system:masters"));
+    assert!(get(port, &ca, masters.clone(), "/healthz").await.ends_with("ok"));
+    assert!(get(port, &ca, Some(issue(&ca, "system:nodes")), "/pods").await.contains(" 403 "));
+    assert_eq!(get(port, &ca, Some(issue(&other, "system:masters")), "/pods").await, "refused");
+    assert!(get(port, &ca, None, "/pods").await.contains(" 401 "));
+    assert!(get(port, &ca, None, "/images").await.contains(" 403 "));
     for (path, subresources) in [("/healthz", "[healthz proxy]"), ("/logs/", "[log]")] {
-        let denied = get(port, &pki, Some(pki.issue("system:nodes")), path).await;
+        let denied = get(port, &ca, Some(issue(&ca, "system:nodes")), path).await;
         assert!(denied.contains(subresources), "{denied}");
     }
-    let running = get(port, &pki, masters.clone(), "/runningpods/").await;
+    let running = get(port, &ca, masters.clone(), "/runningpods/").await;
     assert!(
         running.contains(r#""name":"web""#) && running.contains(r#""name":"app""#),
         "{running}"
     );
-    assert!(get(port, &pki, masters.clone(), "/pods").await.contains("\"name\":\"web\""));
+    assert!(get(port, &ca, masters.clone(), "/pods").await.contains("\"name\":\"web\""));
 
-    let resource = get(port, &pki, masters.clone(), "/metrics/resource").await;
+    let resource = get(port, &ca, masters.clone(), "/metrics/resource").await;
     let names = r#"{container="app",namespace="default",pod="web"}"#;
     for line in [
         &format!("container_cpu_usage_seconds_total{names} 1.5 "),
@@ -178,11 +156,11 @@ async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
     ] {
         assert!(resource.contains(line), "{line} in {resource}");
     }
-    let cadvisor = get(port, &pki, masters.clone(), "/metrics/cadvisor").await;
+    let cadvisor = get(port, &ca, masters.clone(), "/metrics/cadvisor").await;
     for part in [r#",image="web:1",name="c"#, r#"pod="web",cpu="total"} 1.5 "#] {
         assert!(cadvisor.contains(part), "{part} in {cadvisor}");
     }
-    let summary = get(port, &pki, masters.clone(), "/stats/summary").await;
+    let summary = get(port, &ca, masters.clone(), "/stats/summary").await;
     assert!(
         summary.contains(r#""nodeName":"n1""#) && summary.contains(r#""workingSetBytes":3145728"#)
     );
@@ -196,7 +174,7 @@ async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
         ("other-user", "/metrics", " 403 "),
         ("nobody", "/metrics", " 401 "),
     ] {
-        let response = get_with(port, &pki, None, path, token).await;
+        let response = get_with(port, &ca, None, path, token).await;
         assert!(
             response.lines().next().is_some_and(|l| l.contains(code)),
             "{token} {path}: {response}"
@@ -204,15 +182,15 @@ async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
     }
 
     // Bytes are proxied only on an upgraded connection.
-    let dial = get(port, &pki, masters.clone(), "/dial/default/web/80").await;
+    let dial = get(port, &ca, masters.clone(), "/dial/default/web/80").await;
     assert!(dial.contains(" 400 ") && dial.contains("Upgrade request required"), "{dial}");
 
     let logs = dir.join("logs/default_web_u1/app");
     std::fs::create_dir_all(&logs).unwrap();
     write(&logs, "0.log", "2026-01-01T00:00:00Z stdout F hello\n");
-    let log = get(port, &pki, masters.clone(), "/containerLogs/default/web/app?tailLines=5").await;
+    let log = get(port, &ca, masters.clone(), "/containerLogs/default/web/app?tailLines=5").await;
     assert!(log.contains("hello\n"), "{log}");
-    let none = get(port, &pki, masters, "/containerLogs/default/web/app?previous=true").await;
+    let none = get(port, &ca, masters, "/containerLogs/default/web/app?previous=true").await;
     assert!(none.contains(" 400 ") && none.contains("previous terminated container"), "{none}");
     stop.cancel();
     task.await.unwrap().unwrap();

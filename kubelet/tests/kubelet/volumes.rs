@@ -1,12 +1,13 @@
 //! Tests of the local volume endpoint, called as the provisioner does.
 
 use crate::support::{Api, node_dir};
-use crate::tls::{Pki, send_request, served};
+use crate::tls::{issue, send_request, served};
 use nix::mount::{MsFlags, mount, umount};
 use rkube_api::claims::LOCAL_FREE;
 use rkube_cri::FakeRuntime;
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
+use rkube_testing::ca::TestCa;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ fn free_bytes(node: Option<&Value>) -> Option<u64> {
 
 #[tokio::test]
 async fn provisioner_creates_and_removes_volumes() {
-    let (pki, dir, api) = (Pki::new(), node_dir(), Api::new());
-    let config = KubeletConfig { eviction_disk_enough_mib: 0, ..served(&dir, &pki).await };
+    let (ca, dir, api) = (TestCa::default(), node_dir(), Api::new());
+    let config = KubeletConfig { eviction_disk_enough_mib: 0, ..served(&dir, &ca).await };
     let (port, pod_dir) = (config.kubelet_port, config.pod_dir("u1"));
     let runtime = Arc::new(FakeRuntime::default());
     runtime.add_image("web:1");
@@ -36,7 +37,7 @@ async fn provisioner_creates_and_removes_volumes() {
 
     let request_as = async |who: &str, line: &str, body: &str| {
         let head = format!("{line} HTTP/1.1\r\n");
-        send_request(port, &pki, Some(pki.issue(who)), &head, body).await
+        send_request(port, &ca, Some(issue(&ca, who)), &head, body).await
     };
     let masters = "system:masters";
     let made = request_as(masters, "PUT /volumes/pvc-1", r#"{"bytes": 67108864}"#).await;

@@ -18,6 +18,18 @@ pub fn write(path: &Path, content: &[u8], mode: u32) -> Result<()> {
     replacement.commit()
 }
 
+/// Like [`write`], but keeps a file that has this content, so that a restart needs no free disk space. A [`PRIVATE`]
+/// file is also replaced if others have access to it.
+#[cfg(unix)]
+pub fn update(path: &Path, content: &[u8], mode: u32) -> Result<()> {
+    use std::os::unix::fs::PermissionsExt;
+    let has_mode = |meta: fs::Metadata| mode != PRIVATE || meta.permissions().mode() & 0o077 == 0;
+    if fs::metadata(path).is_ok_and(has_mode) && fs::read(path).is_ok_and(|old| old == content) {
+        return Ok(());
+    }
+    write(path, content, mode)
+}
+
 /// Creates a file for writing, and fails if it exists. On Windows it inherits the access rights of its directory
 /// instead of `mode`.
 #[cfg_attr(windows, expect(unused_variables))]

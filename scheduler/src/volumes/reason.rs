@@ -99,17 +99,9 @@ struct Bytes(i64);
 
 impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-        let (mut tenths, mut unit) = (i128::from(self.0.max(0)) * 10, "bytes");
-        for next in units {
-            if tenths < 10_240 {
-                break;
-            }
-            (tenths, unit) = (tenths / 1024, next);
-        }
-        match tenths % 10 {
-            0 => write!(f, "{} {unit}", tenths / 10),
-            rest => write!(f, "{}.{rest} {unit}", tenths / 10),
+        match rkube_api::amounts::in_binary_unit(self.0) {
+            Some((number, prefix)) => write!(f, "{number} {prefix}B"),
+            None => write!(f, "{} bytes", self.0.max(0)),
         }
     }
 }

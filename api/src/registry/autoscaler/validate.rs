@@ -3,7 +3,7 @@
 use crate::registry::access::{get, int, items, len, text};
 use crate::registry::field::{ErrorList, Path};
 use crate::registry::rules::spec;
-use crate::registry::{metadata, pod};
+use crate::registry::{metadata, names, pod};
 use serde_json::Value;
 
 const SPEC: Path<'static> = Path::root("spec");
@@ -78,13 +78,8 @@ fn segment(errors: &mut ErrorList, path: &Path<'_>, value: &str) {
     if value.is_empty() {
         return errors.required(path, "");
     }
-    if matches!(value, "." | "..") {
-        errors.invalid(path, value, format!("may not be '{value}'"));
-    }
-    for mark in ['/', '%'] {
-        if value.contains(mark) {
-            errors.invalid(path, value, format!("may not contain '{mark}'"));
-        }
+    for problem in names::path_segment(value) {
+        errors.invalid(path, value, problem);
     }
 }
 

@@ -8,7 +8,7 @@ use tonic::Code;
 
 #[tokio::test]
 async fn frames_arrive_in_order_both_ways() {
-    let (mut one, mut two) = pair(&Ca::new()).await;
+    let (mut one, mut two) = pair(&Ca::default()).await;
     const FRAMES: u32 = 3000;
     for i in 0..FRAMES {
         // Some frames are too large to be batched with others.
@@ -34,7 +34,7 @@ async fn frames_arrive_in_order_both_ways() {
 
 #[tokio::test]
 async fn frames_are_queued_until_the_first_link_is_up() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.send(2, "no such member yet");
     one.set_members(&[(2, &two.address)]);
@@ -53,7 +53,7 @@ async fn frames_are_queued_until_the_first_link_is_up() {
 
 #[tokio::test]
 async fn frames_are_delivered_only_up_to_the_maximum_size() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (mut one, mut two) = pair(&ca).await;
     one.send(2, vec![7; MAX_FRAME_BYTES + 1]);
     assert_eq!(one.metrics(2).frames_dropped, 1);
@@ -71,7 +71,7 @@ async fn frames_are_delivered_only_up_to_the_maximum_size() {
 
 #[tokio::test]
 async fn a_full_queue_drops_and_does_not_block() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let small = |config: &mut PeerConfig| config.queue_bytes = 64 << 10;
     let mut one = Node::with(member(1), ca.member(member(1)), small).await;
     let mut two = Node::start(&ca, 2).await;
@@ -103,7 +103,7 @@ async fn a_full_queue_drops_and_does_not_block() {
 
 #[tokio::test]
 async fn newer_link_replaces_the_older_one() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     one.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
@@ -128,7 +128,7 @@ async fn newer_link_replaces_the_older_one() {
 
 #[tokio::test]
 async fn link_from_a_restarted_peer_reports_the_old_process_as_lost() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     let _before = RawLink::dial(&tls, &one.address, hello(2, 5, 7)).await.unwrap();
@@ -140,7 +140,7 @@ async fn link_from_a_restarted_peer_reports_the_old_process_as_lost() {
 
 #[tokio::test]
 async fn killed_member_is_reported_immediately_and_only_once() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let (address, tls) = (one.address.clone(), ca.member(member(2)));
@@ -177,7 +177,7 @@ async fn killed_member_is_reported_immediately_and_only_once() {
 
 #[tokio::test]
 async fn broken_link_is_detected_while_the_store_is_busy() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     one.fake.gate.forget_permits(Semaphore::MAX_PERMITS);
@@ -192,7 +192,7 @@ async fn broken_link_is_detected_while_the_store_is_busy() {
 
 #[tokio::test]
 async fn unresponsive_member_is_detected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let two = Node::start(&ca, 2).await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -219,7 +219,7 @@ async fn unresponsive_member_is_detected() {
 
 #[tokio::test]
 async fn address_change_reconnects_without_counting_a_break() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (mut one, mut two) = pair(&ca).await;
     let elsewhere = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let moved = elsewhere.local_addr().unwrap().to_string();
@@ -235,7 +235,7 @@ async fn address_change_reconnects_without_counting_a_break() {
 
 #[tokio::test]
 async fn removed_member_is_disconnected() {
-    let (mut one, mut two) = pair(&Ca::new()).await;
+    let (mut one, mut two) = pair(&Ca::default()).await;
     one.fake.rejected.lock().insert(2, Rejection::Removed);
     one.set_members(&[(1, "")]);
     assert_eq!(two.event().await, Event::Lost(1));
@@ -249,7 +249,7 @@ async fn removed_member_is_disconnected() {
 
 #[tokio::test]
 async fn a_server_that_stops_ends_its_links() {
-    let (mut one, two) = pair(&Ca::new()).await;
+    let (mut one, two) = pair(&Ca::default()).await;
     let Node { stop, serving, links: _links, .. } = two;
     stop.cancel();
     assert_eq!(one.event().await, Event::Lost(2));
@@ -258,7 +258,7 @@ async fn a_server_that_stops_ends_its_links() {
 
 #[tokio::test]
 async fn dropping_the_transport_closes_its_links() {
-    let (mut one, two) = pair(&Ca::new()).await;
+    let (mut one, two) = pair(&Ca::default()).await;
     drop(two.links);
     assert_eq!(one.event().await, Event::Lost(2));
     within(TEST_TIMEOUT, "the link changes", || !one.metrics(2).receiving).await;
@@ -267,7 +267,7 @@ async fn dropping_the_transport_closes_its_links() {
 
 #[tokio::test]
 async fn moved_member_is_dialled_at_its_advertised_address() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     // Nothing listens at the old address.
     let before = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();

@@ -22,7 +22,7 @@ async fn dialled(tls: &PeerTls, to: Identity, address: &str) -> String {
 
 #[tokio::test]
 async fn member_of_another_cluster_is_rejected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let other = Identity { cluster_id: 0xc2, member_id: 2 };
     let greeting = Hello { cluster_id: 0xc2, ..hello(2, 1, 1) };
@@ -42,7 +42,7 @@ async fn member_of_another_cluster_is_rejected() {
 
 #[tokio::test]
 async fn mismatched_member_id_is_rejected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     let why = dialled(&tls, member(3), &one.address).await;
@@ -59,7 +59,7 @@ async fn mismatched_member_id_is_rejected() {
 
 #[tokio::test]
 async fn certificates_of_nodes_and_users_are_rejected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let two = peer_name(member(2));
     let cases = [
@@ -82,10 +82,10 @@ async fn certificates_of_nodes_and_users_are_rejected() {
 
 #[tokio::test]
 async fn client_without_a_certificate_is_rejected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(ca.certificate.clone()).unwrap();
+    roots.add(ca.certificate().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let client = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -102,20 +102,20 @@ async fn client_without_a_certificate_is_rejected() {
 
 #[tokio::test]
 async fn another_ca_is_rejected_by_both_ends() {
-    let (ca, foreign) = (Ca::new(), Ca::new());
+    let (ca, foreign) = (Ca::default(), Ca::default());
     let one = Node::start(&ca, 1).await;
     let why = dialled(&foreign.member(member(2)), member(1), &one.address).await;
     assert!(why.contains("invalid peer certificate"), "{why}");
     // A client with a foreign certificate that trusts our server.
     let (certificate, key) = foreign.pair("rkube-member", &[peer_name(member(2))]);
-    let tls = PeerTls::new(&ca.certificate, vec![certificate], key).unwrap();
+    let tls = PeerTls::new(ca.certificate(), vec![certificate], key).unwrap();
     rejection(&one, &tls, hello(2, 1, 1)).await;
     assert!(one.peers.metrics().is_empty());
 }
 
 #[tokio::test]
 async fn removed_member_learns_of_its_removal() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.fake.rejected.lock().insert(2, Rejection::Removed);
     two.set_members(&[(1, &one.address)]);
@@ -127,7 +127,7 @@ async fn removed_member_learns_of_its_removal() {
 
 #[tokio::test]
 async fn unknown_member_retries_until_admitted() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     one.fake.rejected.lock().insert(2, Rejection::Unknown);
     let status = rejection(&one, &ca.member(member(2)), hello(2, 1, 1)).await;
@@ -148,7 +148,7 @@ async fn unknown_member_retries_until_admitted() {
 
 #[tokio::test]
 async fn incompatible_releases_are_rejected() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let later = Hello { oldest_frame_version: 2, frame_version: 3, ..hello(2, 1, 1) };
     let status = rejection(&one, &ca.member(member(2)), later).await;
@@ -163,7 +163,7 @@ async fn incompatible_releases_are_rejected() {
 
 #[tokio::test]
 async fn link_must_start_with_exactly_one_hello() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let tls = ca.member(member(2));
     let mut connection = connect(&tls, member(1), &one.address).await.unwrap();
@@ -179,7 +179,7 @@ async fn link_must_start_with_exactly_one_hello() {
 
 #[tokio::test]
 async fn either_end_closes_a_link_when_it_retires_the_ca() {
-    let (old, new) = (Ca::new(), Ca::new());
+    let (old, new) = (Ca::default(), Ca::default());
     for end in 0..2 {
         let tls = [1, 2].map(|id| old.member(member(id)));
         let mut one = Node::with(member(1), tls[0].clone(), |_| {}).await;

@@ -5,7 +5,7 @@ use crate::PeerError;
 
 #[tokio::test]
 async fn unresponsive_member_does_not_delay_other_statuses() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let (one, two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
     // Accepts connections and never responds.
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -30,7 +30,7 @@ async fn unresponsive_member_does_not_delay_other_statuses() {
 
 #[tokio::test]
 async fn non_member_gets_no_status() {
-    let ca = Ca::new();
+    let ca = Ca::default();
     let one = Node::start(&ca, 1).await;
     let node = ca.named("system:node:n1", &["n1".to_owned()]);
     let client = Node::with(member(2), node, |_| {}).await;

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use base64::Engine;
-use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use base64::engine::general_purpose::STANDARD;
 use rkube_dockerfile::protocol::{Credentials, Sensitive};
 use serde::Deserialize;
 use serde_json::json;
@@ -124,10 +124,8 @@ impl Stored {
     fn decode(self) -> Result<Credentials, String> {
         let Stored { auth, mut username, mut password, identitytoken: mut token } = self;
         if !auth.is_empty() {
-            let bytes = STANDARD_NO_PAD.decode(auth.trim().trim_end_matches('=')).ok();
-            let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_default();
-            let pair = text.split_once(':').ok_or("auth is not a base64-encoded USER:PASSWORD")?;
-            (username, password) = (pair.0.to_owned(), pair.1.to_owned());
+            (username, password) = rkube_api::images::decode_auth(&auth)
+                .ok_or("auth is not a base64-encoded USER:PASSWORD")?;
         }
         if username == TOKEN_USER {
             (username, token) = (String::new(), std::mem::take(&mut password));

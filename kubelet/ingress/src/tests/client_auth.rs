@@ -7,33 +7,14 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rkube_testing::ca::TestCa;
 use rkube_transport::tls::{self, Insecure};
 use rustls::ClientConfig;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-fn params(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::OrganizationName, "shop");
-    params.distinguished_name.push(DnType::CommonName, name);
-    params
-}
-
-fn authority() -> CertifiedIssuer<'static, KeyPair> {
-    let mut params = params("ca");
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(
-        params,
-        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-    )
-    .unwrap()
-}
-
-fn client(name: &str, issuer: &CertifiedIssuer<'_, KeyPair>) -> Arc<ClientConfig> {
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-    let certificate = params(name).signed_by(&key, issuer).unwrap();
+fn client(name: &str, ca: &TestCa) -> Arc<ClientConfig> {
+    let (certificate, key) = ca.issue("shop", name, &[]);
     let identity =
         tls::identity(certificate.pem().as_bytes(), key.serialize_pem().as_bytes()).unwrap();
     Arc::new(tls::client(Arc::new(Insecure)).with_client_cert_resolver(identity))
@@ -52,11 +33,11 @@ async fn request(harness: &Harness, server: &str, client: &Arc<ClientConfig>) ->
 
 #[tokio::test]
 async fn client_certificate_from_the_ca_is_required_for_the_whole_host() {
-    let (harness, ca, services) = (Harness::new(), authority(), [("app", echo().await)]);
+    let (harness, ca, services) = (Harness::new(), TestCa::default(), [("app", echo().await)]);
     let (ann, bob, forged) =
-        (client("ann", &ca), client("bob,CN=ann", &ca), client("ann", &authority()));
+        (client("ann", &ca), client("bob,CN=ann", &ca), client("ann", &TestCa::default()));
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
-    let bundle = ca.pem();
+    let bundle = ca.certificate().pem();
     let protect = |more: &[(&str, &str)], keys: &[(&str, &str)]| {
         let other =
             ingress("other", "/other", &[&[("auth-tls-secret", "shop/secret")], more].concat());
@@ -105,7 +86,7 @@ async fn auth_service_receives_the_verified_subject_and_not_the_claimed_one() {
         let response = Response::builder().status(if is_admin { 200 } else { 403 });
         response.body(Full::new(Bytes::new())).unwrap()
     });
-    let (harness, ca) = (Harness::new(), authority());
+    let (harness, ca) = (Harness::new(), TestCa::default());
     let services = [("auth", auth.await), ("app", echo().await)];
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
     let annotations = [
@@ -121,7 +102,7 @@ async fn auth_service_receives_the_verified_subject_and_not_the_claimed_one() {
         (1, client("admin", &ca), 403),
     ] {
         let ingresses = [ingress("app", "/", &annotations[..count])];
-        serve(&harness, &ingresses, &services, secret(&[("ca.crt", &ca.pem())]));
+        serve(&harness, &ingresses, &services, secret(&[("ca.crt", &ca.certificate().pem())]));
         check(&request(&harness, "app.example", &client).await, status, &["!CN=root"]);
     }
 }
