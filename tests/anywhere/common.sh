@@ -112,6 +112,13 @@ END
         rkubectl compose up --wait
         rkubectl compose exec -T site sh -c "test ! -e /etc/group && wget -qO- http://site" >output'
     expect 'a Compose service that was built' "$(run sh -c 'cat "$HOME/app/output"')" built
+    # Only the node that did not build the image has to unpack it, and the scheduler may choose either.
+    local node built=$(kubectl get pods --namespace app -o 'jsonpath={.items[0].spec.containers[0].image}')
+    for node in node-1 node-2; do
+        kubectl run "on-$node" --image "$built" --restart=Never --overrides "{\"spec\": {\"nodeName\": \"$node\"}}" \
+            --command -- test ! -e /etc/group
+        kubectl wait '--for=jsonpath={.status.phase}=Succeeded' "pod/on-$node" --timeout=${TIMEOUT}s
+    done
     admin node kill node-1
     admin node start node-1
     kubectl wait '--for=jsonpath={.status.containerStatuses[0].restartCount}=1' pod/web --timeout=${TIMEOUT}s

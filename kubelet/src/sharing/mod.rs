@@ -188,7 +188,10 @@ impl Sharing {
         let labels = self.store.blob(id).await?.map(|config| config.labels).unwrap_or_default();
         if !labels.keys().any(|label| label.starts_with(SNAPSHOT_LABEL)) {
             let snapshotter = ctr::snapshotter_flag(&self.socket).await;
-            let args = Vec::from_iter(snapshotter.as_deref().into_iter().chain(["unpack", digest]));
+            // `ctr snapshots` accepts the flag too, but `unpack` then ignores it.
+            let args = Vec::from_iter(
+                ["unpack"].into_iter().chain(snapshotter.as_deref()).chain([digest]),
+            );
             let unpacked = ctr::run(&self.socket, "snapshots", &args).await;
             unpacked.map_err(|error| Error(format!("failed to unpack the image: {error}")))?;
         }
