@@ -340,7 +340,7 @@ fn hostname() -> Option<String> {
 }
 
 /// Generates a CA with this common name.
-pub(crate) fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
+pub fn make_ca(name: &str, now: SystemTime) -> Result<Pair, PkiError> {
     let what = "failed to create a CA";
     let key = private_key::generate().map_err(crypto(what))?;
     let certificate = ca_params(name, now).self_signed(&key).map_err(crypto(what))?;

@@ -5,10 +5,8 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::SendRequest;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-};
-use rkube_apiserver::pki::Pair;
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+use rkube_apiserver::pki::{Pair, make_ca};
 use rustls::SupportedProtocolVersion;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
@@ -35,16 +33,6 @@ fn issue(ca: &Pair, until: SystemTime, purposes: Vec<ExtendedKeyUsagePurpose>) -
     params.extended_key_usages = purposes;
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap().pem();
-    Pair { certificate, key: key.serialize_pem() }
-}
-
-/// An unrelated CA with a different name.
-fn other_authority() -> Pair {
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, "other-ca");
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = rkube_apiserver::pki::private_key::generate().unwrap();
-    let certificate = params.self_signed(&key).unwrap().pem();
     Pair { certificate, key: key.serialize_pem() }
 }
 
@@ -173,7 +161,7 @@ async fn invalid_certificates_get_401_on_every_path() {
     let namesake = Harness::start().await;
     let (pki, now) = (h.server.pki(), SystemTime::now());
     let client_use = || vec![ExtendedKeyUsagePurpose::ClientAuth];
-    let own = other_authority();
+    let own = make_ca("other-ca", SystemTime::now()).unwrap();
     let cases = [
         ("expired", issue(&pki.ca_pair(), now - Duration::from_secs(3600), client_use())),
         ("not valid yet", pki.issue_client("late", Some("system:masters"), now + DAY).unwrap()),

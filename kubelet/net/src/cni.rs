@@ -92,12 +92,9 @@ pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -
 /// only a rename inside it.
 pub fn write(conf_dir: &Path, content: &str) -> Result<(), NetError> {
     let target = conf_dir.join(CONFLIST_FILE);
-    if std::fs::read_to_string(&target).is_ok_and(|now| now == content) {
-        return Ok(());
-    }
     let failed = |source| NetError::File { path: target.display().to_string(), source };
     std::fs::create_dir_all(conf_dir).map_err(failed)?;
-    file::write(&target, content.as_bytes(), file::PUBLIC).map_err(failed)
+    file::update(&target, content.as_bytes(), file::PUBLIC).map_err(failed)
 }
 
 /// Removes the configuration list from `conf_dir` if it belongs to the node with this IPAM directory. Returns whether
