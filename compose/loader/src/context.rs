@@ -77,10 +77,15 @@ impl<'a> Context<'a> {
 
     /// Reads a file in any Unicode encoding.
     pub fn read(&mut self, path: &Path) -> Result<String, Error> {
+        let bytes = self.read_bytes(path)?;
+        rkube_api::text::decode(bytes).map_err(|e| self.start_of(path).on_line(e.line).error(e.why))
+    }
+
+    pub fn read_bytes(&mut self, path: &Path) -> Result<Vec<u8>, Error> {
         let start = self.start_of(path);
         let bytes = self.files.read(path);
         let bytes = bytes.map_err(|e| Error::new(format!("cannot read {}: {e}", start.file)))?;
         self.charge(FILE_OVERHEAD + bytes.len())?;
-        rkube_api::text::decode(bytes).map_err(|error| start.on_line(error.line).error(error.why))
+        Ok(bytes)
     }
 }

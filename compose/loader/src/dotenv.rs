@@ -9,6 +9,10 @@ use crate::interpolate::{self, Lookup};
 use crate::tree::{Map, Node};
 use std::path::{Path, PathBuf};
 
+/// Stands for bytes that are not UTF-8. It is a noncharacter, which text does not contain.
+const UNDECODED: &str = "\u{fdd0}";
+const NOT_UTF_8: &str = "not UTF-8, probably saved as Windows-1252 or ANSI: save it as UTF-8";
+
 /// Adds the variables of some files to an environment. Existing variables win, and then later files.
 pub fn extend(
     context: &mut Context,
@@ -32,7 +36,7 @@ pub fn read(
     outer: Lookup,
     variables: &mut Map,
 ) -> Result<(), Error> {
-    let text = context.read(path)?;
+    let text = read_text(context, path)?;
     let mut at = context.start_of(path);
     let mut rest = text.as_str();
     while !rest.is_empty() {
@@ -55,7 +59,7 @@ pub fn read_raw(
     outer: Lookup,
     variables: &mut Map,
 ) -> Result<(), Error> {
-    let text = context.read(path)?;
+    let text = read_text(context, path)?;
     let start = context.start_of(path);
     for (line, number) in text.lines().map(str::trim_start).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
@@ -76,6 +80,21 @@ pub fn read_raw(
     Ok(())
 }
 
+/// Reads a file in which a comment may have a legacy encoding. Such bytes become [`UNDECODED`].
+fn read_text(context: &mut Context, path: &Path) -> Result<String, Error> {
+    let bytes = context.read_bytes(path)?;
+    rkube_api::text::decode(bytes.clone()).or_else(|error| match bytes.contains(&0) {
+        true => Err(context.start_of(path).on_line(error.line).error(error.why)),
+        false => {
+            let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+            let parts = bytes.utf8_chunks().flat_map(|chunk| {
+                [chunk.valid(), if chunk.invalid().is_empty() { "" } else { UNDECODED }]
+            });
+            Ok(parts.collect())
+        }
+    })
+}
+
 fn define(
     context: &mut Context,
     variables: &mut Map,
@@ -83,6 +102,9 @@ fn define(
     value: String,
     at: &Location,
 ) -> Result<(), Error> {
+    if name.contains(UNDECODED) || value.contains(UNDECODED) {
+        return Err(at.error(NOT_UTF_8));
+    }
     let value = Node::new(value, at);
     context.charge(value.size()).map_err(|error| error.or_at(at))?;
     if name.is_empty() {
@@ -112,6 +134,7 @@ fn statement<'t>(
     let name = name.trim();
     match name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
         Some(' ' | '\t') => return Err(at.error("a variable name cannot contain a space")),
+        Some(_) if name.contains(UNDECODED) => return Err(at.error(NOT_UTF_8)),
         Some(c) => return Err(at.error(format!("unexpected character {c:?} in a variable name"))),
         None => {}
     }

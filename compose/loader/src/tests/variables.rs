@@ -101,3 +101,20 @@ fn files_saved_on_windows_give_the_same_model() {
         assert_eq!(load(&options(&[]), &Memory::new(saved)).unwrap().model, expected);
     }
 }
+
+#[test]
+fn only_comments_of_an_env_file_may_have_a_legacy_encoding() {
+    let with = |variables: &[u8]| {
+        let files = [
+            ("/app/compose.yaml", web("env_file: vars").into_bytes()),
+            ("/app/vars", variables.into()),
+        ];
+        load(&options(&[]), &Memory::new(files.map(|(path, bytes)| (path.to_owned(), bytes))))
+    };
+    let project = with(b"# Passw\xf6rter\nA=\xc3\xb6 # \xf6\n").unwrap();
+    assert_eq!(project.model["services"]["web"]["environment"]["A"], "ö");
+    for variables in [b"\nA=\xf6", b"\n\xf6=A"] {
+        let error = with(variables).unwrap_err().to_string();
+        assert!(error.contains("vars:2: not UTF-8"), "{error}");
+    }
+}
