@@ -8,7 +8,7 @@ use crate::progress::Progress;
 use crate::run::{Sandboxes, Secrets};
 use crate::shared::Shared;
 use crate::task::CANCELLED;
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::future::join_all;
 use rkube_cri::Map;
 use rkube_cri::oci::{self, Descriptor, Manifest};
@@ -99,6 +99,10 @@ impl Build {
 
     async fn execute(&self, request: &BuildRequest) -> Result<Built> {
         let plan = self.plan(request).await?;
+        if plan.needs_whole_contexts && !request.whole_contexts {
+            self.progress.send(Event::Incomplete).await;
+            bail!("an ONBUILD instruction reads files that the client has not listed");
+        }
         for message in plan.warnings.iter().cloned() {
             self.progress.send(Event::Warning { message }).await;
         }

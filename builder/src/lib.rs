@@ -27,10 +27,12 @@ pub use rkube_dockerfile::protocol;
 pub use shared::Settings;
 
 use anyhow::{Context as _, Result};
+use bytes::Bytes;
 use futures::Stream;
 use progress::Progress;
 use protocol::{BuildRequest, CacheUsage, Event};
 use shared::Shared;
+use std::io;
 use std::sync::Arc;
 use task::blocking;
 use tokio::io::AsyncRead;
@@ -69,6 +71,22 @@ impl Builder {
     pub async fn receive(&self, upload: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
         let (cache, upload) = (self.shared().await?.cache.clone(), SyncIoBridge::new(upload));
         blocking(move || cache.receive(upload)).await
+    }
+
+    /// A tar archive of the files of the built image that has these layers.
+    pub async fn export(
+        &self,
+        diff_ids: &[String],
+    ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>> {
+        let (shared, chain) = (self.shared().await?.clone(), rkube_cri::oci::chain_id(diff_ids));
+        let (chunks, archive) = tokio::sync::mpsc::channel(2);
+        tokio::spawn(async move {
+            if let Err(error) = snapshot::export(&shared, chain, chunks.clone()).await {
+                tracing::warn!(error = format!("{error:#}"), "failed to export an image");
+                let _ = chunks.send(Err(io::Error::other(error))).await;
+            }
+        });
+        Ok(tokio_stream::wrappers::ReceiverStream::new(archive))
     }
 
     pub async fn usage(&self) -> Result<CacheUsage> {

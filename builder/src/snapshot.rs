@@ -94,14 +94,7 @@ impl<'a> Snapshot<'a> {
 
     async fn store_layer(&self, changes: Changes, cancel: CancellationToken) -> Result<Descriptor> {
         let (chunks, receiver) = mpsc::channel(2);
-        let write = blocking(move || {
-            let output = BufWriter::with_capacity(CHUNK_BYTES, Chunks(chunks.clone(), cancel));
-            if let Err(error) = changes.write(output) {
-                // The error prevents the commit of the partial blob. Without a receiver, the write has failed anyway.
-                let _ = chunks.blocking_send(Err(error));
-            }
-            Ok(())
-        });
+        let write = send(changes, chunks, cancel);
         let store = self.store.write_blob(ReceiverStream::new(receiver), None, Map::new());
         let (written, blob) = tokio::join!(write, store);
         let blob = written.and(blob.context("failed to store the layer"))?;
@@ -117,8 +110,38 @@ impl<'a> Snapshot<'a> {
     }
 }
 
+/// Sends a tar archive of all files of a committed snapshot, or of none.
+pub async fn export(shared: &Shared, chain: Option<String>, chunks: Sender) -> Result<()> {
+    let lease = shared.create_lease().await?;
+    let exported = async {
+        let mount = Snapshot::prepare(shared, &lease, chain).await?.mount(false).await?;
+        let root = Upper { path: mount.path().to_owned(), namespace: "trusted.overlay." };
+        let files = blocking(move || root.changes()).await?.context("failed to list the files")?;
+        send(files, chunks, CancellationToken::new()).await?;
+        blocking(move || Ok(mount.remove()?)).await
+    };
+    let exported = exported.await;
+    shared.delete_lease(&lease).await;
+    exported
+}
+
+type Sender = mpsc::Sender<io::Result<Bytes>>;
+
+/// Sends a tar archive. An error goes to the receiver, so that it does not take a part for the whole.
+async fn send(changes: Changes, chunks: Sender, cancel: CancellationToken) -> Result<()> {
+    blocking(move || {
+        let output = BufWriter::with_capacity(CHUNK_BYTES, Chunks(chunks.clone(), cancel));
+        if let Err(error) = changes.write(output) {
+            // Without a receiver, the transfer has failed anyway.
+            let _ = chunks.blocking_send(Err(error));
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Sends what is written to an asynchronous reader.
-struct Chunks(mpsc::Sender<io::Result<Bytes>>, CancellationToken);
+struct Chunks(Sender, CancellationToken);
 
 impl Write for Chunks {
     fn write(&mut self, chunk: &[u8]) -> io::Result<usize> {

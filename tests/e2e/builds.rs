@@ -20,6 +20,7 @@ pub const TESTS: &[Test] = &[
     ("secrets_reach_no_disk_and_no_output", secrets),
     ("steps_use_the_requested_network", networks),
     ("independent_stages_and_builds_run_concurrently", concurrency),
+    ("triggers_of_a_base_image_run_and_files_are_exported", triggers_and_output),
     ("failures_name_their_line", failures),
     ("interrupted_builds_leave_nothing_behind", interruptions),
 ];
@@ -347,6 +348,21 @@ fn concurrency(cluster: &Cluster) {
     assert_eq!(executed(&first.1).len() + executed(&second.1).len(), 3, "{first:?} {second:?}");
 }
 
+fn triggers_and_output(cluster: &Cluster) {
+    let base = Project::new(
+        "FROM web\nUSER 0\nONBUILD COPY source /app/\nONBUILD RUN ln -s source /app/link",
+        "",
+    );
+    base.build(cluster, &["-t", "onbuild-base"]);
+    let dockerfile = "FROM onbuild-base AS built\nFROM scratch\nCOPY --from=built /app /";
+    let project = Project::new(dockerfile, "echo text > source");
+    let (reference, _) = project.build(cluster, &["--output", &project.path("out")]);
+    assert_eq!(reference, "");
+    assert_eq!(fs::read_to_string(project.path("out/link")).unwrap(), "text\n");
+    project.build(cluster, &["-o", &format!("type=tar,dest={}", project.path("out.tar"))]);
+    project.sh("test \"$(tar -tf ../out.tar | xargs)\" = 'link source'");
+}
+
 fn failures(cluster: &Cluster) {
     for (instructions, expected) in [
         (
@@ -365,7 +381,7 @@ fn failures(cluster: &Cluster) {
         let error = project.try_build(cluster, &[]).fails();
         assert!(expected.iter().all(|text| error.contains(text)), "{error}");
     }
-    for route in ["build", "build/files"] {
+    for route in ["build", "build/files", "build/export"] {
         let error = cluster
             .rkubectl(&["get", "--raw", &format!("/api/v1/nodes/{NODE}/proxy/{route}")])
             .fails();

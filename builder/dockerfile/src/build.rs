@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::lines::Line;
 use crate::pattern::Pattern;
 use crate::stage::{Settings, State};
-use crate::syntax::{Definition, Instruction, Kind};
+use crate::syntax::{self, Definition, Instruction, Kind};
 use crate::{
     ContextFilter, CopySource, Dockerfile, Error, Image, ImageName, Mount, NamedContext, Operation,
     Options, Plan, Platform, Root, Stage, arguments, mount,
@@ -99,7 +99,12 @@ impl Build<'_> {
             image.set_platform(platform);
         }
         warnings.extend(arguments::unused(self.dockerfile, options));
-        Ok(Plan { stages, warnings })
+        let mut reads = BTreeMap::new();
+        let steps = stages
+            .iter()
+            .flat_map(|stage| stage.steps.iter().filter(|step| step.text.starts_with("ONBUILD ")));
+        steps.for_each(|step| add_sources(&mut reads, &step.operation));
+        Ok(Plan { stages, warnings, needs_whole_contexts: !reads.is_empty() })
     }
 }
 
@@ -223,7 +228,16 @@ impl<'a> Planner<'a> {
         let definition = &self.dockerfile.stages[index];
         let replacement = self.replacement(definition);
         let (mut stage, mut state) = self.start(index, definition, replacement)?;
-        for instruction in definition.instructions.iter().filter(|_| replacement.is_none()) {
+        let from = &definition.from;
+        let triggers = std::mem::take(&mut state.image.config.on_build).into_iter().map(|text| {
+            state.variables.budget.charge(text.len())?;
+            syntax::trigger(&text, from.number, '\\')
+                .map_err(|why| format!("ONBUILD {text:?}: {why}"))
+        });
+        let triggers: Vec<_> =
+            triggers.collect::<Result<_, _>>().map_err(|why| self.error(from, why))?;
+        let own = definition.instructions.iter().filter(|_| replacement.is_none());
+        for instruction in triggers.iter().chain(own) {
             let roots = self.roots(index, instruction)?;
             match state.apply(instruction, &roots) {
                 Ok(step) => stage.steps.extend(step),
@@ -303,10 +317,7 @@ impl<'a> Planner<'a> {
         };
         let missing = || self.error(from, format!("the configuration of {reference} is missing"));
         let mut image = configurations.get(name).ok_or_else(missing)?.clone();
-        if !image.config.on_build.is_empty() {
-            let message = format!("{reference} has ONBUILD instructions, which are not supported");
-            return Err(self.error(from, message));
-        }
+
         if image.os.is_empty() || image.architecture.is_empty() {
             image.set_platform(platform);
         }
@@ -360,6 +371,13 @@ impl<'a> Planner<'a> {
                 .error(line, format!("{reference:?} is neither a stage nor a valid image name")));
         }
         let name = ImageName { reference: reference.into(), platform: platform.clone() };
+        if self.configurations.is_some_and(|known| !known.contains_key(&name)) {
+            let message = format!(
+                "an ONBUILD instruction of the base image needs {reference}, which no other instruction uses; \
+                 that is not supported"
+            );
+            return Err(self.error(line, message));
+        }
         if !self.images.iter().any(|known| known.name == name) {
             self.images.push(ImageUse { name: name.clone(), line: line.number });
         }

@@ -15,6 +15,8 @@ pub struct Plan {
     /// Each stage follows the stages that it uses. The last one is the target.
     pub stages: Vec<Stage>,
     pub warnings: Vec<String>,
+    /// Whether an `ONBUILD` instruction reads a context, which [`crate::Build::context_filter`] cannot foresee.
+    pub needs_whole_contexts: bool,
 }
 
 /// A `FROM` and the instructions that follow it.

@@ -6,6 +6,7 @@
 //! | --- | --- | --- |
 //! | `POST /build` | [`BuildRequest`] | one [`Event`] per line, until [`Event::Built`] or [`Event::Failed`] |
 //! | `POST /build/files` | for each file, its [`file_header`] and then its content | empty |
+//! | `POST /build/export` | the `rootfs.diff_ids` of a [`Built`] image, as JSON | a tar archive of its files |
 //! | `GET /build/cache` | none | [`CacheUsage`] |
 //! | `DELETE /build/cache?keep=BYTES` | none | [`CacheUsage`] of what was removed; `keep` defaults to 0 |
 //!
@@ -62,6 +63,9 @@ pub struct BuildRequest {
     pub context: Vec<Entry>,
     /// The files of each [`crate::NamedContext::Directory`], by name.
     pub named_contexts: BTreeMap<String, Vec<Entry>>,
+    /// Whether the lists also have the files that the Dockerfile does not name. See [`Event::Incomplete`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub whole_contexts: bool,
     pub options: Options,
     /// The contents of [`Options::secrets`] in standard Base64, by ID.
     pub secrets: BTreeMap<String, Sensitive>,
@@ -161,6 +165,8 @@ pub enum Event {
     },
     /// Sent periodically, so that proxies keep the connection open.
     Heartbeat,
+    /// The build is about to fail, and must be repeated with [`BuildRequest::whole_contexts`].
+    Incomplete,
     /// The last event of a successful build.
     Built(Built),
     /// The last event of a failed build. The message begins with `FILE:LINE: ` if an instruction caused the failure.

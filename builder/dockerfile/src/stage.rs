@@ -201,7 +201,7 @@ impl<'a> State<'a> {
                 self.image.config.labels.extend(labels);
             }
             Kind::Maintainer => self.image.author.clone_from(&line.arguments),
-            Kind::Onbuild => return Err("ONBUILD is not supported".into()),
+            Kind::Onbuild(trigger) => self.image.config.on_build.push(trigger.clone()),
             Kind::Shell(shell) => self.image.config.shell.clone_from(shell),
             Kind::StopSignal => {
                 self.image.config.stop_signal = metadata::signal(self.expand(&line.arguments)?)?;

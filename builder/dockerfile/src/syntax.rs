@@ -55,7 +55,8 @@ pub(crate) enum Kind {
     Healthcheck(Option<Command>),
     Label(Vec<(String, String)>),
     Maintainer,
-    Onbuild,
+    /// The instruction as an image stores it, with its here-documents.
+    Onbuild(String),
     Run(Command),
     Shell(Vec<String>),
     StopSignal,
@@ -179,12 +180,32 @@ fn check_stage_name(name: &str, earlier: &[Definition]) -> Result<(), String> {
     }
 }
 
+/// Parses the instruction of an `ONBUILD`, which runs after the `FROM` on line `number`.
+pub(crate) fn trigger(text: &str, number: usize, escape: char) -> Result<Instruction, String> {
+    let lines = lines::split("", text, escape).map_err(|error| error.message)?;
+    let Ok([mut line]) = <[Line; 1]>::try_from(lines) else {
+        return Err("ONBUILD requires one instruction".into());
+    };
+    let forbidden = format!("{} cannot follow ONBUILD", line.keyword);
+    if matches!(line.keyword.as_str(), "ONBUILD" | "MAINTAINER") {
+        return Err(forbidden);
+    }
+    let Parsed::Other(kind) = parse_line(&line, escape)? else { return Err(forbidden) };
+    (line.number, line.text) = (number, format!("ONBUILD {}", line.text));
+    Ok(Instruction { line, kind })
+}
+
 fn parse_line(line: &Line, escape: char) -> Result<Parsed, String> {
     let arguments = line.arguments.as_str();
     let is_empty_list = serde_json::from_str::<[String; 0]>(arguments).is_ok();
     // These forms are ones that the parser rejects or reads differently from Docker.
     let kind = match line.keyword.as_str() {
-        "ONBUILD" => Kind::Onbuild,
+        "ONBUILD" => {
+            let bodies = line.heredocs.iter().map(|doc| format!("\n{}{}", doc.body, doc.name));
+            let text = arguments.to_owned() + &String::from_iter(bodies);
+            trigger(&text, line.number, escape)?;
+            Kind::Onbuild(text)
+        }
         "ENTRYPOINT" if is_empty_list => Kind::Entrypoint(Command::Exec(Vec::new())),
         "RUN" if line.may_have_heredocs() => Kind::Run(Command::Shell(arguments.into())),
         "COPY" | "ADD" if line.may_have_heredocs() => {

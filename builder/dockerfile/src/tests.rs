@@ -23,7 +23,7 @@ fn try_plan(text: &[u8], options: &Options) -> Result<Plan, Error> {
     let images = build.images().iter().map(|ImageUse { name, .. }| {
         let mut image = base();
         match name.reference.as_str() {
-            "triggers" => image.config.on_build.push("RUN x".into()),
+            "triggers" => image.config.on_build = vec!["ENV A=1".into(), "COPY f$A /".into()],
             "foreign" => image.architecture = "s390x".into(),
             _ => image.set_platform(&name.platform),
         }
@@ -326,10 +326,16 @@ fn errors_name_the_line_and_the_cause() {
         ("FROM a AS x\nFROM b AS X", 2, "line 1 already defines"),
         ("FROM $UNSET", 1, "is empty"),
         ("ARG V\nFROM node:$V", 2, "valid image name"),
-        ("FROM triggers", 1, "ONBUILD"),
+        (
+            "FROM a AS b\nONBUILD COPY --from=later a b\nFROM b\nFROM a AS later\nCOPY --from=1 a b",
+            3,
+            "not an earlier stage",
+        ),
         ("FROM foreign\nRUN x", 2, "emulation"),
         ("FROM --platform=linux/arm/v7 a\nRUN x", 2, "emulation"),
-        ("FROM a\nONBUILD RUN x", 2, "ONBUILD is not supported"),
+        ("FROM a\nONBUILD FROM b", 2, "FROM cannot follow ONBUILD"),
+        ("FROM a\nONBUILD ONBUILD RUN x", 2, "ONBUILD cannot follow ONBUILD"),
+        ("FROM a\nONBUILD", 2, "requires one instruction"),
         ("FROM a\nRUN \\\n --mount=type=ssh x", 2, "ssh mounts"),
         ("FROM a\nRUN --mount=type=cache,target=/a,size=1 x", 2, "no option \"size\""),
         ("FROM scratch\nRUN --mount=type=cache x", 2, "target other than /"),
@@ -461,4 +467,23 @@ fn small_dockerfile_that_expands_too_far_gets_a_short_error() {
         let message = parsed.and_then(plan).unwrap_err().to_string();
         assert!(message.contains(expected) && message.len() < 4000, "{expected}: {message}");
     }
+}
+
+#[test]
+fn onbuild_runs_once_after_from() {
+    let parent = "FROM a AS parent\nONBUILD RUN <<EOF\nmake\nEOF\nRUN first\n";
+    let stage = target(parent);
+    assert_eq!(stage.image.config.on_build, ["RUN <<EOF\nmake\nEOF"]);
+    assert_eq!(stage.steps.len(), 1);
+    let texts = |stage: &Stage| Vec::from_iter(stage.steps.iter().map(|step| step.text.clone()));
+    let child = format!("{parent}FROM parent AS child\nRUN own\n");
+    assert_eq!(texts(&target(&child)), ["ONBUILD RUN <<EOF (make)", "RUN own"]);
+    assert!(target(&format!("{child}FROM child")).steps.is_empty());
+    assert!(!plan_with(&child, &Options::default()).needs_whole_contexts);
+
+    let plan = plan_with("FROM triggers", &Options::default());
+    assert!(plan.needs_whole_contexts && plan.stages[0].image.config.on_build.is_empty());
+    assert!(
+        matches!(&copy(&plan.stages[0], 0).sources[0], CopySource::Path { path, .. } if path.ends_with("f1"))
+    );
 }

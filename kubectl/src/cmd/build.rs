@@ -5,7 +5,8 @@ use futures::StreamExt;
 use rkube_dockerfile::Network;
 use rkube_dockerfile::protocol::{CacheUsage, ExtraHost};
 use rkube_kubectl_core::build::{
-    self, Agent, BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource, size,
+    self, Agent, BuildOptions, ContextSource, DockerfileSource, Output, Progress, SecretSource,
+    size,
 };
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -63,6 +64,9 @@ pub struct BuildArgs {
     /// Push each name to its registry, with the credentials of docker login
     #[arg(long)]
     push: bool,
+    /// Write the image's files to DIR, to type=tar,dest=FILE, or as an archive to stdout with -
+    #[arg(long, short = 'o', value_name = "DIR", value_parser = str::parse::<Output>)]
+    output: Option<Output>,
     /// The file to write the image's ID to
     #[arg(long, value_name = "FILE")]
     iidfile: Option<PathBuf>,
@@ -111,7 +115,9 @@ pub async fn build(ctx: &Context, args: &BuildArgs) -> Result<()> {
         std::fs::write(path, &built.id)
             .map_err(|e| Error::msg(format!("failed to write {path:?}: {e}")))?;
     }
-    ctx.io.line(&built.reference);
+    if built.shared && args.output != Some(Output::Stdout) {
+        ctx.io.line(&built.reference);
+    }
     Ok(())
 }
 
@@ -120,6 +126,9 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
         return Err(Error::msg(
             "remote contexts are not supported: clone or download the files first",
         ));
+    }
+    if args.output == Some(Output::Stdout) && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        return Err(Error::msg("refusing to write an archive to a terminal: redirect stdout"));
     }
     let is_stdin = |path: &PathBuf| path.as_os_str() == "-";
     let dockerfile = match &args.file {
@@ -156,6 +165,7 @@ fn options(ctx: &Context, args: &BuildArgs) -> Result<BuildOptions> {
         no_cache_stages: args.no_cache_filter.clone(),
         pull: args.pull,
         push: args.push,
+        output: args.output.clone(),
         network: args.network.unwrap_or_default(),
         extra_hosts: args.add_host.clone(),
         node: args.node.clone(),
@@ -299,6 +309,8 @@ mod tests {
             ("--add-host a:b .", "HOST:IP"),
             ("--network bridge .", "default, none or host"),
             ("-f x -", "requires a directory"),
+            ("-o type=oci,dest=x .", "type=local,dest=DIR"),
+            ("-o type=local .", "type=local,dest=DIR"),
         ] {
             assert!(parse(line).err().unwrap().contains(cause), "{line}");
         }

@@ -10,6 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use rkube_builder::protocol::{BuildRequest, MAX_REQUEST_BYTES};
+use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
             let received = builder.receive(StreamReader::new(body)).await;
             received.map(|()| text(StatusCode::OK, "")).map_err(invalid)
         }
+        (["export"], &Method::POST) => export(shared, request.into_body()).await,
         (["cache"], &Method::GET) => {
             builder.usage().await.map(|usage| json(&usage)).map_err(failed)
         }
@@ -34,7 +36,7 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
                 Err(_) => Err(invalid("the parameter keep must be a number of bytes")),
             }
         }
-        ([] | ["files" | "cache"], _) => {
+        ([] | ["files" | "export" | "cache"], _) => {
             Err((StatusCode::METHOD_NOT_ALLOWED, "method not allowed".into()))
         }
         _ => Err((StatusCode::NOT_FOUND, "404 page not found".into())),
@@ -44,15 +46,25 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
 
 type Rejection = (StatusCode, String);
 
-async fn start(shared: &Shared, body: Incoming) -> Result<Response<Body>, Rejection> {
+async fn read<T: DeserializeOwned + Send + 'static>(body: Incoming) -> Result<T, Rejection> {
     let body = Limited::new(body, MAX_REQUEST_BYTES).collect().await.map_err(|error| {
         invalid(format!(
             "failed to read the build request of at most {MAX_REQUEST_BYTES} bytes: {error}"
         ))
     })?;
-    let parse = move || serde_json::from_slice::<BuildRequest>(&body.to_bytes());
+    let parse = move || serde_json::from_slice(&body.to_bytes());
     let request = tokio::task::spawn_blocking(parse).await.map_err(failed)?;
-    let request = request.map_err(|error| invalid(format!("invalid build request: {error}")))?;
+    request.map_err(|error| invalid(format!("invalid build request: {error}")))
+}
+
+async fn export(shared: &Shared, body: Incoming) -> Result<Response<Body>, Rejection> {
+    let diff_ids: Vec<String> = read(body).await?;
+    let archive = shared.context.builds.builder.export(&diff_ids).await.map_err(failed)?;
+    Ok(with_type(StatusCode::OK, "application/x-tar", streamed(archive.boxed())))
+}
+
+async fn start(shared: &Shared, body: Incoming) -> Result<Response<Body>, Rejection> {
+    let request: BuildRequest = read(body).await?;
     let node = BuildNode::new(shared.context.clone(), &request).map_err(invalid)?;
     let events =
         shared.context.builds.builder.build(request, Arc::new(node)).await.map_err(failed)?;

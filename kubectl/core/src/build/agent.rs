@@ -10,7 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use kube::client::Body;
-use rkube_dockerfile::protocol::{CacheUsage, Event, MAX_REQUEST_BYTES};
+use rkube_dockerfile::protocol::{Built, CacheUsage, Event, MAX_REQUEST_BYTES};
 use std::convert::Infallible;
 use std::fmt::Display;
 use tokio_util::codec::{FramedRead, LinesCodec};
@@ -51,6 +51,17 @@ impl<'a> Agent<'a> {
         self.send(Method::POST, "/files", "application/octet-stream", body).await.map(drop)
     }
 
+    /// A tar archive of the files of an image that the node has built.
+    pub(super) async fn export(
+        &self,
+        built: &Built,
+    ) -> Result<impl Stream<Item = std::io::Result<Bytes>> + Unpin + use<>> {
+        let layers = built.config["rootfs"]["diff_ids"].as_array().cloned().unwrap_or_default();
+        let request = serde_json::Value::from(layers).to_string().into_bytes();
+        let body = self.send(Method::POST, "/export", JSON, request.into()).await?;
+        Ok(body.into_data_stream().map_err(std::io::Error::other))
+    }
+
     /// The contents of the build cache.
     pub async fn usage(&self) -> Result<CacheUsage> {
         self.cache(Method::GET, "/cache").await
@@ -87,6 +98,9 @@ impl<'a> Agent<'a> {
         let status = Status::parse(head.status.as_u16(), &body);
         Err(match head.status {
             _ if status.is_status_object => explain_denial(Error::Status(Box::new(status))),
+            StatusCode::NOT_FOUND if route == "/export" => {
+                Error::msg(format!("node {node} does not support --output: upgrade rkube there"))
+            }
             StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if route != "/files" => {
                 Error::msg(format!(
                     "node {node} has no builder: upgrade rkube there, or choose another node with --node"

@@ -8,6 +8,7 @@ mod display;
 mod inputs;
 mod nodes;
 mod options;
+mod output;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -16,8 +17,8 @@ mod upload;
 pub use agent::Agent;
 pub use display::size;
 pub use inputs::read_ignore;
-pub use nodes::{builders, choose_node};
-pub use options::{BuildOptions, ContextSource, DockerfileSource, Progress, SecretSource};
+pub use nodes::{builders, choose_node, is_simulated};
+pub use options::{BuildOptions, ContextSource, DockerfileSource, Output, Progress, SecretSource};
 
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -27,7 +28,7 @@ use futures::future::{Fuse, FutureExt, join_all};
 use futures::{StreamExt, pin_mut};
 use nodes::Node;
 use rkube_dockerfile::protocol::{self, BuildRequest, Built, Credentials, Event};
-use rkube_dockerfile::{Build, Dockerfile};
+use rkube_dockerfile::{Build, ContextFilter, Dockerfile};
 use scan::Directory;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -48,7 +49,7 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
     let selected = dockerfile
         .select(&request.options, &node.platform)
         .map_err(|e| Error::msg(format!("{e}{}", display::excerpt(dockerfile.text(), e.line))))?;
-    let directories = inputs::directories(options, &selected)?;
+    let mut directories = inputs::directories(options, &selected)?;
 
     let listing = list_files(directories.clone(), &mut request, ctx);
     let listing = display.during("list the files of the context", listing);
@@ -58,7 +59,25 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
     request.credentials = credentials;
 
     let agent = Agent::new(ctx, &node.name).await?;
-    let built = execute(&agent, &request, &directories, &dockerfile, &mut display).await?;
+    let built = loop {
+        match execute(&agent, &request, &directories, &dockerfile, &mut display).await? {
+            Some(built) => break built,
+            None if request.whole_contexts => {
+                return Err(agent.lost("it rejects the list of files"));
+            }
+            None => request.whole_contexts = true,
+        }
+        directories.iter_mut().for_each(|directory| directory.filter = ContextFilter::everything());
+        let listing = list_files(directories.clone(), &mut request, ctx);
+        display.during("list the files for ONBUILD", listing).await?;
+    };
+    if let Some(destination) = options.output.clone() {
+        display.during("write the files", output::write(ctx, &agent, &built, destination)).await?;
+        if options.tags.is_empty() {
+            let Built { digest, id, config, .. } = built;
+            return Ok(Image { reference: digest.clone(), digest, id, config, shared: false });
+        }
+    }
     let publishing = images::publish(ctx, &node.name, &built.digest, &options.tags);
     let reference = display.during("share the image", publishing).await?;
     for tag in options.tags.iter().filter(|_| options.push) {
@@ -119,14 +138,14 @@ async fn credentials(
     })
 }
 
-/// Starts the build and follows its events to the end.
+/// Starts the build and follows its events to the end. `None` if the node needs all files of the contexts.
 async fn execute(
     agent: &Agent<'_>,
     request: &BuildRequest,
     directories: &[Directory],
     dockerfile: &Dockerfile,
     display: &mut Display,
-) -> Result<Built> {
+) -> Result<Option<Built>> {
     let body = serde_json::to_vec(request).map_err(|e| Error::msg(e.to_string()))?;
     if body.len() > protocol::MAX_REQUEST_BYTES {
         return Err(Error::msg("the context has too many files: exclude some in .dockerignore"));
@@ -167,9 +186,10 @@ async fn execute(
             Event::Finished { step, cached } => display.finish(step, cached),
             Event::Warning { message } => display.warn(&message),
             Event::Heartbeat => {}
+            Event::Incomplete => return Ok(None),
             Event::Built(built) => {
                 display.finish_upload();
-                return Ok(built);
+                return Ok(Some(built));
             }
             Event::Failed { step, message } => {
                 return Err(display.failure(step, &message, dockerfile));

@@ -7,6 +7,8 @@ use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1 as core;
 use rkube_dockerfile::Platform;
 
+const SIMULATED: &str = "is simulated";
+
 /// A node that can build.
 pub struct Node {
     pub name: String,
@@ -16,6 +18,12 @@ pub struct Node {
 /// The name of the node that builds unless the user chooses one.
 pub async fn choose_node(ctx: &Context) -> Result<String> {
     Ok(select(ctx, None, None).await?.name)
+}
+
+/// Whether the cluster has nodes, and all are simulated.
+pub async fn is_simulated(ctx: &Context) -> bool {
+    let nodes = async { ctx.http().await?.nodes().await }.await.unwrap_or_default();
+    !nodes.is_empty() && nodes.iter().all(|node| platform(node).is_err_and(|why| why == SIMULATED))
 }
 
 /// The named node, or the best one for images of `platform`.
@@ -69,7 +77,7 @@ fn rank(mut nodes: Vec<core::Node>) -> Result<Vec<Node>, String> {
 fn platform(node: &core::Node) -> Result<Platform, &'static str> {
     match node.status.as_ref().and_then(|status| status.node_info.as_ref()) {
         Some(info) if !info.kubelet_version.contains("+rkube") => Err("does not run rkube's agent"),
-        Some(info) if info.container_runtime_version.starts_with("hollow:") => Err("is simulated"),
+        Some(info) if info.container_runtime_version.starts_with("hollow:") => Err(SIMULATED),
         Some(info) if has_condition(node, "Ready") => Ok(Platform::linux(&info.architecture)),
         _ => Err("is not Ready"),
     }

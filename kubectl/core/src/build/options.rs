@@ -5,6 +5,7 @@ use rkube_dockerfile::protocol::ExtraHost;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
+use std::str::FromStr;
 
 /// What to build.
 #[derive(Clone, Debug, Default)]
@@ -30,6 +31,8 @@ pub struct BuildOptions {
     pub pull: bool,
     /// Whether each tag is pushed to its registry.
     pub push: bool,
+    /// Where the image's files are written. The image is then shared only if it has a name.
+    pub output: Option<Output>,
     pub network: Network,
     pub extra_hosts: Vec<ExtraHost>,
     /// The node that builds; by default [`super::choose_node`] selects one.
@@ -88,4 +91,38 @@ pub enum Progress {
     /// Only warnings
     #[value(alias = "none")]
     Quiet,
+}
+
+/// Where an image's files are written.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Output {
+    /// Files of the same name are replaced, and others stay.
+    Directory(PathBuf),
+    Archive(PathBuf),
+    /// An archive on stdout.
+    Stdout,
+}
+
+impl FromStr for Output {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const EXPECTED: &str = "expected DIR, type=local,dest=DIR or type=tar,dest=FILE";
+        let (mut kind, mut destination) = (None, None);
+        for field in text.split(',') {
+            match field.split_once('=') {
+                _ if !text.contains('=') => destination = Some(text),
+                Some(("type", value)) => kind = Some(value),
+                Some(("dest", value)) => destination = Some(value),
+                _ => return Err(EXPECTED),
+            }
+        }
+        match (kind, destination) {
+            (_, Some("")) | (Some("local"), Some("-")) => Err(EXPECTED),
+            (None, Some("-")) | (Some("tar"), None | Some("-")) => Ok(Output::Stdout),
+            (None | Some("local"), Some(path)) => Ok(Output::Directory(path.into())),
+            (Some("tar"), Some(path)) => Ok(Output::Archive(path.into())),
+            _ => Err(EXPECTED),
+        }
+    }
 }
