@@ -22,6 +22,9 @@ pub const HOST_GATEWAY: &str = "rkube.dev/host-gateway";
 /// On a pod: [`ContainerOptions`] by container name.
 pub const CONTAINER_OPTIONS: &str = "rkube.dev/container-options";
 
+/// A label of claims. The scheduler prefers one node for the volumes of a namespace's claims with the same value.
+pub const VOLUME_GROUP: &str = "rkube.dev/volume-group";
+
 /// The address of Docker's embedded DNS server, which some images hard-code.
 pub const RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 0, 11);
 
@@ -71,6 +74,44 @@ pub struct ContainerOptions {
     /// Mount paths whose volume, if empty, receives the image's files at that path, with their owner and mode.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub populate: Vec<String>,
+    /// Resource limits of the processes, by their name in [`ULIMITS`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ulimits: BTreeMap<String, Ulimit>,
+}
+
+/// The names of the resource limits, in the order of `/proc/PID/limits`.
+pub const ULIMITS: [&str; 16] = [
+    "cpu",
+    "fsize",
+    "data",
+    "stack",
+    "core",
+    "rss",
+    "nproc",
+    "nofile",
+    "memlock",
+    "as",
+    "locks",
+    "sigpending",
+    "msgqueue",
+    "nice",
+    "rtprio",
+    "rttime",
+];
+
+/// A resource limit. -1 means that there is none.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Ulimit {
+    pub soft: i64,
+    pub hard: i64,
+}
+
+impl Ulimit {
+    /// The soft and the hard limit as the kernel takes them.
+    pub fn values(self) -> (u64, u64) {
+        (self.soft.cast_unsigned(), self.hard.cast_unsigned())
+    }
 }
 
 /// A device of the node that a container may use.

@@ -24,6 +24,7 @@ pub mod images;
 pub mod ingress;
 pub mod json_text;
 pub mod jsonpath;
+pub mod kept;
 pub mod kinds;
 pub mod meta;
 pub mod object;

@@ -2,7 +2,6 @@
 //!
 //! A run parses the command line ([`cli`]) and executes one command with the library `rkube-kubectl-core`.
 
-mod archive;
 pub mod cli;
 mod cmd;
 mod describe;

@@ -1,5 +1,6 @@
 //! State shared by all parts of one kubelet.
 
+use crate::addresses::Addresses;
 use crate::allocations::Allocations;
 use crate::builds::Builds;
 use crate::cgroup::{Cgroups, names};
@@ -20,6 +21,7 @@ use crate::pod::env::Placement;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
 use crate::starts::Starts;
+use crate::tails::Tails;
 use crate::user_namespaces::UserNamespaces;
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
@@ -41,6 +43,10 @@ use tokio::sync::watch;
 pub trait PodNetwork: Send + Sync + 'static {
     /// Registers a pod's IPs and maps these host ports to it, replacing its previous ones.
     async fn set(&self, pod: &Pod, ips: &[IpAddr], ports: Vec<PortMapping>) -> Result<()>;
+    /// One of these host ports that is already mapped to a pod.
+    fn taken_port(&self, _ports: &[PortMapping]) -> Option<u16> {
+        None
+    }
     /// Returns once network policies are enforced for the pod's ingress and egress.
     async fn guard(&self, pod_uid: &str) -> Result<()>;
     /// Unregisters the pod and removes its host ports.
@@ -120,6 +126,9 @@ pub struct Context {
     /// Whether the node is shutting down.
     pub shutdown: watch::Sender<ShutdownState>,
     pub network: Arc<dyn PodNetwork>,
+    pub addresses: Addresses,
+    /// The output of containers that the runtime may leave unread.
+    pub tails: Tails,
     /// Runs probes and lifecycle hooks.
     pub prober: Prober,
     /// Results of probes, for `/metrics/probes`.
@@ -174,6 +183,8 @@ impl Context {
             shutdown: watch::Sender::default(),
             starts: Starts::new(config.start_stall_timeout),
             allocations: Allocations::default(),
+            addresses: Addresses::new(&config),
+            tails: Tails::default(),
             owners: Mutex::default(),
             probe_results: ProbeResults::default(),
             diagnostics: Diagnostics::default(),

@@ -4,6 +4,7 @@
 //! its shutdown token is cancelled and leaves all containers running, unless the host is shutting down too
 //! ([`shutdown`]).
 
+mod addresses;
 mod allocations;
 mod build_node;
 mod builds;
@@ -48,6 +49,7 @@ pub mod server;
 mod sharing;
 pub mod shutdown;
 mod starts;
+mod tails;
 mod usage;
 mod user_namespaces;
 pub mod var_log;

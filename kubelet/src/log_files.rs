@@ -138,6 +138,32 @@ pub fn files(log: &Path) -> Vec<PathBuf> {
     files
 }
 
+/// Moves the logs of the attempts before `attempt` to the start of its log, as if they were its oldest rotation. Only
+/// the lines in their last `max_bytes` are kept.
+pub fn fold_earlier(dir: &Path, attempt: u32, max_bytes: u64) -> io::Result<()> {
+    let earlier = attempts(dir).into_iter().filter(|earlier| *earlier < attempt);
+    let earlier = Vec::from_iter(earlier.flat_map(|n| files(&dir.join(format!("{n}.log")))));
+    if earlier.is_empty() {
+        return Ok(());
+    }
+    let (mut parts, mut left) = (Vec::new(), max_bytes);
+    for path in earlier.iter().rev() {
+        let segment = Segment::open(path)?;
+        let from = segment.to.saturating_sub(left);
+        let mut bytes = segment.read(from, segment.to)?;
+        left -= segment.to - from;
+        if from > 0 {
+            bytes.drain(
+                ..bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1),
+            );
+        }
+        parts.insert(0, bytes);
+    }
+    let folded = dir.join(format!("{attempt}.log.0"));
+    rkube_process::file::write(&folded, &parts.concat(), rkube_process::file::PRIVATE)?;
+    earlier.iter().try_for_each(fs::remove_file)
+}
+
 /// Rotates a log, removing the oldest files so that at most `keep` remain, including the new one.
 pub fn rotate(log: &Path, now: Timestamp, keep: usize) -> io::Result<()> {
     let files = files(log);
@@ -152,6 +178,21 @@ pub fn rotate(log: &Path, now: Timestamp, keep: usize) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn folded_log_has_the_last_whole_lines_of_all_earlier_attempts() {
+        let dir = tempfile::tempdir().unwrap();
+        for attempt in 0..12 {
+            fs::write(
+                dir.path().join(format!("{attempt}.log")),
+                format!("t stdout F {attempt:02}\n"),
+            )
+            .unwrap();
+            fold_earlier(dir.path(), attempt, 50).unwrap();
+        }
+        assert_eq!(attempts(dir.path()), [11]);
+        assert_eq!(last_lines(&dir.path().join("11.log"), 99).unwrap(), b"08\n09\n10\n11\n");
+    }
 
     #[test]
     fn rotation_keeps_the_configured_number_of_files() {

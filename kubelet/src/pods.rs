@@ -171,6 +171,9 @@ async fn listen(context: Arc<Context>, to: mpsc::Sender<RuntimeMessage>) {
                     return;
                 }
                 while let Some(event) = events.next().await {
+                    if let Event::Exited { id } = &event {
+                        context.tails.on_exit(id);
+                    }
                     if to.send(RuntimeMessage::Event(event)).await.is_err() {
                         return;
                     }
@@ -360,7 +363,10 @@ impl Pods {
         admission::check_support(pod, &self.context.config.allowed_unsafe_sysctls)?;
         let known = self.known.pods.read();
         let counts = |(other, pod): &(&String, &Arc<Pod>)| {
-            *other != uid && !self.rejected.contains(*other) && !already_terminal(pod)
+            *other != uid
+                && !self.rejected.contains(*other)
+                && !already_terminal(pod)
+                && rkube_api::kept::Rest::of_status(pod.status.as_ref()).is_none()
         };
         let others: Vec<Arc<Pod>> =
             known.iter().filter(counts).map(|(_, pod)| pod.clone()).collect();

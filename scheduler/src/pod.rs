@@ -155,7 +155,9 @@ impl PodInfo {
         let affinity = spec.affinity.as_ref();
         let waiting = pod.node().is_none().then_some(spec);
         let node_affinity = waiting.and(affinity);
-        let counted = resize::counted(pod);
+        // A pod whose kept containers are at rest uses no resources and no ports.
+        let is_at_rest = rkube_api::kept::Rest::of_status(pod.status.as_ref()).is_some();
+        let counted = if is_at_rest { Default::default() } else { resize::counted(pod) };
         let controller = controller_of(meta);
         PodInfo {
             uid: meta.uid.as_deref().unwrap_or_default().into(),
@@ -173,7 +175,7 @@ impl PodInfo {
             requests: Resources::of_pod(&counted),
             non_zero_requests: resources::non_zero_requests(&counted),
             images: waiting.map(|spec| images::of_pod(spec)).unwrap_or_default(),
-            ports: HostPort::of(spec),
+            ports: HostPort::of(&counted),
             node_selector: Vec::from_iter(
                 waiting.and_then(|spec| spec.node_selector.clone()).unwrap_or_default(),
             ),

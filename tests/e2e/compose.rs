@@ -109,7 +109,10 @@ fn tiers(cluster: &Cluster) {
     project.compose(&["up", "--wait"]).ok();
     // The request passes the proxy and the application, and reads what the migration wrote.
     assert_eq!(fetch("http://localhost:8090/"), "42 orders\n");
-    assert_eq!(project.pods("migrate", ".status.phase"), ["Succeeded".to_owned()].into());
+    assert_eq!(
+        project.pods("migrate", ".status.containerStatuses[0].state.terminated.reason"),
+        ["Completed".to_owned()].into()
+    );
     cluster.rkubectl(&["-n", project.name, "why", "--exit-code"]).ok();
     assert_eq!(project.pods("app_server", ".spec.nodeName").len(), 3, "replicas are spread");
 

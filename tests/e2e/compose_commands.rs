@@ -2,11 +2,10 @@
 
 use crate::Test;
 use crate::cluster::{Cluster, at_a_terminal};
-use crate::run::{CommandOutput, eventually, finish, run};
-use serde_json::Value;
+use crate::compose_project::{Project, RKUBECTL, assert_has};
+use crate::run::{eventually, finish, run};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("up orders services, replaces only what changed, and down keeps data", up_and_down),
@@ -15,105 +14,6 @@ pub const TESTS: &[Test] = &[
     ("attached up returns an exit code and stops on an interrupt", attached),
     ("run passes streams and the exit code", one_off),
 ];
-
-const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
-
-/// Defines the anchors `once` and `server`. A server prints `GREETING`, serves /data, and exits with 7 soon after SIGTERM.
-const TEMPLATES: &str = r#"
-x-once: &once
-  image: registry.rkube.local/web:1
-  user: root
-  entrypoint: [sh, -c]
-x-server: &server
-  <<: *once
-  command: ['trap "sleep 0.5; echo bye; exit 7" TERM; mkdir -p /data; httpd -p 80 -h /data; echo "$$GREETING"; sleep 600 & wait']
-"#;
-
-/// A project's directory. Its namespace is deleted on drop.
-struct Project<'a> {
-    cluster: &'a Cluster,
-    name: &'static str,
-    dir: tempfile::TempDir,
-}
-
-impl<'a> Project<'a> {
-    fn new(cluster: &'a Cluster, name: &'static str, file: &str) -> Self {
-        let project = Project { cluster, name, dir: tempfile::tempdir().unwrap() };
-        project.write(file);
-        project
-    }
-
-    fn write(&self, file: &str) {
-        std::fs::write(
-            self.dir.path().join("compose.yaml"),
-            format!("name: {}{TEMPLATES}{file}", self.name),
-        )
-        .unwrap();
-    }
-
-    fn prepare(&self, mut command: Command) -> Command {
-        command
-            .current_dir(self.dir.path())
-            .env("KUBECONFIG", self.cluster.kubeconfig())
-            .stdin(Stdio::null());
-        command
-    }
-
-    fn command(&self, args: &[&str]) -> Command {
-        let mut command = self.prepare(Command::new("timeout"));
-        command.args(["--foreground", "-k", "5", "120", RKUBECTL, "compose"]).args(args);
-        command
-    }
-
-    /// Runs `compose` with the words of `line`.
-    fn compose(&self, line: &str) -> CommandOutput {
-        finish(&mut self.command(&Vec::from_iter(line.split(' '))), line)
-    }
-
-    /// Runs a command that must succeed, and returns its progress output.
-    #[track_caller]
-    fn progress(&self, line: &str) -> String {
-        let output = self.compose(line);
-        assert_eq!(output.code, 0, "{output:?}");
-        output.stderr
-    }
-
-    fn containers(&self) -> Vec<Value> {
-        self.compose("ps -a --format json")
-            .ok()
-            .lines()
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
-    }
-
-    fn names(&self, kinds: &str) -> String {
-        self.cluster
-            .rkubectl(&[
-                "get",
-                kinds,
-                "-n",
-                self.name,
-                "-l",
-                "compose.rkube.dev/project",
-                "-o",
-                "name",
-            ])
-            .ok()
-    }
-}
-
-impl Drop for Project<'_> {
-    fn drop(&mut self) {
-        self.cluster.rkubectl(&["delete", "namespace", self.name, "--wait=false"]);
-    }
-}
-
-#[track_caller]
-fn assert_has(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "no {part:?} in:\n{text}");
-    }
-}
 
 fn fetch(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
@@ -216,9 +116,11 @@ services:
     eventually("the published port", 20, || {
         fetch(by_name("port web 80").stdout.trim(), "/name").filter(|name| name.contains("web"))
     });
-    let worker = by_name("ps -q worker").ok();
-    by_name("restart worker").ok();
-    assert_ne!(by_name("ps -q worker").ok(), worker);
+    by_name("restart web").ok();
+    let log = || by_name("logs --no-log-prefix web").ok();
+    eventually("three greetings", 20, || {
+        (log() == "hello\nbye\nhello\nbye\nhello\n").then_some(())
+    });
     assert_has(&project.compose("ls").ok(), &["pause", "running(2)"]);
     by_name("down").ok();
     assert_eq!(by_name("ps -aq").ok(), "");

@@ -12,6 +12,8 @@ mod cleanup;
 mod clients;
 mod compose;
 mod compose_commands;
+mod compose_containers;
+mod compose_project;
 mod console;
 mod containers;
 mod control_plane;
@@ -73,6 +75,7 @@ const TOOLS: &[&str] = &[
     "browser",
     "console",
     "compose_commands",
+    "compose_containers",
     "shared_images",
 ];
 
@@ -157,6 +160,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("console", console::TESTS),
         ("ingress_load", ingress_load::TESTS),
         ("compose_commands", compose_commands::TESTS),
+        ("compose_containers", compose_containers::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

@@ -191,6 +191,17 @@ pub fn nearest<'a>(
     ranked
 }
 
+/// A process of a container, as its node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ContainerProcess {
+    pub uid: u32,
+    pub pid: u64,
+    pub parent: u64,
+    pub cpu_seconds: u64,
+    pub command: String,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,11 +1,12 @@
-//! Validates the annotations of [`crate::docker`].
+//! Validates the annotations of [`crate::docker`] and [`crate::kept`].
 
 use super::access::{get, items, text};
 use super::field::{ErrorList, Path};
 use crate::docker::{
     Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_NAME_BYTES,
-    NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, is_host_name,
+    NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, ULIMITS, is_host_name,
 };
+use crate::kept::{self, Control};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};
@@ -18,6 +19,7 @@ pub(super) fn pod(errors: &mut ErrorList, list: &Path<'_>, pod: &Value) {
     if let Some(names) = parse::<Vec<String>>(errors, list, pod, HOST_GATEWAY) {
         host_names(errors, &list.key(HOST_GATEWAY), &names);
     }
+    controls(errors, list, pod);
     let all = parse::<BTreeMap<String, ContainerOptions>>(errors, list, pod, CONTAINER_OPTIONS);
     let (path, spec) = (list.key(CONTAINER_OPTIONS), &pod["spec"]);
     for (name, options) in all.iter().flatten() {
@@ -25,6 +27,17 @@ pub(super) fn pod(errors: &mut ErrorList, list: &Path<'_>, pod: &Value) {
         match containers.find(|(_, container)| text(container, "name") == name) {
             Some((_, found)) => container(errors, &path.key(name), options, found, spec),
             None => errors.invalid(&path, name.as_str(), "must be the name of a container"),
+        }
+    }
+}
+
+/// Validates the controls of kept containers, which unlike the other annotations may change.
+pub(super) fn controls(errors: &mut ErrorList, list: &Path<'_>, pod: &Value) {
+    for key in pod["metadata"]["annotations"].as_object().into_iter().flat_map(|all| all.keys()) {
+        let Some(name) = key.strip_prefix(kept::PREFIX) else { continue };
+        parse::<Control>(errors, list, pod, key);
+        if !items(&pod["spec"], "containers").any(|(_, other)| text(other, "name") == name) {
+            errors.invalid(&list.key(key), name, "must end with the name of a container");
         }
     }
 }
@@ -96,6 +109,16 @@ fn container(
         }
     }
     devices(errors, &path.field("devices"), &options.devices, spec);
+    for (name, limit) in &options.ulimits {
+        let list = path.field("ulimits");
+        if !ULIMITS.contains(&name.as_str()) {
+            errors.invalid(&list, name.as_str(), format!("must be one of {}", ULIMITS.join(", ")));
+        } else if limit.soft.min(limit.hard) < -1 || limit.values().0 > limit.values().1 {
+            let detail =
+                "must have `soft` at most `hard`, each -1 or a number that is not negative";
+            errors.invalid(&list, name.as_str(), detail);
+        }
+    }
     for (index, target) in options.populate.iter().enumerate() {
         if !items(container, "volumeMounts").any(|(_, mount)| text(mount, "mountPath") == target) {
             let detail = "must be the `mountPath` of one of the container's volume mounts";
@@ -169,6 +192,9 @@ mod tests {
         for (options, field) in [
             (json!({"user": "www-data:33", "groups": ["0", "a"], "populate": ["/data"]}), ""),
             (device("/dev/fuse", "/dev/x", "mr"), ""),
+            (json!({"ulimits": {"nofile": {"soft": 1, "hard": -1}}}), ""),
+            (json!({"ulimits": {"nofile": {"soft": -1, "hard": 1}}}), ".ulimits"),
+            (json!({"ulimits": {"files": {"soft": 1, "hard": 1}}}), ".ulimits"),
             (json!({"user": ""}), ".user"),
             (json!({"user": "a:b:c"}), ".user"),
             (json!({"user": "4294967296"}), ".user"),
@@ -186,6 +212,13 @@ mod tests {
         for all in [json!({"other": {}}), json!({"c": {"usr": "a"}}), json!("c")] {
             assert_eq!(error_paths("Pod", annotated(CONTAINER_OPTIONS, all)), [OPTIONS]);
         }
+    }
+
+    #[test]
+    fn control_must_be_well_formed_and_name_a_container() {
+        let errors = |name, control| error_paths("Pod", annotated(&kept::key(name), control)).len();
+        assert_eq!(errors("c", json!({"stopped": true, "from": 2})), 0);
+        assert_eq!([errors("c", json!({"stop": true})), errors("other", json!({}))], [1, 1]);
     }
 
     #[test]

@@ -243,12 +243,19 @@ fn hook_script(hook: &Hook) -> String {
 fn stop_signal(member: &Member) -> Option<String> {
     let text = member.service.stop_signal.as_ref()?.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
-    let mut signals = SIGNALS.split(' ').zip(1..);
-    let known = signals.find(|(known, number)| *known == name || name.parse() == Ok(*number));
-    let real_time = (name.starts_with("RTMIN") || name.starts_with("RTMAX")).then_some(name);
-    let name = known.map(|(name, _): (_, u8)| name).or(real_time);
+    let known =
+        signal_number(name).and_then(|number| SIGNALS.split(' ').nth(usize::from(number) - 1));
+    let name = known.or((name.starts_with("RTMIN") || name.starts_with("RTMAX")).then_some(name));
     if name.is_none() {
         member.key.at("stop_signal").reject(format!("unknown signal {text:?}"));
     }
     name.map(|name| format!("SIG{name}"))
+}
+
+/// The number of a signal on Linux, given as a number or as a name with or without `SIG`.
+pub fn signal_number(text: &str) -> Option<u8> {
+    let text = text.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let named = SIGNALS.split(' ').zip(1..).find(|(known, _)| *known == name);
+    named.map(|(_, number)| number).or(name.parse().ok().filter(|number| (1..=64).contains(number)))
 }

@@ -2,6 +2,7 @@
 
 use crate::container::CONTENT_DIGITS;
 use crate::model::{FileReference, FileSource};
+use crate::object::flag;
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Key;
@@ -104,7 +105,15 @@ impl Planner<'_> {
             return None;
         }
         let hash = names::digest([name.as_bytes(), b"\0", content].concat(), CONTENT_DIGITS);
-        let (object_name, data_key) = (names::suffixed(name, &hash), data_key(name));
+        // A restart reads a file again, so its object keeps its name and changes.
+        let is_file = source.file.is_some();
+        let object_name = if is_file {
+            names::hashed(&format!("{name} file"))
+        } else {
+            names::suffixed(name, &hash)
+        };
+        pod.hashed_facts.extend(is_file.then_some(hash));
+        let data_key = data_key(name);
         let (field, text) = match (category.kind, str::from_utf8(content)) {
             ("Secret", Ok(text)) => ("stringData", text.to_owned()),
             ("Secret", Err(_)) => ("data", STANDARD.encode(content)),
@@ -112,7 +121,7 @@ impl Planner<'_> {
             (_, Err(_)) => ("binaryData", STANDARD.encode(content)),
         };
         let metadata = self.metadata().with_user_labels(&source.labels, &key.at("labels"));
-        let body = json!({"immutable": true, field: {&data_key: text}});
+        let body = json!({"immutable": flag(!is_file), field: {&data_key: text}});
         pod.shared_objects.push(self.object(category.kind, &object_name, &metadata, body));
         Some((object_name, data_key))
     }

@@ -18,7 +18,7 @@ pub(crate) struct Health {
     interval: i32,
     timeout: i32,
     retries: i32,
-    start_period: i32,
+    pub start_period: i32,
     start_interval: i32,
 }
 

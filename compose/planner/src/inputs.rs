@@ -29,6 +29,13 @@ pub struct Inputs {
     pub allocated_ports: BTreeMap<String, Vec<PublishedPort>>,
     /// Ports that other applications use, which are never chosen.
     pub taken_ports: BTreeSet<(u16, Protocol)>,
+    /// Whether workloads get the annotations of [kept containers](rkube_api::kept). They are not part of the hash.
+    pub keeps_containers: bool,
+    /// The project's claims by name. That of an anonymous volume which is not dangling has its
+    /// [`NAME`](crate::labels::NAME).
+    pub claims: BTreeMap<String, Option<String>>,
+    /// The hash and the `nodeAffinity` of each workload that need not move to the current [`Binds::Nodes`], by name.
+    pub pinned: BTreeMap<String, (String, Value)>,
 }
 
 /// A resolved image.

@@ -10,8 +10,11 @@ use std::time::Duration;
 /// On every object: the project's name, as [`names::label_value`] writes it.
 pub const PROJECT: &str = "compose.rkube.dev/project";
 
-/// On a service's objects and pods: the name of its workload. One-off pods do not have it.
+/// On a service's objects and pods: the name of its first workload. One-off pods do not have it.
 pub const SERVICE: &str = "compose.rkube.dev/service";
+
+/// On the pods of a further workload of a service, which holds one replica: the name of that workload.
+pub const REPLICA: &str = "compose.rkube.dev/replica";
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
 pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
@@ -30,12 +33,14 @@ pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 /// On pods that must run on one node because of their volumes, if the volumes do not hold them there.
 pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
 
-/// On a claim: [`NAMED`], [`ANONYMOUS`] or [`UPLOAD`].
+/// On a claim: [`NAMED`], [`ANONYMOUS`], [`DANGLING`] or [`UPLOAD`].
 pub const VOLUME: &str = "compose.rkube.dev/volume";
 /// The claim of a top-level volume. `down -v` deletes it.
 pub const NAMED: &str = "named";
 /// The claim of an anonymous volume or an image's `VOLUME`. `down -v` deletes it.
 pub const ANONYMOUS: &str = "anonymous";
+/// The claim of an anonymous volume whose container was removed. Nothing mounts it again, and `down -v` deletes it.
+pub const DANGLING: &str = "dangling";
 /// The claim that holds the source of a bind mount. `down -v` keeps it.
 pub const UPLOAD: &str = "upload";
 
@@ -67,6 +72,9 @@ pub struct Record {
     version: u32,
     /// The number of pods while the workload is not stopped.
     pub replicas: u32,
+    /// The number of the service's replicas in other workloads that come before these.
+    #[serde(default)]
+    pub offset: u32,
     /// One for each container. The service that owns the pod comes first.
     pub services: Vec<ServiceRecord>,
 }
@@ -119,7 +127,7 @@ impl ServiceRecord {
 
 impl Record {
     pub(crate) fn new(replicas: u32, services: Vec<ServiceRecord>) -> Self {
-        Record { version: RECORD_VERSION, replicas, services }
+        Record { version: RECORD_VERSION, replicas, offset: 0, services }
     }
 
     /// Parses the value of the annotation [`RECORD`].

@@ -5,6 +5,7 @@
 //! without the project's files read the labels and the [`Record`](labels::Record) of those objects.
 
 mod check;
+mod constraints;
 mod container;
 mod files;
 mod health;
@@ -34,6 +35,7 @@ mod workload;
 mod tests;
 
 pub use check::{Checked, check};
+pub use container::signal_number;
 pub use inputs::{Binds, Image, Inputs};
 pub use labels::PublishedPort;
 pub use model::Model;
@@ -41,3 +43,4 @@ pub use one_off::{OneOff, OneOffPlan, plan_one_off};
 pub use order::dependency_order;
 pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
 pub use report::{Diagnostic, Rejections};
+pub use storage::external_claim;

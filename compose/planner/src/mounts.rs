@@ -133,11 +133,20 @@ impl Planner<'_> {
     fn anonymous(&self, member: &Member, target: &str) -> Source {
         let mut entries = self.model.all_services().flat_map(|(_, service)| &service.volumes_from);
         let is_lent = entries.any(|entry| entry.split(':').next() == Some(member.name));
-        if member.is_one_off || !is_lent && self.replicas(self.model.pod_owner(member.name)) > 1 {
-            return Source::Ephemeral;
-        }
-        let origin = format!("{}:{target}", member.name);
-        let name = names::hashed(&origin);
+        let origin = match member.replica {
+            _ if member.is_one_off => return Source::Ephemeral,
+            None if !is_lent => return Source::Ephemeral,
+            Some(number @ 2..) if !is_lent => format!("{}#{number}:{target}", member.name),
+            _ => format!("{}:{target}", member.name),
+        };
+        let claims = &self.inputs.claims;
+        let current = claims.iter().find(|(_, other)| other.as_ref() == Some(&origin));
+        let name = current.map(|(name, _)| name.clone()).unwrap_or_else(|| {
+            let later = (2..).map(|number: usize| format!("{origin} {number}"));
+            let mut names =
+                std::iter::once(origin.clone()).chain(later).map(|name| names::hashed(&name));
+            names.find(|name| !claims.contains_key(name)).expect("endless names")
+        });
         Source::Claim(Claim { name, origin, purpose: Purpose::Anonymous { is_lent } })
     }
 
@@ -209,11 +218,10 @@ impl Planner<'_> {
         let mut inside = sources.iter().filter(|s| Path::new(s.path).starts_with(root));
         let origin = relative(root, &self.project.directory);
         let name = match inside.all(|source| source.read_only) {
-            true => format!("{} files {origin}", self.model.pod_owner(member.name)),
-            false => format!("files {origin}"),
+            true => names::hashed(&format!("{} files {origin}", self.model.pod_owner(member.name))),
+            false => names::shared_upload(&origin),
         };
-        let claim =
-            Claim { name: names::hashed(&name), origin, purpose: Purpose::Upload(root.into()) };
+        let claim = Claim { name, origin, purpose: Purpose::Upload(root.into()) };
         let sub_path = match relative(path, root).as_str() {
             "." => UPLOAD_PATH.to_owned(),
             below => format!("{UPLOAD_PATH}/{below}"),

@@ -38,6 +38,11 @@ pub fn container(project: &str, service: &str, number: u32) -> String {
     format!("{project}-{service}-{number}")
 }
 
+/// The claim into which a source is uploaded if a container may write to it. `origin` is its relative path.
+pub fn shared_upload(origin: &str) -> String {
+    hashed(&format!("files {origin}"))
+}
+
 /// Whether a Secret or ConfigMap can have this key.
 pub(crate) fn is_data_key(key: &str) -> bool {
     rkube_api::docker::is_host_name(key) && key != "." && !key.starts_with("..")

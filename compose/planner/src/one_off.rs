@@ -111,7 +111,12 @@ impl Planner<'_> {
             key.at("network_mode").reject(problem);
             return None;
         }
-        let members = [Member { service: &service, is_one_off: true, ..self.member(&run.service) }];
+        let members = [Member {
+            service: &service,
+            is_one_off: true,
+            replica: None,
+            ..self.member(&run.service)
+        }];
         let container = members[0].object_name;
         let name = match run.is_named {
             true => names::shortened(&run.id, names::MAX_NAME_LEN),

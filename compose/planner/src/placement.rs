@@ -11,7 +11,7 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Report;
 use crate::storage::{Claim, Needs, Purpose};
-use crate::{Binds, labels, names};
+use crate::{Binds, constraints, labels, names};
 use rkube_api::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,7 +70,15 @@ impl Planner<'_> {
         let unread = Report::new(self.project);
         for (name, service) in &self.model.inactive {
             let (image, key) = (Default::default(), unread.root());
-            let member = Member { name, object_name: name, service, image, key, is_one_off: true };
+            let member = Member {
+                name,
+                object_name: name,
+                service,
+                image,
+                key,
+                is_one_off: true,
+                replica: None,
+            };
             sharing.pods.push(self.ties(&[member]));
         }
         sharing
@@ -117,19 +125,35 @@ impl Planner<'_> {
             let selector = json!({"matchLabels": {labels::VOLUME_GROUP: value}});
             required(json!([{"labelSelector": selector, "topologyKey": NODE_LABEL}]))
         });
-        let nodes = match &self.inputs.binds {
+        let expressions = constraints::expressions(members);
+        pod.hashed_facts.extend(expressions.iter().map(Value::to_string));
+        let term = |fields: Value| {
+            compact(json!({"matchFields": fields, "matchExpressions": expressions}))
+        };
+        let terms = match &self.inputs.binds {
             Binds::Nodes(nodes) if group.uses_machine => {
                 let field =
-                    |node| json!({"key": "metadata.name", "operator": "In", "values": [node]});
-                let terms = nodes.iter().map(|node| json!({"matchFields": [field(node)]}));
-                Some(required(json!({"nodeSelectorTerms": Vec::from_iter(terms)})))
+                    |node| json!([{"key": "metadata.name", "operator": "In", "values": [node]}]);
+                nodes.iter().map(field).map(term).collect()
             }
-            _ => None,
+            _ if expressions.is_empty() => Vec::new(),
+            _ => vec![term(Value::Null)],
         };
-        compact(json!({"podAffinity": together, "nodeAffinity": nodes}))
+        let nodes = (!terms.is_empty()).then(|| required(json!({"nodeSelectorTerms": terms})));
+        let apart = constraints::anti_affinity(&members[0]);
+        compact(json!({"podAffinity": together, "podAntiAffinity": apart, "nodeAffinity": nodes}))
+    }
+
+    /// Whether a pod's services mount anonymous volumes of their own, and whether they mount any other claim.
+    pub fn claims_of(&self, members: &[Member]) -> (bool, bool) {
+        let mut mounts = members.iter().flat_map(|member| self.mounts(member).into_values());
+        let own = Purpose::Anonymous { is_lent: false };
+        let has_own =
+            mounts.any(|m| matches!(m.source, Source::Claim(claim) if claim.purpose == own));
+        (has_own, !self.ties(members).claims.is_empty())
     }
 }
 
-fn required(rule: Value) -> Value {
+pub(crate) fn required(rule: Value) -> Value {
     json!({"requiredDuringSchedulingIgnoredDuringExecution": rule})
 }

@@ -32,12 +32,12 @@ pub struct ServicePlan {
     pub workload: Workload,
     /// The service in whose pod this one runs (`network_mode: service:NAME`). That service has the objects of both.
     pub runs_in: Option<String>,
-    /// Secrets, ConfigMaps, Services and a NetworkPolicy, and last the workload. Several services may list the
+    /// Secrets, ConfigMaps, Services and a NetworkPolicy, and last the workloads. Several services may list the
     /// same Secret or ConfigMap.
     pub objects: Vec<Value>,
 }
 
-/// The Deployment or Job of a service.
+/// The workload of a service. If the service has anonymous volumes, each replica after the first has a further one.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Workload {
     pub kind: WorkloadKind,
@@ -59,6 +59,8 @@ impl Workload {
 pub enum WorkloadKind {
     /// For a service that always restarts.
     Deployment,
+    /// For a service that runs on every node.
+    DaemonSet,
     /// An Indexed Job with one index for each replica. It must be recreated when its hash changes or it has finished.
     Job,
 }

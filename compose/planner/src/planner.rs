@@ -34,6 +34,8 @@ pub(crate) struct Member<'a> {
     pub image: ImageConfig,
     pub key: Key<'a>,
     pub is_one_off: bool,
+    /// The number of the replica whose anonymous volumes it mounts, from 1. `None` if each pod has new ones.
+    pub replica: Option<u32>,
 }
 
 impl<'a> Planner<'a> {
@@ -72,6 +74,7 @@ impl<'a> Planner<'a> {
             image: image.unwrap_or_default(),
             key,
             is_one_off: false,
+            replica: Some(1),
         }
     }
 
@@ -101,7 +104,7 @@ impl<'a> Planner<'a> {
     pub fn object(&self, kind: &str, name: &str, metadata: &Metadata, body: Value) -> Value {
         let mut object = compact(body);
         object["apiVersion"] = json!(match kind {
-            "Deployment" => "apps/v1",
+            "Deployment" | "DaemonSet" => "apps/v1",
             "Job" => "batch/v1",
             "NetworkPolicy" => "networking.k8s.io/v1",
             _ => "v1",

@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 /// Docker's default; that of Kubernetes is 30.
 const DEFAULT_GRACE_SECONDS: i32 = 10;
 
+pub(crate) const ARCH_LABEL: &str = "kubernetes.io/arch";
+
 /// A pod while it is planned.
 #[derive(Default)]
 pub(crate) struct Pod {
@@ -99,7 +101,7 @@ impl Planner<'_> {
             "containers": pod.containers,
             "volumes": Vec::from_iter(volumes),
             "affinity": affinity,
-            "nodeSelector": compact(json!({"kubernetes.io/arch": architectures.first()})),
+            "nodeSelector": compact(json!({ARCH_LABEL: architectures.first()})),
             "runtimeClassName": runtime_classes.first(),
             "terminationGracePeriodSeconds": members.iter().map(grace).max(),
             // Kubernetes accepts a stop signal only from a pod that names its operating system.
@@ -127,11 +129,16 @@ fn architecture(member: &Member) -> Option<String> {
             return None;
         }
     };
-    Some(match architecture {
-        "x86_64" | "x86-64" | "386" | "i386" => "amd64".into(),
-        "aarch64" => "arm64".into(),
-        other => other.into(),
-    })
+    Some(node_architecture(architecture).into())
+}
+
+/// The value of [`ARCH_LABEL`] for any name of an architecture.
+pub(crate) fn node_architecture(name: &str) -> &str {
+    match name {
+        "x86_64" | "x86-64" | "386" | "i386" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
 }
 
 fn runtime_class(member: &Member) -> Option<&'static str> {

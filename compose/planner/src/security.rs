@@ -1,11 +1,11 @@
 //! The user, privileges, devices, sysctls and namespaces of a pod and its containers.
 
-use crate::model::NetworkMode;
+use crate::model::{self, NetworkMode};
 use crate::object::{compact, flag};
 use crate::planner::Member;
 use crate::pod::Pod;
 use crate::report::Key;
-use rkube_api::docker::{ContainerOptions, Device};
+use rkube_api::docker::{ContainerOptions, Device, Ulimit};
 use rkube_api::sysctl;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -40,10 +40,22 @@ pub(crate) fn of_container(member: &Member, pod: &mut Pod) -> (Value, ContainerO
     let mut options = ContainerOptions {
         groups: service.group_add.clone(),
         devices: devices(member, pod),
+        ulimits: service
+            .ulimits
+            .iter()
+            .map(|(name, limit)| (name.clone(), ulimit(*limit)))
+            .collect(),
         ..ContainerOptions::default()
     };
     set_user(service.user.as_deref().unwrap_or_default(), &mut context, &mut options);
     (compact(context), options)
+}
+
+fn ulimit(limit: model::Ulimit) -> Ulimit {
+    match limit {
+        model::Ulimit::Both(both) => Ulimit { soft: both.0, hard: both.0 },
+        model::Ulimit::Each { soft, hard } => Ulimit { soft: soft.0, hard: hard.0 },
+    }
 }
 
 /// Fields suffice only for `UID:GID`. In every other form, the group or both come from the image's `/etc/passwd`.

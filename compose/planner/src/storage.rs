@@ -4,8 +4,8 @@ use crate::mounts::{Source, memory};
 use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
-use crate::{Binds, External, Upload, labels};
-use rkube_api::docker::DIRECTORY_CLASS;
+use crate::{Binds, External, Upload, labels, names};
+use rkube_api::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -96,7 +96,7 @@ impl Planner<'_> {
                     pod.add_volume(&claim.name, claim.volume_source())
                 }
                 Source::Ephemeral => {
-                    let template = json!({"spec": self.claim_spec()});
+                    let template = json!({"spec": claim_spec(self.storage_class())});
                     pod.add_own_volume(
                         &target,
                         json!({"ephemeral": {"volumeClaimTemplate": template}}),
@@ -147,22 +147,37 @@ impl Planner<'_> {
                 labels::NAMED
             }
         };
-        let (metadata, body) =
-            (metadata.label(labels::VOLUME, role), json!({"spec": self.claim_spec()}));
+        if role == labels::NAMED || claim.name == names::shared_upload(&claim.origin) {
+            metadata = metadata.label(VOLUME_GROUP, &names::label_value(&self.model.name));
+        }
+        let (metadata, body) = (
+            metadata.label(labels::VOLUME, role),
+            json!({"spec": claim_spec(self.storage_class())}),
+        );
         Some(self.object("PersistentVolumeClaim", &claim.name, &metadata, body))
     }
 
     pub fn storage_class(&self) -> &str {
         self.inputs.storage_class.as_deref().unwrap_or(DIRECTORY_CLASS)
     }
+}
 
-    fn claim_spec(&self) -> Value {
-        let class = self.storage_class();
-        let size = if class == DIRECTORY_CLASS { NOMINAL_SIZE } else { DEFAULT_SIZE };
-        json!({
-            "storageClassName": class,
-            "accessModes": ["ReadWriteOnce"],
-            "resources": {"requests": {"storage": size}},
-        })
-    }
+/// The claim that a user creates for an `external` volume of a project.
+pub fn external_claim(project: &str, volume: &str) -> Value {
+    let labels = json!({VOLUME_GROUP: names::label_value(project)});
+    json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {"name": names::external(volume), "labels": labels},
+        "spec": claim_spec(DIRECTORY_CLASS),
+    })
+}
+
+fn claim_spec(class: &str) -> Value {
+    let size = if class == DIRECTORY_CLASS { NOMINAL_SIZE } else { DEFAULT_SIZE };
+    json!({
+        "storageClassName": class,
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": size}},
+    })
 }

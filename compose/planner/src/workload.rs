@@ -1,15 +1,16 @@
-//! The Deployment or Job of a service, chosen by its restart policy, and the objects around it.
+//! The workload of a service, chosen by its restart policy, and the objects around it.
 
 use crate::health::Health;
 use crate::labels::{self, Record, ServiceRecord};
 use crate::model::Dependency;
 use crate::object::compact;
-use crate::placement::{NODE_LABEL, Sharing};
+use crate::placement::Sharing;
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::ports::Binding;
 use crate::storage::Needs;
-use crate::{ServicePlan, Workload, WorkloadKind, names, validate};
+use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, validate};
+use rkube_api::kept::{self, Control};
 use serde_json::{Value, json};
 
 /// The number of hexadecimal digits of a configuration hash.
@@ -54,7 +55,7 @@ impl Restart {
         }
     }
 
-    /// The `restartPolicy`. Limited restarts are new pods, so that the last one keeps its log and its exit code.
+    /// The `restartPolicy`. Limited restarts are those of a [`Control`], or else new pods.
     fn policy(self) -> &'static str {
         match self {
             Restart::Always => "Always",
@@ -66,14 +67,11 @@ impl Restart {
     /// The workload's kind, and its spec without the pod template and the number of pods.
     ///
     /// A Job has an index for each replica, so that replicas finish independently and their number can change.
-    fn workload(self, name: &str) -> (WorkloadKind, Value) {
+    fn workload(self, selector: Value) -> (WorkloadKind, Value) {
         match self {
             Restart::Always => (
                 WorkloadKind::Deployment,
-                json!({
-                    "selector": {"matchLabels": {labels::SERVICE: name}},
-                    "strategy": {"type": "Recreate"},
-                }),
+                json!({"selector": selector, "strategy": {"type": "Recreate"}}),
             ),
             Restart::OnFailure => {
                 (WorkloadKind::Job, json!({"completionMode": "Indexed", "backoffLimit": i32::MAX}))
@@ -94,6 +92,16 @@ impl Restart {
     }
 }
 
+/// The control of a service's container while it should run.
+fn control(member: &Member) -> Control {
+    Control {
+        retries: if let Restart::Limited(limit) = Restart::of(member) { limit } else { 0 },
+        start_period_seconds: Health::of(member)
+            .map_or(0, |health| health.start_period.unsigned_abs()),
+        ..Control::default()
+    }
+}
+
 impl Planner<'_> {
     /// Plans the services in the pod of `owner`.
     pub fn workload(
@@ -103,57 +111,45 @@ impl Planner<'_> {
         sharing: &Sharing,
         needs: &mut Needs,
     ) -> Vec<ServicePlan> {
-        let members = self.members(owner);
-        let first = &members[0];
-        let name = first.object_name;
+        let mut members = self.members(owner);
         self.check_replicas(&members);
-        let metadata = self.metadata().label(labels::SERVICE, name);
-        let mut pod = Pod::new(name, &metadata);
-        let restart = Restart::of(first);
-        let mut pod_spec = self.pod_spec(&members, bindings, sharing, &mut pod, needs);
-        pod_spec["restartPolicy"] = json!(restart.policy());
-        for (index, member) in members.iter().enumerate() {
-            let policy = Restart::of(member).policy();
-            if policy != restart.policy() {
-                pod_spec["containers"][index]["restartPolicy"] = json!(policy);
-            }
+        let (has_anonymous, has_other_claims) = self.claims_of(&members);
+        let is_global = members[0].service.is_global();
+        if is_global && has_other_claims {
+            let key = members[0].key.at("deploy").at("mode");
+            key.warn("ignored: the service mounts a volume, which is on one node");
         }
-        // Also with one replica, so that scaling does not change the template.
-        pod_spec["topologySpreadConstraints"] = json!([{
-            "maxSkew": 1,
-            "topologyKey": NODE_LABEL,
-            "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": {"matchLabels": {labels::SERVICE: name}},
-        }]);
-
-        let (kind, mut spec) = restart.workload(name);
-        spec["template"] = json!({"metadata": pod.metadata.to_value(), "spec": pod_spec});
-        let config_hash = names::digest(json!([&spec, &pod.hashed_facts]).to_string(), HASH_DIGITS);
-        spec["template"]["metadata"] =
-            pod.metadata.annotation(labels::CONFIG_HASH, &config_hash).to_value();
+        // One template cannot give each replica its own claim, so such replicas have a workload each.
         let replicas = self.replicas(owner);
-        let (kind_name, counts) = match kind {
-            WorkloadKind::Deployment => ("Deployment", &["replicas"][..]),
-            WorkloadKind::Job => ("Job", &["completions", "parallelism"][..]),
+        let parts = match replicas {
+            _ if is_global && !has_other_claims => vec![None],
+            2.. if has_anonymous => (1..=replicas).rev().map(|number| Some((number, 1))).collect(),
+            _ => vec![Some((1, replicas))],
         };
-        counts.iter().for_each(|count| spec[count] = json!(replicas));
+        let name = members[0].object_name;
+        let metadata = self.metadata().label(labels::SERVICE, name);
+        let mut objects = Vec::from_iter(self.headless_service(&members[0], &metadata));
+        objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
+        let mut planned = Vec::new();
+        for part in parts {
+            members.iter_mut().for_each(|member| member.replica = part.map(|(number, _)| number));
+            planned.push(self.part(
+                &members,
+                part.map(|(_, count)| count),
+                bindings,
+                sharing,
+                needs,
+            ));
+        }
+        let (first, around, _) = planned.last().expect("a service has a workload");
+        let workload = Workload { replicas, ..first.clone() };
+        objects.splice(..0, around.clone());
+        objects.extend(planned.into_iter().map(|(.., object)| object));
+        if !members.iter().any(|member| member.key.is_rejected()) {
+            validate::objects(&objects, &members[0].key);
+        }
 
         let records = self.records(&members, bindings);
-        let mut own_metadata = metadata
-            .clone()
-            .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))
-            .annotation(labels::CONFIG_HASH, &config_hash);
-        own_metadata.set_json(labels::RECORD, &Record::new(replicas, records.clone()));
-
-        let mut objects = [pod.shared_objects, pod.objects].concat();
-        objects.extend(self.headless_service(first, &metadata));
-        objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
-        objects.push(self.object(kind_name, name, &own_metadata, json!({"spec": compact(spec)})));
-        if !members.iter().any(|member| member.key.is_rejected()) {
-            validate::objects(&objects, &first.key);
-        }
-
-        let workload = Workload { kind, name: name.into(), replicas, config_hash };
         let plan = |record: ServiceRecord| ServicePlan {
             workload: workload.clone(),
             runs_in: (record.name != owner).then(|| owner.to_owned()),
@@ -163,15 +159,99 @@ impl Planner<'_> {
         records.into_iter().map(plan).collect()
     }
 
+    /// Plans one workload with `count` pods, or else one on each node. Also returns the objects that its pods read, and
+    /// its own object.
+    fn part(
+        &self,
+        members: &[Member],
+        count: Option<u32>,
+        bindings: &[Binding],
+        sharing: &Sharing,
+        needs: &mut Needs,
+    ) -> (Workload, Vec<Value>, Value) {
+        let (first, number) = (&members[0], members[0].replica.unwrap_or(1));
+        let metadata = self.metadata().label(labels::SERVICE, first.object_name);
+        let mut pod = Pod::new(first.object_name, &metadata);
+        let (mut name, mut selector) =
+            (first.object_name.to_owned(), json!({labels::SERVICE: first.object_name}));
+        if number > 1 {
+            name = names::hashed(&format!("{name} {number}"));
+            pod.metadata.labels.insert(labels::REPLICA.into(), name.clone());
+            selector[labels::REPLICA] = json!(name);
+        }
+        let restart = if count.is_some() { Restart::of(first) } else { Restart::Always };
+        let mut pod_spec = self.pod_spec(members, bindings, sharing, &mut pod, needs);
+        pod_spec["restartPolicy"] = json!(restart.policy());
+        for (index, member) in members.iter().enumerate() {
+            let policy = Restart::of(member).policy();
+            if policy != restart.policy() {
+                pod_spec["containers"][index]["restartPolicy"] = json!(policy);
+            }
+        }
+        pod_spec["topologySpreadConstraints"] = constraints::spread(first);
+
+        let selector = json!({"matchLabels": selector});
+        let (kind, mut spec) = match count {
+            Some(_) => restart.workload(selector),
+            None => (WorkloadKind::DaemonSet, json!({"selector": selector})),
+        };
+        spec["template"] = json!({"metadata": pod.metadata.to_value(), "spec": pod_spec});
+        let config_hash = self.hash(&name, &mut spec, &pod.hashed_facts);
+        spec["template"]["metadata"] =
+            pod.metadata.annotation(labels::CONFIG_HASH, &config_hash).to_value();
+        let (kind_name, fields) = match kind {
+            WorkloadKind::Deployment => ("Deployment", &["replicas"][..]),
+            WorkloadKind::DaemonSet => ("DaemonSet", &[][..]),
+            WorkloadKind::Job => ("Job", &["completions", "parallelism"][..]),
+        };
+        let replicas = count.unwrap_or(1);
+        fields.iter().for_each(|field| spec[field] = json!(replicas));
+
+        let mut metadata = metadata
+            .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))
+            .annotation(labels::CONFIG_HASH, &config_hash);
+        let mut record = Record::new(replicas, self.records(members, bindings));
+        record.offset = number - 1;
+        metadata.set_json(labels::RECORD, &record);
+        for member in members.iter().filter(|_| self.inputs.keeps_containers) {
+            metadata.set_json(&kept::key(member.object_name), &control(member));
+        }
+        let object = self.object(kind_name, &name, &metadata, json!({"spec": compact(spec)}));
+        (
+            Workload { kind, name, replicas, config_hash },
+            [pod.shared_objects, pod.objects].concat(),
+            object,
+        )
+    }
+
+    /// The hash of a workload's spec. If only the nodes with the client's files differ from the existing workload, the
+    /// spec gets that workload's nodes, so that a node which joins or leaves replaces nothing.
+    fn hash(&self, name: &str, spec: &mut Value, facts: &[String]) -> String {
+        const NODES: &str = "/template/spec/affinity/nodeAffinity";
+        let digest = |spec: &Value| names::digest(json!([spec, facts]).to_string(), HASH_DIGITS);
+        let mut pinned = spec.clone();
+        if let Some(((hash, nodes), own)) =
+            self.inputs.pinned.get(name).zip(pinned.pointer_mut(NODES))
+        {
+            own.clone_from(nodes);
+            if digest(&pinned) == *hash {
+                *spec = pinned;
+            }
+        }
+        digest(spec)
+    }
+
     fn check_replicas(&self, members: &[Member]) {
         let owner = members[0].name;
         for member in members {
-            if member.service.deploy.mode.as_deref().is_some_and(|mode| mode != "replicated") {
-                member
-                    .key
-                    .at("deploy")
-                    .at("mode")
-                    .warn("ignored: only Docker Swarm implements this key");
+            let key = member.key.at("deploy").at("mode");
+            match member.service.deploy.mode.as_deref() {
+                None | Some("replicated") => {}
+                Some("global") if member.name == owner && self.replicas(owner) != 1 => {
+                    key.reject("a global service has one replica on each node, and cannot be scaled");
+                }
+                Some("global") if member.name == owner => {}
+                Some(_) => key.warn("ignored: only a service with its own pod has a mode, which is `replicated` or `global`"),
             }
             if member.name != owner
                 && ![1, self.replicas(owner)].contains(&self.replicas(member.name))

@@ -3,6 +3,7 @@
 use super::{AppType, Pod};
 use crate::ui::{self, Tone};
 use maud::{Markup, Render};
+use rkube_api::kept::Rest;
 use rkube_api::object::{condition, is_terminating, list, number};
 use rkube_compose_planner::labels;
 use rkube_why::object::time;
@@ -33,7 +34,13 @@ impl Health {
             AppType::CronJob => of_cron_job(object),
             _ => of_replicas(ty, object),
         };
-        if is_terminating(object) { health.with(Tone::Neutral, "Terminating") } else { health }
+        match Rest::of_workload(object) {
+            _ if is_terminating(object) => health.with(Tone::Neutral, "Terminating"),
+            Some(Rest::Completed) => counting(0, 0).with(Tone::Neutral, COMPLETED),
+            Some(Rest::Stopped) => health.with(Tone::Neutral, STOPPED),
+            Some(Rest::Failed) => health.with(Tone::Error, "Failed"),
+            None => health,
+        }
     }
 
     pub fn of_pod(pod: &Pod) -> Self {
@@ -79,7 +86,7 @@ fn counting(ready: i64, desired: i64) -> Health {
     Health { tone: Tone::Ok, label: "Healthy".into(), ready, desired }
 }
 
-/// `compose stop` pauses a Deployment and suspends a Job.
+/// `compose stop` of release 85ef82b7 paused a Deployment and suspended a Job.
 fn stopped_or(label: &'static str, object: &Value) -> &'static str {
     if object["metadata"]["labels"][labels::PROJECT].is_string() { STOPPED } else { label }
 }

@@ -286,13 +286,21 @@ impl App {
     fn load_project(page: &Page, id: &AppId) -> Result<Option<App>, Missing> {
         let selector = labels::project_selector(&id.name);
         let path = |kind: Kind| selecting(kind, &id.namespace, &selector);
-        let deployments = page.watch(&path(kinds::DEPLOYMENT), |object| {
-            Some(Rc::new(Workload::new(AppType::Deployment, object)))
-        });
-        let jobs = page
-            .watch(&path(kinds::JOB), |object| Some(Rc::new(Workload::new(AppType::Job, object))));
-        let title = ProjectNames::load(page).title(id).to_owned();
-        let mut workloads = Vec::from_iter(deployments?.iter().chain(jobs?.iter()).cloned());
+        let loaded = [
+            page.watch(&path(kinds::DEPLOYMENT), |object| {
+                Some(Rc::new(Workload::new(AppType::Deployment, object)))
+            }),
+            page.watch(&path(kinds::DAEMON_SET), |object| {
+                Some(Rc::new(Workload::new(AppType::DaemonSet, object)))
+            }),
+            page.watch(&path(kinds::JOB), |object| {
+                Some(Rc::new(Workload::new(AppType::Job, object)))
+            }),
+        ];
+        let (title, mut workloads) = (ProjectNames::load(page).title(id).to_owned(), Vec::new());
+        for of_kind in loaded {
+            workloads.extend(of_kind?.iter().cloned());
+        }
         workloads.sort_by(|a, b| a.object.name.cmp(&b.object.name));
         let app = App { id: id.clone(), title, workloads, jobs: Vec::new() };
         Ok(Some(app).filter(|app| !app.workloads.is_empty()))

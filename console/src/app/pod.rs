@@ -4,6 +4,7 @@ use super::{AppType, Owner};
 use crate::ui::Tone;
 use crate::usage::Amount;
 use jiff::Timestamp;
+use rkube_api::kept::Rest;
 use rkube_api::object::{
     claims_of, condition, controller, is_finished, is_ready, is_sidecar, is_terminating, list,
     name, number, text,
@@ -26,7 +27,7 @@ pub struct Pod {
     pub readiness: String,
     pub tone: Tone,
     pub is_ready: bool,
-    /// Whether the phase is Succeeded or Failed.
+    /// Whether the phase is Succeeded or Failed, or all kept containers are at rest.
     pub is_finished: bool,
     pub is_terminating: bool,
     pub created: Option<Timestamp>,
@@ -86,8 +87,11 @@ impl Pod {
     pub fn new(pod: &Value) -> Self {
         let kind = rkube_api::registry::builtin().kind("", "v1", "Pod").expect("a built-in kind");
         let cells = kind.strategy.cells(pod, Timestamp::UNIX_EPOCH);
+        let rest = Rest::of_pod(pod).filter(|_| !is_terminating(pod));
         let (metadata, status) = (&pod["metadata"], text(&cells[2]));
-        let service = [labels::SERVICE, labels::ONE_OFF].map(|key| &metadata["labels"][key]);
+        let status = if rest == Some(Rest::Stopped) { "Stopped" } else { status };
+        let service =
+            [labels::REPLICA, labels::SERVICE, labels::ONE_OFF].map(|key| &metadata["labels"][key]);
         let groups = [
             (Role::Init, "initContainers", "initContainerStatuses"),
             (Role::Main, "containers", "containerStatuses"),
@@ -108,7 +112,7 @@ impl Pod {
             readiness: text(&cells[1]).into(),
             tone: tone(pod, status),
             is_ready: is_ready(pod),
-            is_finished: is_finished(pod),
+            is_finished: is_finished(pod) || rest.is_some(),
             is_terminating: is_terminating(pod),
             created: time(&metadata["creationTimestamp"]),
             service: service.into_iter().find_map(Value::as_str).map(Into::into),
@@ -152,7 +156,8 @@ fn tone(pod: &Value, status: &str) -> Tone {
     match text(&pod["status"]["phase"]) {
         _ if is_terminating(pod) => Tone::Neutral,
         "Succeeded" => Tone::Neutral,
-        // `compose stop` gives the pod a deadline.
+        _ if Rest::of_pod(pod).is_some_and(|rest| rest != Rest::Failed) => Tone::Neutral,
+        // `compose stop` of release 85ef82b7 gave the pod a deadline.
         "Failed" if is_compose && pod["status"]["reason"] == "DeadlineExceeded" => Tone::Neutral,
         "Failed" => Tone::Error,
         _ if is_ready(pod) => Tone::Ok,

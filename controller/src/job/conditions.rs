@@ -28,7 +28,7 @@ pub(super) fn set(
     let same = |c: &JobCondition| {
         c.status == value
             && c.reason.as_deref() == Some(reason)
-            && c.message.as_deref() == Some(message)
+            && c.message.as_deref().unwrap_or_default() == message
     };
     let is_changed = conditions.clone().find(|c| c.type_ == kind).map_or(holds, |c| !same(c));
     if is_changed {

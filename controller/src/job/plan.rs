@@ -16,6 +16,7 @@ use crate::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
+use rkube_api::kept::{JOB_EXITED, Rest};
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;
@@ -96,6 +97,9 @@ impl Reconcile for Reconciler {
         if account.status.start_time.is_none() && !progress.is_suspended() {
             account.status.start_time = Some(seconds(now));
         }
+        let rest = Rest::of_all(progress.active.iter().map(|p| Rest::of_status(p.status.as_ref())));
+        let reason = (rest.map_or("Running", Rest::as_str), "");
+        conditions::set(&mut account.status, (JOB_EXITED, rest.is_some()), reason, now);
         match outcome {
             Some(outcome) => end(&mut plan, &progress, account, &outcome, now),
             None => manage_pods(&mut plan, view, &progress, account, now),

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::common::{is_active, is_terminating, name, phase, uid};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
+use rkube_api::kept::{self, Rest};
 use rkube_runtime::Pod;
 use std::{
     collections::{HashMap, HashSet},
@@ -103,16 +104,19 @@ impl<'a> Progress<'a> {
     /// The pod's outcome, if it has finished.
     pub fn end_of(&self, pod: &Pod) -> Option<End> {
         let is_abandoned = pod.metadata.deletion_timestamp.is_some() && !self.waits_for_ends();
-        match phase(pod) {
-            "Succeeded" => Some(End::Succeeded),
-            "Failed" => Some(End::Failed),
-            _ => is_abandoned.then_some(End::Failed),
-        }
+        let end = match phase(pod) {
+            "Succeeded" => End::Succeeded,
+            "Failed" => End::Failed,
+            _ => is_abandoned.then_some(End::Failed)?,
+        };
+        Some(end_of_kept(pod).unwrap_or(end))
     }
 
-    /// Whether the pod's failure is counted, that is, not ignored by the pod failure policy.
+    /// Whether the pod's failure is counted, that is, not ignored by the pod failure policy. That of a kept container
+    /// happened before whatever ended its pod.
     pub fn counts(&self, pod: &Pod) -> bool {
-        evaluate(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
+        Rest::of_status(pod.status.as_ref()) == Some(Rest::Failed)
+            || evaluate(self.spec.pod_failure_policy.as_ref(), pod) != Failure::Ignored
     }
 
     /// The valid pods with this outcome that are not accounted for yet.
@@ -185,5 +189,18 @@ impl<'a> Progress<'a> {
             }
         }
         held
+    }
+}
+
+/// The outcome of a pod with kept containers, where their state before its end decides: work that was complete is not
+/// repeated, and a server that exits with 0 when it is evicted is replaced.
+fn end_of_kept(pod: &Pod) -> Option<End> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let is_disrupted =
+        conditions.clone().any(|c| c.type_ == "DisruptionTarget" && c.status == "True");
+    conditions.find(|condition| condition.type_.starts_with(kept::PREFIX))?;
+    match Rest::of_status(pod.status.as_ref()) {
+        Some(Rest::Completed) => Some(End::Succeeded),
+        _ => is_disrupted.then_some(End::Failed),
     }
 }

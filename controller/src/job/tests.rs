@@ -396,3 +396,23 @@ fn pod_names_are_the_first_free_ones_of_a_sequence() {
     let second = names(HashSet::from([first[1].clone()]));
     assert_eq!([&second[0], &second[1]], [&first[0], &first[2]]);
 }
+
+#[test]
+fn pod_with_kept_containers_ends_by_their_state_before_an_eviction() {
+    let kept = |reason: &str| json!({"type": "container.rkube.dev/c", "status": "False", "reason": reason});
+    let evicted = condition("DisruptionTarget", "EvictionByEvictionAPI", "", 0);
+    let status = |phase, conditions: Value| {
+        let pod = with(pod("p", phase), "/status/conditions", conditions);
+        summarize(plan(&view(json!({}), started(), vec![pod])))[0]["record"].clone()
+    };
+    let exited = &status("Running", json!([kept("Failed")]))["conditions"][0];
+    assert_eq!(
+        (&exited["type"], &exited["reason"]),
+        (&json!("rkube.dev/Exited"), &json!("Failed"))
+    );
+    let ended = |phase, reason| {
+        status(phase, json!([kept(reason), evicted]))["uncountedTerminatedPods"].clone()
+    };
+    assert_eq!(ended("Failed", "Completed"), json!({"succeeded": ["p"]}));
+    assert_eq!(ended("Succeeded", ""), json!({"failed": ["p"]}));
+}

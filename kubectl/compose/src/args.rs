@@ -1,6 +1,6 @@
 //! The command line of `compose`, with the flags of Docker Compose.
 
-use clap::{Arg, Args, Command, Subcommand, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
 
 /// Define and run an application from a Compose file.
@@ -10,6 +10,13 @@ pub struct ComposeArgs {
     pub(super) project: ProjectFlags,
     #[command(subcommand)]
     pub(super) verb: Verb,
+}
+
+impl ComposeArgs {
+    /// Whether the command is to run on the copy of a plan.
+    pub fn is_dry_run(&self) -> bool {
+        matches!(&self.verb, Verb::Up(up) if up.dry_run)
+    }
 }
 
 #[derive(Args, Debug)]
@@ -65,6 +72,10 @@ pub enum Ansi {
 pub enum Verb {
     /// Create and start services
     Up(UpArgs),
+    /// Create the containers of services without starting them
+    Create(CreateArgs),
+    /// Change the number of replicas of services
+    Scale(ScaleArgs),
     /// Stop and remove services, and keep their volumes
     Down(DownArgs),
     /// List containers
@@ -87,8 +98,23 @@ pub enum Verb {
     Stop(StopArgs),
     /// Restart services
     Restart(RestartArgs),
-    /// Stop services without a grace period
-    Kill(Services),
+    /// Stop services without a grace period, or send them a signal
+    Kill(KillArgs),
+    /// Wait until containers have stopped, and exit with their code
+    Wait(WaitArgs),
+    /// Copy files and directories to and from running containers
+    Cp(CpArgs),
+    /// List the processes of containers
+    Top(Services),
+    /// Print the CPU and memory usage of containers
+    Stats(StatsArgs),
+    /// List the images of containers
+    Images(ImagesArgs),
+    /// Manage external volumes
+    #[command(subcommand)]
+    Volume(VolumeVerb),
+    /// Print the version of rkubectl
+    Version(VersionArgs),
     /// Remove stopped services
     Rm(RmArgs),
     /// Print the published address of a port
@@ -103,7 +129,7 @@ pub enum Verb {
     Watch(WatchArgs),
 }
 
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct Services {
     /// Services; by default all
     #[arg(value_name = "SERVICE")]
@@ -225,12 +251,152 @@ pub struct UpArgs {
     /// Synchronize, restart or rebuild services when their files change
     #[arg(long, short = 'w')]
     pub watch: bool,
-    /// Accepted for compatibility with Docker Compose: `up` never prompts
-    #[arg(long, short = 'y', hide = true)]
+    /// Continue even if a service would start on other data than before
+    #[arg(long, short = 'y')]
     pub yes: bool,
+    /// Create containers without starting them
+    #[arg(long)]
+    pub no_start: bool,
+    /// Only print what would happen, like `rkubectl plan compose up`
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Args, Debug)]
+pub struct CreateArgs {
+    #[command(flatten)]
+    services: Services,
+    #[command(flatten)]
+    images: ImageFlags,
+    /// Number of replicas of a service; may be repeated
+    #[arg(long, value_name = "SERVICE=COUNT", value_parser = parse_scale)]
+    scale: Vec<(String, u32)>,
+    /// Replace containers even if their configuration and image are unchanged
+    #[arg(long)]
+    force_recreate: bool,
+    /// Keep existing containers even if their configuration has changed
+    #[arg(long)]
+    no_recreate: bool,
+    /// Remove services that the Compose file does not define
+    #[arg(long)]
+    remove_orphans: bool,
+    /// Continue even if a service would get other data than before
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+impl From<&CreateArgs> for UpArgs {
+    fn from(args: &CreateArgs) -> Self {
+        let CreateArgs { images, force_recreate, no_recreate, remove_orphans, yes, .. } = *args;
+        let (services, scale) = (args.services.clone(), args.scale.clone());
+        let no_start = true;
+        UpArgs {
+            services,
+            images,
+            scale,
+            force_recreate,
+            no_recreate,
+            remove_orphans,
+            yes,
+            no_start,
+            ..UpArgs::default()
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct ScaleArgs {
+    /// Service and its number of replicas
+    #[arg(value_name = "SERVICE=COUNT", value_parser = parse_scale, required = true)]
+    scale: Vec<(String, u32)>,
+    /// Do not start dependencies
+    #[arg(long)]
+    no_deps: bool,
+}
+
+impl From<&ScaleArgs> for UpArgs {
+    fn from(ScaleArgs { scale, no_deps }: &ScaleArgs) -> Self {
+        let services = Services { names: scale.iter().map(|(name, _)| name.clone()).collect() };
+        UpArgs {
+            services,
+            scale: scale.clone(),
+            no_deps: *no_deps,
+            detach: true,
+            ..UpArgs::default()
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub struct KillArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Name or number of the signal
+    #[arg(long, short = 's', default_value = "SIGKILL")]
+    pub signal: String,
+}
+
+#[derive(Args, Debug)]
+pub struct WaitArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Remove the project's services afterwards
+    #[arg(long)]
+    pub down_project: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct CpArgs {
+    /// Local path, or SERVICE:PATH; a directory that ends in `/.` stands for its contents
+    pub source: String,
+    /// Local path, or SERVICE:PATH
+    pub destination: String,
+    /// Number of the replica, from 1; by default the first as the source, and all as the destination
+    #[arg(long)]
+    pub index: Option<u32>,
+}
+
+#[derive(Args, Debug)]
+pub struct StatsArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Print the usage once, instead of every two seconds
+    #[arg(long)]
+    pub no_stream: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct ImagesArgs {
+    #[command(flatten)]
+    pub services: Services,
+    /// Print only the IDs of the images
+    #[arg(long, short = 'q')]
+    pub quiet: bool,
+    /// Output format
+    #[arg(long, value_parser = ["table", "json"], default_value = "table")]
+    pub format: String,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum VolumeVerb {
+    /// Create a volume that the Compose file marks as external
+    #[command(after_help = "Examples:
+  # Create the volume uploads for the project in this directory
+  rkubectl compose volume create uploads")]
+    Create {
+        /// Name of the volume
+        name: String,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct VersionArgs {
+    /// Print only the version number
+    #[arg(long)]
+    pub short: bool,
+}
+
+#[derive(Args, Debug, Default)]
 pub struct DownArgs {
     #[command(flatten)]
     pub services: Services,
@@ -421,6 +587,9 @@ pub struct BuildArgs {
     /// Do not print progress
     #[arg(long, short = 'q')]
     pub quiet: bool,
+    /// Style of the progress output
+    #[arg(long, value_enum)]
+    pub progress: Option<rkube_kubectl_core::build::Progress>,
     /// Also build the images of dependencies
     #[arg(long)]
     pub with_dependencies: bool,
@@ -595,101 +764,4 @@ fn parse_filter(text: &str) -> Result<String, String> {
     state
         .map(Into::into)
         .ok_or_else(|| format!("expected status= and one of {}", STATES.join(", ")))
-}
-
-/// Lets the subcommands of `compose` use spellings of global flags as Docker Compose does, as in `down -v`, `logs -n`
-/// and `exec --user`. There, the global flag keeps its other spelling, and it still works before the subcommand.
-pub fn shadow_global_flags(root: Command) -> Command {
-    let globals: Vec<Arg> =
-        root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
-    // clap does not propagate a global flag to a command that has an argument with the same ID.
-    let shadow = |verb: Command, global: &Arg| {
-        let has_short =
-            |arg: &Arg| arg.get_short().is_some() && arg.get_short() == global.get_short();
-        if verb.get_arguments().any(has_short) {
-            verb.arg(global.clone().short(None))
-        } else if verb.get_arguments().any(|arg| arg.get_long() == global.get_long()) {
-            verb.arg(global.clone().long(format!("kubeconfig-{}", global.get_id())))
-        } else {
-            verb
-        }
-    };
-    root.mut_subcommands(|command| match command.get_name() {
-        "compose" => command.mut_subcommands(|verb| globals.iter().fold(verb, shadow)),
-        _ => command,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use clap::{CommandFactory, FromArgMatches};
-    use rkube_kubectl_core::flags::GlobalFlags;
-
-    #[derive(clap::Parser)]
-    struct Cli {
-        #[command(flatten)]
-        global: GlobalFlags,
-        #[command(subcommand)]
-        verb: OnlyVerb,
-    }
-
-    #[derive(clap::Subcommand)]
-    enum OnlyVerb {
-        Compose(ComposeArgs),
-    }
-
-    fn parse(line: &str) -> (GlobalFlags, ComposeArgs) {
-        let words = ["rkubectl"].into_iter().chain(line.split(' '));
-        let matches = shadow_global_flags(Cli::command()).try_get_matches_from(words).unwrap();
-        let Cli { global, verb: OnlyVerb::Compose(args) } =
-            Cli::from_arg_matches(&matches).unwrap();
-        (global, args)
-    }
-
-    #[test]
-    fn docker_flags_shadow_global_flags_only_after_the_subcommand() {
-        let (global, args) = parse("-v 6 compose down -v -n shop");
-        assert!(matches!(args.verb, Verb::Down(DownArgs { volumes: true, .. })));
-        assert_eq!((global.verbosity, global.namespace.as_deref()), (6, Some("shop")));
-
-        let (global, args) = parse("compose -n shop -f a.yaml logs -f -n 5");
-        let Verb::Logs(logs) = args.verb else { panic!() };
-        assert_eq!((logs.follow, logs.tail.as_str()), (true, "5"));
-        assert_eq!(
-            (args.project.file, global.namespace),
-            (vec!["a.yaml".into()], Some("shop".into()))
-        );
-
-        let (global, args) = parse("compose rm -fsv");
-        assert!(matches!(
-            args.verb,
-            Verb::Rm(RmArgs { force: true, stop: true, volumes: true, .. })
-        ));
-        assert_eq!(global.server, None);
-    }
-
-    #[test]
-    fn kubeconfig_user_and_container_user_stay_separate() {
-        for (line, expected) in [
-            ("--user admin compose exec web id", (Some("admin"), None)),
-            ("compose exec --user root web id", (None, Some("root"))),
-            ("--user admin compose exec -u root web id", (Some("admin"), Some("root"))),
-        ] {
-            let (global, args) = parse(line);
-            let Verb::Exec(exec) = args.verb else { panic!() };
-            assert_eq!((global.user.as_deref(), exec.process.container_user.as_deref()), expected);
-        }
-    }
-
-    #[test]
-    fn flags_after_the_service_belong_to_the_command() {
-        for line in ["compose run --rm -it web -e x --help", "compose run --rm web -- -e x --help"]
-        {
-            let Verb::Run(run) = parse(line).1.verb else { panic!() };
-            assert_eq!(run.process.service(), "web");
-            assert_eq!(run.process.command(), ["-e", "x", "--help"]);
-            assert!(run.rm && run.process.env.is_empty());
-        }
-    }
 }

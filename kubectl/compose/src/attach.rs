@@ -1,8 +1,8 @@
 //! Connects the terminal to a one-off pod without losing its first output.
 //!
 //! Kubernetes attaches only to a running container, and the log merges stdout with stderr and changes line endings. So
-//! the container starts with a gate: a shell that waits for a line on stdin, and then replaces itself with the command.
-//! Where that is not possible, the output comes from the log.
+//! the container starts with a gate: a shell that echoes lines of stdin until an empty one, and then replaces itself with
+//! the command. Where that is not possible, the output comes from the log.
 
 use super::session::Session;
 use futures::StreamExt;
@@ -13,10 +13,19 @@ use rkube_kubectl_core::platform;
 use rkube_kubectl_core::resource::Info;
 use rkube_kubectl_core::stream::{self, Streams};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The start of a gated command. Kubernetes turns `$$` into `$`.
-const GATE: [&str; 4] = ["/bin/sh", "-c", r#"read -r _ && exec "$$@""#, "sh"];
+/// The start of a gated command. Kubernetes turns `$$` into `$`. A terminal echoes by itself.
+const GATE: [&str; 4] = [
+    "/bin/sh",
+    "-c",
+    r#"(while IFS= read -r l; do [ "$$l" ] || exit 0; [ -t 0 ] || echo "$$l" >&2; done; exit 1) && exec "$$@""#,
+    "sh",
+];
+/// How long the gate may take to echo a line before another one is sent.
+const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A container that starts with the gate. `None` if the command is unknown, or if a shell would drop one of the
 /// variables because of its name. `image` is the `config` of the image.
@@ -62,7 +71,11 @@ pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) 
         // A closed connection is reported by the next write.
         let _ = sizes.send(size).await;
     }
+    let echoing = if streams.tty { &mut process.stdout } else { &mut process.stderr };
     if let Some(stdin) = &mut process.stdin {
+        if let Some(output) = echoing {
+            await_echo(stdin, output).await?;
+        }
         stdin.write_all(b"\n").await?;
     }
     if let Some(mut stdin) = process.stdin.take_if(|_| !streams.stdin) {
@@ -73,6 +86,26 @@ pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) 
         stdout.read_exact(&mut [0; 2]).await?;
     }
     stream::join(session.ctx, process, streams).await
+}
+
+/// Waits until the container's output arrives. containerd connects stdin first, then stdout and stderr, and drops what
+/// is written in between. The n-th line has n spaces, so no echo is still under way when the last one has arrived.
+async fn await_echo(
+    stdin: &mut (impl AsyncWrite + Unpin),
+    output: &mut (impl AsyncRead + Unpin),
+) -> io::Result<()> {
+    let (mut sent, mut spaces) = (0, 0);
+    loop {
+        sent += 1;
+        stdin.write_all(format!("{}\n", " ".repeat(sent)).as_bytes()).await?;
+        while let Ok(byte) = tokio::time::timeout(ECHO_TIMEOUT, output.read_u8()).await {
+            match byte? {
+                b'\n' if spaces == sent => return Ok(()),
+                b'\n' => spaces = 0,
+                byte => spaces += usize::from(byte == b' '),
+            }
+        }
+    }
 }
 
 /// Prints a container's output from its log, and passes stdin to it unless it has already exited.
@@ -134,6 +167,19 @@ mod tests {
         assert_eq!(words(json!({}), &image, "A"), Some(json!(["/init", "echo", "$$(HOME)"])));
         assert_eq!(words(json!({"args": ["id"]}), &image, "A"), Some(json!(["/init", "id"])));
         assert_eq!(words(json!({"command": ["ls"]}), &image, "A"), Some(json!(["ls"])));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_and_late_echoes_take_none_of_the_output() {
+        let ((mut stdin, mut input), (mut stderr, mut output)) =
+            (tokio::io::duplex(64), tokio::io::duplex(64));
+        let gate = async {
+            let mut lines = [0; 9];
+            input.read_exact(&mut lines).await.unwrap();
+            stderr.write_all(&[&lines[2..], b"x"].concat()).await.unwrap();
+        };
+        tokio::join!(await_echo(&mut stdin, &mut output), gate).0.unwrap();
+        assert_eq!(output.read_u8().await.unwrap(), b'x');
     }
 
     #[test]

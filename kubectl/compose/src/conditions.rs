@@ -1,6 +1,7 @@
 //! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
 
-use super::state::{Container, Snapshot, State, Workload, last_exit};
+use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit};
+use rkube_api::kept;
 use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
 use serde_json::Value;
@@ -28,9 +29,15 @@ const FATAL_REJECTIONS: [&str; 3] = ["violates PodSecurity", "must specify", "is
 /// The number of failed attempts after which a Job that retries is not expected to become healthy.
 const MAX_FAILED_ATTEMPTS: i64 = 2;
 
+/// Why a container does not follow its control.
+pub const UNSUPPORTED: &str =
+    "cannot be stopped, because its node is unreachable or needs an upgrade of rkube";
+
 /// A state to wait for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Goal {
+    /// The container has a node.
+    Created,
     /// The process has been started, whatever became of it.
     Started,
     Healthy,
@@ -94,16 +101,25 @@ fn fatal(reason: impl Into<String>) -> Reason {
 fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Reason {
     let (workload, status, state) = (container.workload, container.status(), container.state());
     let health_limit = container.service.unhealthy_after();
-    let exit = last_exit(status);
+    let (exit, condition) = (container.exit(), container.condition());
+    if goal == Goal::Created && container.active_pod().is_some_and(is_scheduled) {
+        return None;
+    }
+    if container.is_pending() && container.id().is_some() && condition.is_null() {
+        return Some((UNSUPPORTED.into(), Some(FAILURE_TIMEOUT)));
+    }
     if state != State::Running && exit["reason"] == "StartError" {
         return fatal(format!("failed to start: {}", text(&exit["message"])));
     }
     match (goal, state) {
         (Goal::Healthy, _) if health_limit.is_none() => fatal("has no healthcheck configured"),
-        (Goal::Completed, _) if !workload.is_job() && !workload.is_one_off() => {
+        (Goal::Completed, _) if always_restarts(container) => {
             fatal("never completes, because its restart policy always restarts it")
         }
+        (Goal::Created, _) => startup(snapshot, container),
+        (_, State::Created) if container.is_idle() => fatal("has stopped"),
         (_, State::Created) => startup(snapshot, container),
+        _ if container.is_pending() => startup(snapshot, container),
         (Goal::Healthy, State::Exited(Some(0))) => fatal("exited (0)"),
         (_, State::Exited(Some(0))) => None,
         // The pods of a completed Job may have been deleted.
@@ -130,10 +146,25 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
                 false => Some((format!("exited ({code}) and is restarting"), None)),
             }
         }
+        // A simulated container never exits.
+        (Goal::Completed, State::Running)
+            if container.id().is_some_and(|id| id.starts_with("hollow:")) =>
+        {
+            None
+        }
         (Goal::Completed, State::Running) => Some(("has not completed".into(), None)),
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
-        (_, State::Running) => Some(("is not healthy".into(), health_limit)),
+        (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
+        (_, State::Running) => {
+            Some(("is not healthy".into(), health_limit.filter(|_| condition.is_null())))
+        }
     }
+}
+
+fn always_restarts(container: &Container<'_>) -> bool {
+    let spec = &super::decide::pod_of(container.workload.value())["spec"];
+    let own = list(&spec["containers"]).iter().find(|c| c["name"] == container.service.container);
+    own.and_then(|own| own.get("restartPolicy")).unwrap_or(&spec["restartPolicy"]) == "Always"
 }
 
 /// Why a container has not started.
@@ -151,7 +182,7 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
             None => Some(("has no pod".into(), Some(SCHEDULING_TIMEOUT))),
         };
     };
-    if text(&pod["spec"]["nodeName"]).is_empty() {
+    if !is_scheduled(pod) {
         let mut conditions = list(&pod["status"]["conditions"]).iter();
         return Some(match conditions.any(|c| c["reason"] == "Unschedulable") {
             true => ("fits on no node".into(), Some(UNSCHEDULABLE_TIMEOUT)),

@@ -1,13 +1,21 @@
-//! `compose start`, `stop`, `kill` and `restart`.
+//! `compose start`, `stop`, `kill`, `restart` and `wait`.
 
-use super::args::{ProjectFlags, RestartArgs, Services, StartArgs};
-use super::decide::{Recreate, Step, steps};
+use super::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
+use super::decide::{Action, Recreate, Step, steps};
+use super::file_sync::Route;
 use super::lifecycle::Lifecycle;
 use super::order::{closure, dependencies};
 use super::project::Deployed;
-use super::state::OwnedWorkload;
+use super::reread::reread;
+use super::state::{Container, OwnedWorkload};
+use futures::future::try_join_all;
+use http::Method;
+use rkube_compose_planner::signal_number;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use std::collections::BTreeSet;
+
+const SIGKILL: u8 = 9;
 
 pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Result<()> {
     let names = &args.services.names;
@@ -28,9 +36,20 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
             session.project
         )));
     }
-    Lifecycle::new(session, tracker, None)
-        .launch_and_wait(&resume(&deployed, &selected)?, args.wait)
-        .await
+    let owners = selected.iter().map(OwnedWorkload::owner);
+    let needed = owners.flat_map(|owner| owner.depends_on.keys().chain([&owner.name])).cloned();
+    let services = services_of(&selected, names).into_iter().chain(needed).collect();
+    let steps = resume(&deployed, &selected, &services)?;
+    let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
+    reread(&deployed, &started).await?;
+    Lifecycle::new(session, tracker, None).launch_and_wait(&steps, args.wait).await
+}
+
+/// The services of some workloads that are among `names`; all of them if there are no names.
+fn services_of(workloads: &[OwnedWorkload], names: &[String]) -> BTreeSet<String> {
+    let all =
+        workloads.iter().flat_map(|workload| &workload.record.services).map(|s| s.name.clone());
+    all.filter(|name| names.is_empty() || names.contains(name)).collect()
 }
 
 pub async fn stop(
@@ -41,26 +60,89 @@ pub async fn stop(
 ) -> Result<()> {
     let deployed = Deployed::find(ctx, flags, &services.names).await?;
     let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, timeout);
-    lifecycle.stop_all(&deployed.select(&services.names)).await
+    let workloads = deployed.select(&services.names);
+    lifecycle.stop_all(&workloads, Some(&services_of(&workloads, &services.names))).await
+}
+
+/// As in Docker, only SIGKILL suspends the restart policy.
+pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Result<()> {
+    let signal = match signal_number(&args.signal) {
+        None => return Err(Error::msg(format!("invalid value {:?} for --signal", args.signal))),
+        Some(SIGKILL) => return stop(ctx, flags, &args.services, Some(0)).await,
+        Some(signal) => signal.to_string(),
+    };
+    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
+    let running = deployed.running(&args.services.names, None)?;
+    let sends = running.iter().map(async |target| {
+        let route = Route::processes(target, &["signal"]).with_query("number", &signal);
+        route.send(deployed.session.http, Method::POST, Vec::new()).await?;
+        deployed.session.report("Container", &target.name, "Killed");
+        Ok(())
+    });
+    try_join_all(sends).await.map(drop)
 }
 
 pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) -> Result<()> {
-    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
+    let names = &args.services.names;
+    let deployed = Deployed::find(ctx, flags, names).await?;
     let follows = |member: &OwnedWorkload, other: &OwnedWorkload| {
         !args.no_deps && dependencies(other, member).any(|(_, dependency)| dependency.restart)
     };
-    let selected = closure(deployed.select(&args.services.names), &deployed.workloads, follows);
-    let lifecycle = Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds);
-    lifecycle.stop_all(&selected).await?;
-    lifecycle.launch(&resume(&deployed, &selected)?).await
+    let selected = closure(deployed.select(names), &deployed.workloads, follows);
+    let dependents = selected.iter().filter(|workload| !workload.runs_any(names));
+    let mut services = services_of(&selected, names);
+    services.extend(dependents.map(|workload| workload.owner().name.clone()));
+    let mut steps = resume(&deployed, &selected, &services)?;
+    steps.iter_mut().for_each(|step| step.action = Action::Restart);
+    reread(&deployed, &steps).await?;
+    Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds).launch(&steps).await
 }
 
-/// The steps that start those of the workloads that do not run.
-fn resume(deployed: &Deployed<'_>, workloads: &[OwnedWorkload]) -> Result<Vec<Step>> {
+/// The steps that start those of the services that do not run.
+fn resume(
+    deployed: &Deployed<'_>,
+    workloads: &[OwnedWorkload],
+    services: &BTreeSet<String>,
+) -> Result<Vec<Step>> {
     // A Deployment that `rkubectl scale` has emptied gets its planned replicas back.
-    let replicas =
-        |w: &OwnedWorkload| if w.replicas() == 0 { w.record.replicas } else { w.replicas() };
+    let replicas = |w: &OwnedWorkload| match w.replicas() {
+        count @ 1.. if !w.is_global() => count,
+        _ => w.record.replicas,
+    };
     let wanted =
         Vec::from_iter(workloads.iter().map(|workload| workload.definition(replicas(workload))));
-    deployed.tracker.read(|snapshot| steps(snapshot, &wanted, |_| Recreate::Never))
+    deployed.tracker.read(|snapshot| steps(snapshot, &wanted, |_| Recreate::Never, services))
+}
+
+/// Waits until the containers have stopped, and exits with the first code that is not 0.
+pub async fn wait(ctx: &Context, flags: &ProjectFlags, args: &WaitArgs) -> Result<()> {
+    let names = &args.services.names;
+    let deployed = Deployed::find(ctx, flags, names).await?;
+    let services = services_of(&deployed.select(names), names);
+    let exits = deployed.tracker.until(|snapshot| {
+        let mut containers = snapshot.all_containers();
+        containers.retain(|container| services.contains(&container.service.name));
+        let exit = |c: &Container<'_>| (c.name(&deployed.session.project), c.exit_code());
+        containers
+            .iter()
+            .all(Container::is_idle)
+            .then(|| Vec::from_iter(containers.iter().map(exit)))
+    });
+    let (exits, mut worst) = (exits.await?, 0);
+    if exits.is_empty() {
+        return Err(Error::msg(format!(
+            "no containers for project {:?}",
+            deployed.session.project
+        )));
+    }
+    for (name, code) in exits {
+        let code =
+            code.ok_or_else(|| Error::msg(format!("container {name:?} has no exit code")))?;
+        ctx.io.line(format!("container {name:?} exited with status code {code}"));
+        worst = if worst == 0 { u8::try_from(code).unwrap_or(1) } else { worst };
+    }
+    if args.down_project {
+        super::down::down(ctx, flags, &Default::default()).await?;
+    }
+    if worst == 0 { Ok(()) } else { Err(Error::Exit(worst)) }
 }

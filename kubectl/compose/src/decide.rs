@@ -2,7 +2,8 @@
 
 use super::order::dependencies;
 use super::session::{annotation, label};
-use super::state::{OwnedWorkload, Snapshot, State};
+use super::state::{Container, OwnedWorkload, Snapshot};
+use rkube_api::kept::{self, Control};
 use rkube_api::object::references::required;
 use rkube_api::object::{is_terminating, list, name, text};
 use rkube_compose_planner::labels;
@@ -23,10 +24,12 @@ pub enum Recreate {
 pub enum Action {
     Create,
     Keep,
-    /// Change the number of replicas or the record, and keep the running pods.
+    /// Change the number of replicas, the record or the controls, and keep the running pods.
     Update,
-    /// Start a workload that is stopped or has exited.
+    /// Start the containers that are stopped or have exited.
     Start,
+    /// Also stop and start the containers that run.
+    Restart,
     Replace,
 }
 
@@ -35,11 +38,14 @@ pub enum Action {
 pub struct Step {
     pub workload: OwnedWorkload,
     pub action: Action,
+    /// The workload's services that should run afterwards. The others stay as they are, or are created stopped.
+    pub starts: BTreeSet<String>,
 }
 
 impl Step {
+    /// Whether the existing workload stays.
     pub fn keeps_pods(&self) -> bool {
-        matches!(self.action, Action::Keep | Action::Update)
+        !matches!(self.action, Action::Create | Action::Replace)
     }
 }
 
@@ -47,46 +53,71 @@ pub fn config_hash(object: &Value) -> Option<&str> {
     annotation(object, labels::CONFIG_HASH)
 }
 
-/// The step that makes the cluster's workload match `wanted`.
-pub fn step(snapshot: &Snapshot<'_>, wanted: &OwnedWorkload, recreate: Recreate) -> Step {
-    let to = |action| Step { workload: wanted.clone(), action };
-    let Some(live) = snapshot.workload(wanted.name()) else { return to(Action::Create) };
-    let has_changed = config_hash(live.value()) != config_hash(wanted.value());
-    let workload = match recreate {
-        _ if is_terminating(live.value()) => return to(Action::Replace),
-        Recreate::Always => return to(Action::Replace),
-        Recreate::IfChanged if has_changed => return to(Action::Replace),
-        Recreate::Never if has_changed => live.definition(wanted.replicas()),
-        Recreate::IfChanged | Recreate::Never => wanted.clone(),
+/// The step that makes the cluster's workload match `wanted`, and starts those of its services that are in `starts`.
+pub fn step(
+    snapshot: &Snapshot<'_>,
+    wanted: &OwnedWorkload,
+    recreate: Recreate,
+    starts: &BTreeSet<String>,
+) -> Step {
+    let live = snapshot.workload(wanted.name());
+    let has_changed =
+        live.is_some_and(|live| config_hash(live.value()) != config_hash(wanted.value()));
+    let (mut workload, action) = match (live, recreate) {
+        (None, _) => (wanted.clone(), Action::Create),
+        (Some(live), _) if is_terminating(live.value()) => (wanted.clone(), Action::Replace),
+        (_, Recreate::Always) => (wanted.clone(), Action::Replace),
+        (_, Recreate::IfChanged) if has_changed => (wanted.clone(), Action::Replace),
+        (Some(live), _) if has_changed => (live.definition(wanted.replicas()), Action::Keep),
+        _ => (wanted.clone(), Action::Keep),
     };
-    let is_current = live.replicas() == workload.replicas() && live.record == workload.record;
-    // A container that shares the pod may outlive the pod's owner, which can only restart with it.
+    let (kept, services) =
+        (live.filter(|_| action == Action::Keep), workload.record.services.clone());
+    for service in &services {
+        let was_stopped = kept.is_none_or(|live| {
+            live.is_suspended() || live.control(service).is_some_and(|control| control.stopped)
+        });
+        let stopped = was_stopped && !starts.contains(&service.name);
+        let control = Control { stopped, ..workload.control(service).unwrap_or_default() };
+        workload.object["metadata"]["annotations"][kept::key(&service.container)] =
+            control.encode().into();
+    }
+    let starts =
+        BTreeSet::from_iter(services.iter().map(|s| s.name.clone()).filter(|s| starts.contains(s)));
+    let Some(live) = kept else { return Step { workload, action, starts } };
+    let is_current = (live.is_global() || live.replicas() == workload.replicas())
+        && live.record == workload.record
+        && services.iter().all(|service| live.control(service) == workload.control(service));
     let containers = snapshot.containers(live);
-    let mut owners = containers.iter().filter(|container| container.service == live.owner());
-    let has_exited = owners.all(|container| matches!(container.state(), State::Exited(_)));
-    let action = match live.is_stopped() || has_exited {
-        _ if is_current && workload.replicas() == 0 => Action::Keep,
+    let mut started =
+        containers.iter().filter(|container| starts.contains(&container.service.name));
+    let is_down = live.is_suspended() || containers.is_empty() || started.any(Container::is_idle);
+    let action = match is_down && !starts.is_empty() && workload.replicas() > 0 {
         true => Action::Start,
         false if is_current => Action::Keep,
         false => Action::Update,
     };
-    Step { workload, action }
+    Step { workload, action, starts }
 }
 
-/// The steps for workloads in dependency order. A workload is also replaced if it depends on a replaced one with
+/// The steps for workloads in dependency order. A workload is also restarted if it depends on a replaced one with
 /// `restart: true`.
 pub fn steps(
     snapshot: &Snapshot<'_>,
     wanted: &[OwnedWorkload],
     recreate: impl Fn(&OwnedWorkload) -> Recreate,
+    starts: &BTreeSet<String>,
 ) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for workload in wanted {
-        let mut next = step(snapshot, workload, recreate(workload));
+        let mut next = step(snapshot, workload, recreate(workload), starts);
         let replaced = steps.iter().filter(|earlier| earlier.action == Action::Replace);
         let mut edges = replaced.flat_map(|earlier| dependencies(workload, &earlier.workload));
-        if next.keeps_pods() && edges.any(|(_, dependency)| dependency.restart) {
-            next.action = Action::Replace;
+        if next.keeps_pods()
+            && !next.starts.is_empty()
+            && edges.any(|(_, dependency)| dependency.restart)
+        {
+            next.action = Action::Restart;
         }
         drop(edges);
         steps.push(next);
@@ -148,7 +179,7 @@ pub fn unused<'a>(
 pub fn is_deletable_volume(claim: &Value, includes_named: bool) -> bool {
     match label(claim, labels::VOLUME) {
         _ if !list(&claim["metadata"]["ownerReferences"]).is_empty() => false,
-        Some(labels::NAMED) => includes_named,
+        Some(labels::NAMED | labels::DANGLING) => includes_named,
         Some(labels::ANONYMOUS) => true,
         _ => false,
     }

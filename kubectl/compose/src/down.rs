@@ -9,11 +9,13 @@ use super::project::{Deployed, active_services};
 use super::session::Session;
 use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
+use rkube_api::kept::Rest;
 use rkube_api::kinds::{self};
 use rkube_api::object::{name, uid};
+use rkube_compose_planner::labels;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -34,7 +36,7 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
     for one_off in
         tracker.read(|snapshot| Vec::from_iter(snapshot.one_offs.iter().map(Workload::owned)))?
     {
-        match is_terminal(one_off.value()) {
+        match is_terminal(one_off.value()) || Rest::of_pod(one_off.value()).is_some() {
             _ if !names.is_empty() && !one_off.runs_any(names) => {}
             true => removed.push(one_off),
             false => orphans.push(one_off),
@@ -70,9 +72,7 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
         let claims = claims.filter(|claim| names.is_empty() || mounted.contains(&reference(claim)));
         delete_volumes(session, tracker, claims.collect()).await?;
     } else {
-        for claim in anonymous_volumes(&existing, &removed) {
-            report_volume(session, claim, "Kept: `up` reuses it, and `up -V` empties it");
-        }
+        retire_volumes(session, tracker, anonymous_volumes(&existing, &removed)).await?;
     }
     match args.rmi {
         Some(which) => remove_images(&deployed, &removed, names, which).await,
@@ -105,9 +105,10 @@ pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()
     Lifecycle::new(session, tracker, None).remove_all(&removed).await?;
     let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
     prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
+    let claims = anonymous_volumes(&existing, &removed);
     match args.volumes {
-        true => delete_volumes(session, tracker, anonymous_volumes(&existing, &removed)).await,
-        false => Ok(()),
+        true => delete_volumes(session, tracker, claims).await,
+        false => retire_volumes(session, tracker, claims).await,
     }
 }
 
@@ -123,12 +124,12 @@ pub fn anonymous_volumes<'a>(objects: &'a [Value], workloads: &[OwnedWorkload]) 
     claims.filter(|claim| mounted.contains(&reference(claim))).collect()
 }
 
-/// Deletes those of the claims that no workload or pod uses, and waits until they are gone.
-pub async fn delete_volumes(
+/// Returns the claims that no workload or pod uses, and reports the others.
+fn unused<'a>(
     session: &Session<'_>,
     tracker: &Tracker,
-    claims: Vec<&Value>,
-) -> Result<()> {
+    claims: Vec<&'a Value>,
+) -> Result<Vec<&'a Value>> {
     let used = tracker.read(|snapshot| {
         let workloads = snapshot.workloads.iter().map(|workload| workload.object);
         references(workloads.chain(snapshot.pods.iter().copied()))
@@ -136,6 +137,35 @@ pub async fn delete_volumes(
     let (kept, claims): (Vec<_>, Vec<_>) =
         claims.into_iter().partition(|claim| used.contains(&reference(claim)));
     kept.iter().for_each(|claim| report_volume(session, claim, "Kept: it is still in use"));
+    Ok(claims)
+}
+
+/// Marks unused anonymous volumes as dangling. As in Docker, a later container gets new ones.
+pub async fn retire_volumes(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    claims: Vec<&Value>,
+) -> Result<()> {
+    for claim in unused(session, tracker, claims)? {
+        session
+            .patch(claim, json!({"metadata": {"labels": {labels::VOLUME: labels::DANGLING}}}))
+            .await?;
+        let event = format!(
+            "Kept as the claim {} until `down -v`; a new container gets a new volume",
+            name(claim)
+        );
+        report_volume(session, claim, &event);
+    }
+    Ok(())
+}
+
+/// Deletes those of the claims that no workload or pod uses, and waits until they are gone.
+pub async fn delete_volumes(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    claims: Vec<&Value>,
+) -> Result<()> {
+    let claims = unused(session, tracker, claims)?;
     session.delete_all(claims.iter().copied()).await?;
     let remaining =
         Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
@@ -184,9 +214,9 @@ async fn remove_images(
 }
 
 fn listed(session: &Session<'_>, workloads: &[OwnedWorkload]) -> String {
-    let names = workloads
-        .iter()
-        .map(|workload| workload.container_name(&session.project, workload.owner(), 1));
+    let names = workloads.iter().map(|workload| {
+        workload.container_name(&session.project, workload.owner(), *workload.numbers().start())
+    });
     super::session::printable(&Vec::from_iter(names).join(", "))
 }
 

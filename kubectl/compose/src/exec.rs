@@ -1,11 +1,12 @@
 //! `compose exec`.
 //!
-//! The exec request of Kubernetes has only a command. So `--env` needs `env` in the image, and `--user`, `--workdir` and
-//! `--detach` need `sh`. The user's text is always an argument of these programs, and never part of a script.
+//! The exec request of Kubernetes has only a command. So `--env` needs `env` in the image, and `--workdir` and `--detach`
+//! need `sh`. The node implements `--user`; without access to it, a script does in a container that runs as root. The
+//! user's text is always an argument of these programs, and never part of a script.
 
 use super::args::{ExecArgs, ProcessFlags, ProjectFlags};
+use super::file_sync::Route;
 use super::project::Deployed;
-use super::state::State;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource;
@@ -23,23 +24,21 @@ pub async fn exec(ctx: &Context, flags: &ProjectFlags, args: &ExecArgs) -> Resul
     if process.command().is_empty() {
         return Err(Error::msg("specify a command: rkubectl compose exec SERVICE COMMAND"));
     }
-    let command = wrap(process, variables(&process.env, "--env")?);
+    let variables = variables(&process.env, "--env")?;
     let deployed = Deployed::find(ctx, flags, &[service.to_owned()]).await?;
-    let target = deployed.tracker.read(|snapshot| {
-        let containers = snapshot.all_containers();
-        let mut running =
-            containers.iter().filter(|c| c.service.name == service && c.state() == State::Running);
-        let container =
-            running.find(|container| args.index.is_none_or(|index| index == container.number))?;
-        Some((container.pod?.clone(), container.service.container.clone()))
-    })?;
-    let (pod, container) = target.ok_or_else(|| {
-        let replica = args.index.map(|index| format!(" container #{index}")).unwrap_or_default();
-        Error::msg(format!("service {service:?} is not running{replica}"))
-    })?;
+    let target = deployed.running(&[service.to_owned()], args.index)?.swap_remove(0);
     drop(deployed);
-    let pod = resource::from_item(&ctx.resource("pods").await?, pod);
-    let streams = streams(ctx, process, container);
+    let streams = streams(ctx, process, target.service.container.clone());
+    if let Some(user) = &process.container_user {
+        let route = Route::processes(&target, &["exec"]).with_query("user", user);
+        let command = wrap(process, &variables, None);
+        match stream::connect(ctx.http().await?, route.path(), Some(&command), &streams).await {
+            Err(error) if error.is_forbidden() || error.is_not_found() => {}
+            started => return stream::join(ctx, started?, &streams).await,
+        }
+    }
+    let command = wrap(process, &variables, process.container_user.as_deref());
+    let pod = resource::from_item(&ctx.resource("pods").await?, target.pod);
     stream::join(ctx, stream::start(ctx, &pod, Some(&command), &streams).await?, &streams).await
 }
 
@@ -70,13 +69,17 @@ pub fn variables(assignments: &[String], flag: &str) -> Result<BTreeMap<String, 
 }
 
 /// The command, preceded by the programs that implement the flags.
-fn wrap(flags: &ProcessFlags, variables: BTreeMap<String, String>) -> Vec<String> {
+fn wrap(
+    flags: &ProcessFlags,
+    variables: &BTreeMap<String, String>,
+    user: Option<&str>,
+) -> Vec<String> {
     let mut words = Vec::<String>::new();
     let mut script = |script: &str, argument: Option<&str>| {
         words.extend(["sh", "-c", script, "sh"].into_iter().chain(argument).map(String::from));
     };
     flags.workdir.iter().for_each(|directory| script(CHANGE_DIRECTORY, Some(directory)));
-    flags.container_user.iter().for_each(|user| script(SWITCH_USER, Some(user)));
+    user.iter().for_each(|user| script(SWITCH_USER, Some(user)));
     if flags.detach {
         script(DETACH, None);
     }

@@ -69,6 +69,7 @@ pub async fn obtain(
             *first = next;
         }
     }
+    let is_only_named = sources.values().all(|(_, source)| matches!(source, Source::Resolve(_)));
     let resolved = async {
         let node = build::choose_node(ctx).await?;
         let all = sources
@@ -87,6 +88,7 @@ pub async fn obtain(
             );
             return Ok(Obtained { pulled: services.clone(), ..Obtained::default() });
         }
+        Err(_) if is_only_named && build::is_simulated(ctx).await => return Ok(Obtained::default()),
         other => other?,
     };
     let missing = sources.values().zip(&found).filter(|(_, found)| found.is_none());
@@ -230,7 +232,11 @@ async fn build_all(
     let groups = build_order(&checked.model, services)?;
     let mut options = BTreeMap::new();
     for service in groups.iter().flatten() {
-        let progress = if args.quiet { Progress::Quiet } else { session.flags.progress };
+        let progress = if args.quiet {
+            Progress::Quiet
+        } else {
+            args.progress.unwrap_or(session.flags.progress)
+        };
         let next = BuildOptions { progress, ..build_options(checked, service, args)? };
         build::check(&next)?;
         options.insert(service, next);

@@ -10,11 +10,14 @@ mod binds;
 mod conditions;
 mod config;
 mod control;
+mod cp;
+mod data;
 mod decide;
 mod down;
 mod exec;
 mod file_sync;
 mod images;
+mod inspect;
 mod lifecycle;
 mod logs;
 mod objects;
@@ -22,9 +25,11 @@ mod order;
 mod ports;
 mod project;
 mod ps;
+mod reread;
 mod rollout;
 mod run;
 mod session;
+mod shadow;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -33,10 +38,11 @@ mod up;
 mod wait;
 mod watch;
 
-pub use args::{ComposeArgs, PlanArgs, shadow_global_flags};
+pub use args::{ComposeArgs, PlanArgs};
 pub use project::service_names;
+pub use shadow::shadow_global_flags;
 
-use args::{PlanVerb, Verb};
+use args::{PlanVerb, Verb, VolumeVerb};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::simulation::Simulation;
@@ -59,7 +65,20 @@ pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
         Verb::Push(args) => images::push(ctx, flags, args).await,
         Verb::Start(args) => control::start(ctx, flags, args).await,
         Verb::Stop(args) => control::stop(ctx, flags, &args.services, args.timeout.seconds).await,
-        Verb::Kill(services) => control::stop(ctx, flags, services, Some(0)).await,
+        Verb::Kill(args) => control::kill(ctx, flags, args).await,
+        Verb::Wait(args) => control::wait(ctx, flags, args).await,
+        Verb::Create(args) => up::up(ctx, flags, &args.into()).await,
+        Verb::Scale(args) => up::up(ctx, flags, &args.into()).await,
+        Verb::Cp(args) => cp::cp(ctx, flags, args).await,
+        Verb::Top(services) => inspect::top(ctx, flags, &services.names).await,
+        Verb::Stats(args) => inspect::stats(ctx, flags, args).await,
+        Verb::Images(args) => inspect::images(ctx, flags, args).await,
+        Verb::Volume(VolumeVerb::Create { name }) => objects::create_volume(ctx, flags, name).await,
+        Verb::Version(args) => {
+            let prefix = if args.short { "" } else { "rkubectl compose version v" };
+            ctx.io.line(format!("{prefix}{}", env!("CARGO_PKG_VERSION")));
+            Ok(())
+        }
         Verb::Restart(args) => control::restart(ctx, flags, args).await,
         Verb::Config(args) => config::config(ctx, flags, args),
         Verb::Convert(args) => config::convert(ctx, flags, args),
@@ -70,4 +89,12 @@ pub async fn run(ctx: &Context, args: &ComposeArgs) -> Result<()> {
 pub async fn simulate(simulation: &Simulation<'_>, args: &PlanArgs) -> Result<()> {
     let PlanVerb::Up(up) = &args.verb;
     up::simulate(simulation, &args.project, up).await
+}
+
+/// Like [`simulate`], for a command for which [`ComposeArgs::is_dry_run`] holds.
+pub async fn dry_run(simulation: &Simulation<'_>, args: &ComposeArgs) -> Result<()> {
+    match &args.verb {
+        Verb::Up(up) => up::simulate(simulation, &args.project, up).await,
+        _ => Ok(()),
+    }
 }

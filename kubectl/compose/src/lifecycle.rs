@@ -1,30 +1,33 @@
 //! Starts, stops and removes workloads.
 //!
-//! Kubernetes has no stopped pod, and deleting a pod loses its log and exit code. So `stop` lets the pods exceed an
-//! `activeDeadlineSeconds`, and keeps the workload from replacing them: a Job is suspended, and a Deployment is paused
-//! and loses its ReplicaSet. Both keep their spec, from which `start` continues.
+//! A pod stays until its workload is removed or replaced. Its containers are [kept](rkube_api::kept) ones, which their
+//! controls stop and start. The workload has the same controls, for the pods that it creates later.
 
 use super::args::WaitFlags;
-use super::conditions::Goal;
+use super::conditions::{Goal, UNSUPPORTED};
 use super::decide::{Action, Step};
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
 use super::session::Session;
-use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
+use super::state::{Container, OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
 use super::wait::wait;
 use futures::future::try_join_all;
-use rkube_api::kinds::{self};
-use rkube_api::object::{is_finished, is_terminating, list, name, number, uid};
+use rkube_api::kept::{self, Control};
+use rkube_api::object::{name, text, uid};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Condition;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long a pod may outlast its grace period before that is reported.
 const OVERDUE_DELAY: Duration = Duration::from_secs(15);
+
+/// A ReplicaSet deletes the pods with the lowest value first.
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// Changes the workloads of a project.
 pub struct Lifecycle<'a> {
@@ -41,10 +44,11 @@ impl<'a> Lifecycle<'a> {
         Lifecycle { session, tracker, grace_seconds, force: CancellationToken::new() }
     }
 
-    /// Reports an event for each container of a workload.
-    fn report(&self, workload: &OwnedWorkload, event: &str) {
-        for service in &workload.record.services {
-            for number in 1..=workload.replicas() {
+    /// Reports an event for each container of a workload, or of those of its services that are in `only`.
+    fn report(&self, workload: &OwnedWorkload, only: Option<&BTreeSet<String>>, event: &str) {
+        let services = workload.record.services.iter();
+        for service in services.filter(|s| only.is_none_or(|only| only.contains(&s.name))) {
+            for number in workload.numbers() {
                 let name = workload.container_name(&self.session.project, service, number);
                 self.session.report("Container", &name, event);
             }
@@ -75,11 +79,18 @@ impl<'a> Lifecycle<'a> {
             if self.session.simulation.is_some() {
                 return self.execute(step).await.map(drop);
             }
-            self.await_dependencies(&step.workload, &workloads).await?;
+            let goal = if step.starts.is_empty() { Goal::Created } else { Goal::Started };
+            if goal == Goal::Started {
+                self.await_dependencies(&step.workload, &workloads).await?;
+            } else if step.keeps_pods() {
+                return self.execute(step).await.map(drop);
+            }
             let live = self.execute(step).await?;
-            for service in &live.record.services {
-                let started =
-                    wait(self.session, self.tracker, &live, &service.name, Goal::Started).await;
+            let only = Some(&step.starts).filter(|starts| !starts.is_empty());
+            for service in
+                live.record.services.iter().filter(|s| only.is_none_or(|o| o.contains(&s.name)))
+            {
+                let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
                 match started {
                     Err(error) if is_optional(&live, &workloads) => {
                         self.warn_optional(&service.name, &error)
@@ -90,10 +101,11 @@ impl<'a> Lifecycle<'a> {
             let event = match step.action {
                 Action::Keep => "Running",
                 Action::Update => "Updated",
-                Action::Create | Action::Start => "Started",
+                Action::Create if goal == Goal::Created => "Created",
+                Action::Create | Action::Start | Action::Restart => "Started",
                 Action::Replace => "Recreated",
             };
-            self.report(&live, event);
+            self.report(&self.existing(live.name())?, only, event);
             Ok(())
         })
         .await
@@ -142,7 +154,7 @@ impl<'a> Lifecycle<'a> {
         let (before, after) = match goal {
             Goal::Completed => ("Waiting until it completes", "Completed"),
             Goal::Healthy => ("Waiting until it is healthy", "Healthy"),
-            Goal::Started | Goal::Settled => ("Waiting until it is ready", "Ready"),
+            Goal::Created | Goal::Started | Goal::Settled => ("Waiting until it is ready", "Ready"),
         };
         self.session.report("Service", service, before);
         waiting.await?;
@@ -154,9 +166,9 @@ impl<'a> Lifecycle<'a> {
     pub async fn launch_and_wait(&self, steps: &[Step], flags: WaitFlags) -> Result<()> {
         let work = async {
             self.launch(steps).await?;
-            let workloads = steps.iter().filter(|_| flags.wait).map(|step| &step.workload);
+            let steps = steps.iter().filter(|_| flags.wait);
             let services =
-                workloads.flat_map(|w| w.record.services.iter().map(move |s| (w, &s.name)));
+                steps.flat_map(|step| step.starts.iter().map(|name| (&step.workload, name)));
             let waits = services.map(|(workload, service)| async move {
                 self.await_goal(&self.existing(workload.name())?, service, Goal::Settled).await
             });
@@ -175,14 +187,14 @@ impl<'a> Lifecycle<'a> {
     /// Executes a step. Returns the cluster's workload, which the tracker has seen.
     async fn execute(&self, step: &Step) -> Result<OwnedWorkload> {
         let wanted = &step.workload;
-        let written = match (step.action, self.live(wanted.name())?) {
-            (Action::Keep, Some(live)) => return Ok(live),
-            (Action::Update, Some(live)) => self.update(&live, wanted).await?,
-            (Action::Start, Some(live)) if !live.is_job() => {
-                self.delete_pods(&live).await?;
-                self.update(&live, wanted).await?
-            }
-            (_, live) => {
+        let is_spent =
+            |s: &Snapshot<'_>| s.workload(wanted.name()).is_some_and(|live| s.is_spent(live));
+        let is_kept =
+            step.action == Action::Update || step.keeps_pods() && !self.tracker.read(is_spent)?;
+        let written = match self.live(wanted.name())? {
+            Some(live) if step.action == Action::Keep => return Ok(live),
+            Some(live) if is_kept => self.update(&live, step).await?,
+            live => {
                 match live {
                     Some(live) => self.remove(&live).await?,
                     None => self.delete_pods(wanted).await?,
@@ -190,25 +202,82 @@ impl<'a> Lifecycle<'a> {
                 self.session.create(wanted.value()).await?
             }
         };
-        ports::reclaim(self.session, self.tracker, wanted.name()).await?;
-        let generation = |object: &Value| number(&object["metadata"]["generation"]);
-        let is_seen = |snapshot: &Snapshot<'_>| {
-            snapshot
-                .by_uid(uid(&written))
-                .is_some_and(|live| generation(live.value()) >= generation(&written))
-        };
-        self.tracker.wait_for(is_seen).await?;
-        Workload::new(written).map_err(Error::msg)
+        match wanted.control(wanted.owner()).is_some_and(|control| control.stopped) {
+            true => ports::release(self.session, self.tracker, wanted.name()).await?,
+            false => ports::reclaim(self.session, self.tracker, wanted.name()).await?,
+        }
+        let written = Workload::new(written).map_err(Error::msg)?;
+        self.until_seen(written.value()).await?;
+        if is_kept {
+            self.steer(&written, |container| self.control_for(step, container)).await?;
+        }
+        Ok(written)
     }
 
-    /// Sets the number of replicas and the record, and resumes a Deployment.
-    async fn update(&self, live: &OwnedWorkload, wanted: &OwnedWorkload) -> Result<Value> {
-        let replicas = wanted.replicas();
-        let spec = match live.is_job() {
-            true => json!({"completions": replicas, "parallelism": replicas}),
-            false => json!({"replicas": replicas, "paused": null}),
+    /// The control that an existing container needs for a step.
+    fn control_for(&self, step: &Step, container: &Container<'_>) -> Option<Control> {
+        let (wanted, old) =
+            (step.workload.control(container.service)?, container.control().unwrap_or_default());
+        if !step.starts.contains(&container.service.name) {
+            return Some(Control {
+                from: old.from,
+                stopped: old.stopped,
+                grace_seconds: old.grace_seconds,
+                ..wanted
+            });
+        }
+        let needs_run = step.action == Action::Restart || old.stopped || container.is_idle();
+        let next = u32::try_from(container.attempt()).ok()?.saturating_add(1);
+        let from = if needs_run && container.id().is_some() { next } else { old.from };
+        Some(Control { from, grace_seconds: self.grace_seconds.filter(|_| needs_run), ..wanted })
+    }
+
+    /// Waits until the tracker has a workload or a pod at least as a write has returned it.
+    async fn until_seen(&self, written: &Value) -> Result<()> {
+        let revision =
+            |object: &Value| text(&object["metadata"]["resourceVersion"]).parse::<u64>().ok();
+        let is_seen = |s: &Snapshot<'_>| match s
+            .by_uid(uid(written))
+            .map(|w| w.object)
+            .or(s.pod(uid(written)))
+        {
+            Some(live) => revision(live) >= revision(written),
+            None => written["kind"] == "Pod",
         };
-        let annotations = json!({labels::RECORD: json!(wanted.record).to_string()});
+        self.tracker.wait_for(is_seen).await
+    }
+
+    /// Writes the controls of a workload's containers where `wanted` returns a different one.
+    async fn steer(
+        &self,
+        workload: &OwnedWorkload,
+        wanted: impl Fn(&Container<'_>) -> Option<Control>,
+    ) -> Result<()> {
+        let changes = self.tracker.read(|snapshot| changes(snapshot, workload, &wanted))?;
+        let writes = changes.iter().map(async |(pod, key, control)| {
+            let patch = json!({"metadata": {"annotations": {key: control.encode()}}});
+            match self.session.patch(pod, patch).await? {
+                Some(written) => self.until_seen(&written).await,
+                None => self.tracker.wait_for(|snapshot| snapshot.pod(uid(pod)).is_none()).await,
+            }
+        });
+        try_join_all(writes).await.map(drop)
+    }
+
+    /// Sets the number of replicas, the record and the controls of a workload.
+    async fn update(&self, live: &OwnedWorkload, step: &Step) -> Result<Value> {
+        let wanted = &step.workload;
+        let mut spec = live.scaled_spec(wanted.replicas());
+        if step.starts.is_empty() && live.is_suspended() {
+            spec = json!({});
+        } else if !live.is_job() {
+            self.order_deletions(live, wanted).await?;
+        }
+        let mut annotations = json!({labels::RECORD: json!(wanted.record).to_string()});
+        for service in &wanted.record.services {
+            annotations[kept::key(&service.container)] =
+                json!(wanted.control(service).map(Control::encode));
+        }
         let patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
         let patched = self.session.patch(live.value(), patch).await?;
         patched.ok_or_else(|| {
@@ -216,111 +285,109 @@ impl<'a> Lifecycle<'a> {
         })
     }
 
-    /// Stops workloads, dependents first.
-    pub async fn stop_all(&self, workloads: &[OwnedWorkload]) -> Result<()> {
+    /// Deletes the pods of a Deployment that have ended, and makes it remove its last replicas first, as Docker does.
+    async fn order_deletions(&self, live: &OwnedWorkload, wanted: &OwnedWorkload) -> Result<()> {
+        let mut ended = self.pods(live)?;
+        ended.retain(is_terminal);
+        self.delete_and_wait(&ended).await?;
+        let surplus = self.tracker.read(|snapshot| {
+            let containers = containers(snapshot, live).into_iter();
+            let last =
+                containers.filter(|c| !live.is_global() && !wanted.numbers().contains(&c.number));
+            Vec::from_iter(last.filter_map(|container| container.active_pod().cloned()))
+        })?;
+        let patch = json!({"metadata": {"annotations": {DELETION_COST: "-1"}}});
+        try_join_all(surplus.iter().map(|pod| self.session.patch(pod, patch.clone())))
+            .await
+            .map(drop)
+    }
+
+    /// Stops the services of workloads, or those of them that are in `only`, dependents first.
+    pub async fn stop_all(
+        &self,
+        workloads: &[OwnedWorkload],
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<()> {
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
-            let has_exited =
-                |s: &Snapshot<'_>| s.by_uid(uid(workload.value())).is_none_or(|w| s.has_exited(w));
-            if !self.tracker.read(has_exited)? {
-                self.report(workload, "Stopping");
-                self.stop(workload, true).await?;
+            if !self.tracker.read(|snapshot| is_idle(snapshot, workload, only))? {
+                self.report(workload, only, "Stopping");
             }
-            if !workload.is_one_off() {
+            self.stop(workload, only).await?;
+            if !workload.is_one_off()
+                && only.is_none_or(|only| only.contains(&workload.owner().name))
+            {
                 ports::release(self.session, self.tracker, workload.name()).await?;
             }
-            self.report(workload, "Stopped");
+            self.report(workload, only, "Stopped");
             Ok(())
         })
         .await
     }
 
-    /// Stops a workload's containers. Their pods remain if `keeps_pods` is set and the grace period allows it.
-    async fn stop(&self, workload: &OwnedWorkload, keeps_pods: bool) -> Result<()> {
-        if !workload.is_job() && !workload.is_one_off() {
-            self.disown_pods(workload).await?;
+    /// Stops containers, including those of pods that are created meanwhile.
+    async fn stop(&self, workload: &OwnedWorkload, only: Option<&BTreeSet<String>>) -> Result<()> {
+        let is_chosen = |name: &String| only.is_none_or(|only| only.contains(name));
+        if !workload.is_one_off() {
+            let services =
+                workload.record.services.iter().filter(|service| is_chosen(&service.name));
+            let annotations = Value::from_iter(services.map(|service| {
+                let control =
+                    Control { stopped: true, ..workload.control(service).unwrap_or_default() };
+                (kept::key(&service.container), control.encode())
+            }));
+            let patch = json!({"metadata": {"annotations": annotations}});
+            if let Some(written) = self.session.patch(workload.value(), patch).await? {
+                self.until_seen(&written).await?;
+            }
         }
-        let pods = self.pods(workload)?;
-        // Suspending a Job deletes its active pods, so it waits until they have failed. The Job delays their replacement.
-        let suspend = async {
-            if workload.is_job() {
-                let is_inactive = |pod: &Value| is_finished(pod) || is_terminating(pod);
-                let are_inactive = |s: &Snapshot<'_>| {
-                    pods.iter().all(|pod| s.pod(uid(pod)).is_none_or(is_inactive))
+        let stopping = async {
+            loop {
+                let is_forced = self.force.is_cancelled();
+                let grace_seconds = if is_forced { Some(0) } else { self.grace_seconds };
+                let stopped = |container: &Container<'_>| {
+                    let old = container.control().unwrap_or_default();
+                    // Another command may have chosen a shorter period.
+                    let shortest = grace_seconds
+                        .into_iter()
+                        .chain(old.grace_seconds.filter(|_| old.stopped))
+                        .min();
+                    is_chosen(&container.service.name).then_some(Control {
+                        stopped: true,
+                        grace_seconds: shortest,
+                        ..old
+                    })
                 };
-                self.tracker.wait_for(are_inactive).await?;
-                self.session.patch(workload.value(), json!({"spec": {"suspend": true}})).await?;
-            }
-            Ok(())
-        };
-        tokio::try_join!(
-            try_join_all(pods.iter().map(|pod| self.stop_pod(pod, keeps_pods))),
-            suspend
-        )?;
-        let id = uid(workload.value());
-        let has_stopped = |live: &Workload<&Value>| live.is_stopped() || live.is_one_off();
-        self.tracker
-            .wait_for(|s| s.by_uid(id).is_none_or(|live| has_stopped(live) && s.has_exited(live)))
-            .await
-    }
-
-    /// Pauses a Deployment and deletes its ReplicaSets without their pods.
-    async fn disown_pods(&self, deployment: &OwnedWorkload) -> Result<()> {
-        let id = uid(deployment.value());
-        self.session.patch(deployment.value(), json!({"spec": {"paused": true}})).await?;
-        let is_observed = |live: &Workload<&Value>| {
-            let object = live.value();
-            live.is_stopped()
-                && object["status"]["observedGeneration"] == object["metadata"]["generation"]
-        };
-        self.tracker.wait_for(|snapshot| snapshot.by_uid(id).is_none_or(is_observed)).await?;
-        let path = self.session.list_path(kinds::REPLICA_SET);
-        let sets = Tracker::of(self.session.http, &[(kinds::REPLICA_SET, path)]).await?;
-        let is_owned =
-            |set: &&Value| list(&set["metadata"]["ownerReferences"]).iter().any(|o| o["uid"] == id);
-        let owned = |snapshot: &Snapshot<'_>| {
-            Vec::from_iter(snapshot.others.iter().copied().filter(is_owned).cloned())
-        };
-        for set in sets.read(owned)? {
-            self.session.delete_with(&set, json!({"propagationPolicy": "Orphan"})).await?;
-        }
-        sets.wait_for(|snapshot| owned(snapshot).is_empty()).await
-    }
-
-    /// Terminates a pod's containers. A deadline keeps the pod, but needs one that has started and cannot extend its
-    /// grace period.
-    async fn stop_pod(&self, pod: &Value, keeps_pod: bool) -> Result<()> {
-        if is_terminal(pod) {
-            return Ok(());
-        }
-        let own_grace = number(&pod["spec"]["terminationGracePeriodSeconds"]);
-        let fits =
-            self.grace_seconds.is_none_or(|seconds| (1..=own_grace).contains(&seconds.into()));
-        if keeps_pod && fits && !pod["status"]["startTime"].is_null() {
-            self.session.patch(pod, json!({"spec": {"activeDeadlineSeconds": 1}})).await?;
-        } else {
-            // A period of 0 would remove the object without waiting for its containers.
-            let seconds = self.grace_seconds.map(|seconds| seconds.max(1));
-            self.session.delete_with(pod, json!({"gracePeriodSeconds": seconds})).await?;
-        }
-        let stopped =
-            async || self.tracker.wait_for(|s| s.pod(uid(pod)).is_none_or(is_terminal)).await;
-        let shortened = async {
-            match self.grace_seconds.filter(|seconds| i64::from(*seconds) < own_grace) {
-                Some(seconds) => tokio::time::sleep(Duration::from_secs(seconds.into())).await,
-                None => std::future::pending().await,
+                self.steer(workload, stopped).await?;
+                let is_done = self.tracker.until(|snapshot| {
+                    match changes(snapshot, workload, &stopped).is_empty() {
+                        true => is_idle(snapshot, workload, only).then_some(true),
+                        false => Some(false),
+                    }
+                });
+                tokio::select! {
+                    is_done = is_done => if is_done? { return Ok(()) },
+                    () = self.force.cancelled(), if !is_forced => {}
+                }
             }
         };
+        let unsupported = async {
+            tokio::time::sleep(OVERDUE_DELAY).await;
+            let is_deaf = |c: &Container<'_>| {
+                c.control().is_some() && c.id().is_some() && c.condition().is_null()
+            };
+            let project = &self.session.project;
+            self.tracker
+                .until(|s| {
+                    containers(s, workload).into_iter().find(is_deaf).map(|c| c.name(project))
+                })
+                .await
+        };
+        let pods = self.pods(workload)?;
         tokio::select! {
-            result = self.or_report_overdue(pod, stopped()) => return result,
-            () = shortened => {}
-            () = self.force.cancelled() => {}
+            result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping) => result,
+            name = unsupported => Err(Error::msg(format!("container {} {UNSUPPORTED}", name?))),
         }
-        // A failed pod would vanish at once, and its node would keep the old grace period. The finalizer of the
-        // policy `Orphan` lets the node see the new one first.
-        let options = json!({"gracePeriodSeconds": 1, "propagationPolicy": "Orphan"});
-        self.session.delete_with(pod, options).await?;
-        self.or_report_overdue(pod, stopped()).await
     }
 
     /// Waits for a pod's termination, and reports if that takes much longer than its grace period.
@@ -348,11 +415,11 @@ impl<'a> Lifecycle<'a> {
     pub async fn remove_all(&self, workloads: &[OwnedWorkload]) -> Result<()> {
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
-            if !self.pods(workload)?.iter().all(is_terminal) {
-                self.report(workload, "Stopping");
+            if !self.tracker.read(|snapshot| is_idle(snapshot, workload, None))? {
+                self.report(workload, None, "Stopping");
             }
             self.remove(workload).await?;
-            self.report(workload, "Removed");
+            self.report(workload, None, "Removed");
             Ok(())
         })
         .await
@@ -362,7 +429,7 @@ impl<'a> Lifecycle<'a> {
     pub async fn remove(&self, workload: &OwnedWorkload) -> Result<()> {
         // The garbage collector cannot be given a grace period.
         if self.grace_seconds.is_some() {
-            self.stop(workload, false).await?;
+            self.stop(workload, None).await?;
         }
         if !workload.is_one_off() {
             let (id, pods) = (uid(workload.value()), self.pods(workload)?);
@@ -390,6 +457,36 @@ impl<'a> Lifecycle<'a> {
         });
         try_join_all(gone).await.map(drop)
     }
+}
+
+/// The current containers of a workload; none if it is gone.
+fn containers<'s>(snapshot: &'s Snapshot<'_>, workload: &OwnedWorkload) -> Vec<Container<'s>> {
+    snapshot.by_uid(uid(workload.value())).map(|live| snapshot.containers(live)).unwrap_or_default()
+}
+
+fn is_idle(
+    snapshot: &Snapshot<'_>,
+    workload: &OwnedWorkload,
+    only: Option<&BTreeSet<String>>,
+) -> bool {
+    let is_chosen = |c: &Container<'_>| only.is_none_or(|only| only.contains(&c.service.name));
+    containers(snapshot, workload)
+        .into_iter()
+        .filter(is_chosen)
+        .all(|container| container.is_idle())
+}
+
+/// The pod, the annotation and the control of each container for which `wanted` returns a new control.
+fn changes(
+    snapshot: &Snapshot<'_>,
+    workload: &OwnedWorkload,
+    wanted: &impl Fn(&Container<'_>) -> Option<Control>,
+) -> Vec<(Value, String, Control)> {
+    let change = |container: &Container<'_>| {
+        let control = wanted(container).filter(|control| container.control() != Some(*control))?;
+        Some((container.active_pod()?.clone(), kept::key(&container.service.container), control))
+    };
+    containers(snapshot, workload).iter().filter_map(change).collect()
 }
 
 /// Whether other workloads depend on a workload, and none of them requires it.

@@ -41,7 +41,7 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     let services =
         BTreeSet::from_iter(services.filter(|name| names.is_empty() || names.contains(name)));
     if let Some(index) =
-        args.index.filter(|&index| workloads.iter().all(|w| index == 0 || index > w.replicas()))
+        args.index.filter(|&index| workloads.iter().all(|w| !w.numbers().contains(&index)))
     {
         return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
     }
@@ -98,6 +98,8 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Start {
     Beginning,
+    /// The beginning of the container's current run.
+    Run,
     /// This many lines before the end.
     Tail(u64),
 }
@@ -162,7 +164,7 @@ impl<'a> Printer<'a> {
                 self.label(&workload.container_name(
                     &self.session.project,
                     service,
-                    workload.replicas(),
+                    *workload.numbers().end(),
                 ));
             }
         }
@@ -194,7 +196,7 @@ impl<'a> Printer<'a> {
             let key = (uid(pod).to_owned(), container.service.container.clone());
             let start = start(container).filter(|_| !known.contains(&key))?;
             let (label, color) = self.label(&container.name(&self.session.project));
-            let (pod, restarts) = (name(pod).to_owned(), container.restarts());
+            let (pod, restarts) = (name(pod).to_owned(), container.attempt());
             Some(Source { key, pod, label, color, start, restarts, position: None })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
@@ -222,13 +224,18 @@ impl<'a> Printer<'a> {
             tracker.read(|snapshot| known.retain(|(pod, _)| snapshot.pod(pod).is_some()))?;
             for source in added {
                 known.insert(source.key.clone());
-                streams.push(self.follow_container(tracker, source));
+                streams.push(self.follow_container(tracker, source, finished));
             }
         }
     }
 
-    /// Follows a container through its restarts, until its pod terminates.
-    async fn follow_container(&self, tracker: &Tracker, mut source: Source) -> Result<()> {
+    /// Follows a container through its restarts, until its pod terminates, or until it has exited and `finished` is cancelled.
+    async fn follow_container(
+        &self,
+        tracker: &Tracker,
+        mut source: Source,
+        finished: &CancellationToken,
+    ) -> Result<()> {
         let (pod, container) = source.key.clone();
         let mut reported = None;
         loop {
@@ -264,36 +271,73 @@ impl<'a> Printer<'a> {
                     _ => is_terminal(pod).then_some(None),
                 }
             });
-            match restarted.await? {
-                Some(restarts) => source.restarts = restarts,
+            let restarted = tokio::select! {
+                biased;
+                restarted = restarted => restarted?,
+                () = finished.cancelled() => None,
+            };
+            match restarted {
+                Some(restarts) => (source.restarts, source.start) = (restarts, Start::Run),
                 None => return Ok(()),
             }
         }
     }
 
-    /// Prints the unread lines of a container's previous attempt, which a node keeps, and of its current one.
+    /// Prints the unread lines of a container's previous log, which has all earlier runs, and of its current one.
     async fn print_attempts(&self, source: &mut Source, follow: bool) -> Result<()> {
-        if source.restarts > 0 && (source.start == Start::Beginning || source.position.is_some()) {
+        let tail = |source: &Source| match (source.start, source.position) {
+            (Start::Tail(lines), None) => Some(lines),
+            _ => None,
+        };
+        let earlier = match tail(source) {
+            _ if source.restarts == 0 => Some(0),
+            None if source.start == Start::Run && source.position.is_none() => Some(0),
+            Some(lines @ 1..) => Some(lines.saturating_sub(self.count(source, lines).await?)),
+            other => other,
+        };
+        if earlier != Some(0) {
             // The node may have removed that log.
-            drop(self.print(source, "previous", true).await);
+            drop(self.print(source, ("previous", true), earlier).await);
         }
-        self.print(source, "follow", follow).await
+        let tail = tail(source);
+        self.print(source, ("follow", follow), tail).await
     }
 
-    async fn print(&self, source: &mut Source, option: &str, is_set: bool) -> Result<()> {
-        let request = logs::Request {
+    fn request<'r>(
+        &'r self,
+        source: &'r Source,
+        instance: (&'r str, bool),
+        tail: Option<u64>,
+    ) -> logs::Request<'r> {
+        logs::Request {
             namespace: &self.session.namespace,
             pod: &source.pod,
             container: &source.key.1,
-            instance: (option, is_set),
+            instance,
             position: source.position,
             since: self.since,
-            tail: match (source.start, source.position) {
-                (Start::Tail(lines), None) => Some(lines),
-                _ => None,
-            },
+            tail,
             long_lines: LongLines::Split(MAX_LINE_BYTES),
-        };
+        }
+    }
+
+    /// The number of lines in the current log, up to `limit`.
+    async fn count(&self, source: &Source, limit: u64) -> Result<u64> {
+        let request = self.request(source, ("follow", false), Some(limit));
+        let (mut response, mut count) = (request.send(self.session.http).await?, 0);
+        while let Some(lines) = response.next().await? {
+            count += lines.len() as u64;
+        }
+        Ok(count)
+    }
+
+    async fn print(
+        &self,
+        source: &mut Source,
+        instance: (&str, bool),
+        tail: Option<u64>,
+    ) -> Result<()> {
+        let request = self.request(source, instance, tail);
         let (mut response, mut is_shown) = (request.send(self.session.http).await?, true);
         while let Some(lines) = response.next().await? {
             let mut output = Vec::new();

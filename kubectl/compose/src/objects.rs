@@ -1,14 +1,18 @@
 //! Applies and prunes the objects around the workloads, and keeps commands away from objects of other owners.
 
+use super::args::ProjectFlags;
 use super::binds;
 use super::decide::{pod_of, reference, unused};
+use super::project::Deployed;
 use super::session::{Session, annotation, kind_named, kind_of};
 use super::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, list, name};
-use rkube_compose_planner::{External, labels};
+use rkube_compose_planner::{External, external_claim, labels, names};
+use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_why::remedy::command;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -86,8 +90,18 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
     let checks = external.iter().map(async |External { kind, name, key }| {
         let what = format!("the external {kind} {name} in the namespace {}", session.namespace);
         let object = session.get(kind_named(kind)?, name).await?;
-        let object =
-            object.ok_or_else(|| Error::msg(format!("{what} does not exist; create it first")))?;
+        let object = object.ok_or_else(|| {
+            let (scope, file) =
+                (&session.namespace, format!("{}=FILE", key.as_deref().unwrap_or_default()));
+            let create = match *kind {
+                "Secret" => {
+                    command(scope, "create secret generic {} --from-file {}", &[name, &file])
+                }
+                "ConfigMap" => command(scope, "create configmap {} --from-file {}", &[name, &file]),
+                _ => command(scope, "compose -p {} volume create {}", &[&session.project, name]),
+            };
+            Error::msg(format!("{what} does not exist; create it with `{create}`"))
+        })?;
         match key
             .as_ref()
             .filter(|key| object["data"][key].is_null() && object["binaryData"][key].is_null())
@@ -97,6 +111,27 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
         }
     });
     try_join_all(checks).await.map(drop)
+}
+
+/// `compose volume create`
+pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) -> Result<()> {
+    let session = Deployed::find(ctx, flags, &[]).await?.session;
+    if Namespace::read(&session).await? == Namespace::Missing {
+        let (labels, annotations) = (
+            json!({labels::PROJECT: names::label_value(&session.project)}),
+            json!({labels::NAME: session.project}),
+        );
+        let metadata =
+            json!({"name": session.namespace, "labels": labels, "annotations": annotations});
+        create_namespace(&session, &kinds::NAMESPACE.typed(json!({"metadata": metadata}))).await?;
+    }
+    binds::ensure_directory_class(ctx).await?;
+    report_volume(
+        &session,
+        &session.create(&external_claim(&session.project, volume)).await?,
+        "Created",
+    );
+    Ok(())
 }
 
 /// Creates the namespace, unless another command has done so.

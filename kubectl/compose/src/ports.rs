@@ -89,8 +89,10 @@ pub fn check(workloads: &[OwnedWorkload], holders: &Holders) -> Result<()> {
 }
 
 fn published(workloads: &[OwnedWorkload]) -> impl Iterator<Item = (&str, &PublishedPort)> {
-    let owners =
-        workloads.iter().filter(|workload| workload.replicas() > 0).map(OwnedWorkload::owner);
+    let owners = workloads
+        .iter()
+        .filter(|workload| workload.numbers().contains(&1))
+        .map(OwnedWorkload::owner);
     owners.flat_map(|owner| owner.ports.iter().map(|port| (owner.name.as_str(), port)))
 }
 

@@ -2,13 +2,15 @@
 
 use super::args::ProjectFlags;
 use super::session::Session;
-use super::state::OwnedWorkload;
+use super::state::{OwnedWorkload, State};
 use super::tracker::Tracker;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
+use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
 use rkube_compose_planner::{Inputs, Model, check};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::Path;
@@ -53,7 +55,7 @@ pub fn active_services(project: &Project) -> impl Iterator<Item = &String> {
     project.model["services"].as_object().into_iter().flat_map(|services| services.keys())
 }
 
-fn is_defined(project: &Project, service: &str) -> bool {
+pub fn is_defined(project: &Project, service: &str) -> bool {
     project.model["services"].get(service).is_some()
         || project.disabled_services.contains_key(service)
 }
@@ -146,6 +148,14 @@ impl Checked {
     }
 }
 
+/// A running container.
+pub struct Running {
+    /// Docker's name for it.
+    pub name: String,
+    pub service: ServiceRecord,
+    pub pod: Value,
+}
+
 /// A project in the cluster, for the commands that need no Compose file.
 pub struct Deployed<'a> {
     pub session: Session<'a>,
@@ -201,6 +211,31 @@ impl<'a> Deployed<'a> {
             (names, _) => workload.runs_any(names),
         };
         self.workloads.iter().filter(is_selected).cloned().collect()
+    }
+
+    /// The running containers of the named services or else of all, or only the replica `index`.
+    ///
+    /// # Errors
+    /// A named service has none.
+    pub fn running(&self, names: &[String], index: Option<u32>) -> Result<Vec<Running>> {
+        let running = self.tracker.read(|snapshot| {
+            let mut containers = snapshot.all_containers();
+            containers.retain(|c| {
+                c.state() == State::Running && index.is_none_or(|index| index == c.number)
+            });
+            containers.retain(|c| names.is_empty() || names.contains(&c.service.name));
+            Vec::from_iter(containers.iter().map(|c| Running {
+                name: c.name(&self.session.project),
+                service: c.service.clone(),
+                pod: c.pod.cloned().unwrap_or_default(),
+            }))
+        })?;
+        let Some(name) = names.iter().find(|name| running.iter().all(|c| c.service.name != **name))
+        else {
+            return Ok(running);
+        };
+        let replica = index.map(|index| format!(" container #{index}")).unwrap_or_default();
+        Err(Error::msg(format!("service {name:?} is not running{replica}")))
     }
 
     /// Whether the Compose file defines none of a workload's services.

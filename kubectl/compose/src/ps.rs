@@ -4,7 +4,7 @@ use super::args::{LsArgs, ProjectFlags, PsArgs};
 use super::ports::Forwarded;
 use super::project::Deployed;
 use super::session::{annotation, label, printable};
-use super::state::{Container, Snapshot, State, last_exit};
+use super::state::{Container, Snapshot, State};
 use jiff::Timestamp;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, name, text};
@@ -57,7 +57,7 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
         containers.retain(|container| names.is_empty() || names.contains(&container.service.name));
         containers.retain(|container| match container.state() {
             state if !states.is_empty() => states.iter().any(|wanted| *wanted == state.as_str()),
-            state => args.all || !matches!(state, State::Exited(_)),
+            _ => args.all || !container.is_idle(),
         });
         let project = &deployed.session.project;
         Vec::from_iter(
@@ -94,7 +94,7 @@ fn row(
     if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
         command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
     }
-    let ports = container.service.ports.iter().filter(|_| !matches!(state, State::Exited(_)));
+    let ports = container.service.ports.iter().filter(|_| !container.is_idle());
     let ports = Vec::from_iter(
         ports.filter_map(|port| Some((*forwarded.addresses(snapshot, port).first()?, port))),
     );
@@ -124,7 +124,7 @@ fn row(
 /// The column STATUS, such as `Up 3 minutes (healthy)`.
 pub fn status(container: &Container<'_>, now: Timestamp) -> String {
     let status = container.status();
-    let since_exit = age(&last_exit(status)["finishedAt"], now);
+    let since_exit = age(&container.exit()["finishedAt"], now);
     match container.state() {
         State::Running => {
             let uptime = age(&status["state"]["running"]["startedAt"], now);
@@ -143,7 +143,7 @@ pub fn status(container: &Container<'_>, now: Timestamp) -> String {
             let unschedulable =
                 conditions.iter().find(|condition| condition["reason"] == "Unschedulable");
             match text(&unschedulable.unwrap_or(&status["state"]["waiting"])["reason"]) {
-                "" => "Created".into(),
+                "" | "Stopped" => "Created".into(),
                 reason => format!("Created ({})", printable(reason)),
             }
         }
@@ -204,11 +204,15 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
             escape(labels::PROJECT)
         );
         match http.get(&path).await {
-            Err(error) if kind == kinds::NAMESPACE && error.is_forbidden() => Ok(Vec::new()),
+            Err(error)
+                if matches!(kind, kinds::NAMESPACE | kinds::DAEMON_SET) && error.is_forbidden() =>
+            {
+                Ok(Vec::new())
+            }
             list => list.map(|list| kind.items(list)),
         }
     };
-    let kinds = [kinds::NAMESPACE, kinds::DEPLOYMENT, kinds::JOB, kinds::POD];
+    let kinds = [kinds::NAMESPACE, kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD];
     let objects = futures::future::try_join_all(kinds.map(fetch)).await?.concat();
     let (namespaces, objects): (Vec<_>, Vec<_>) =
         objects.iter().partition(|object| object["kind"] == "Namespace");

@@ -4,18 +4,20 @@
 //! its work from the cluster's state, so an interrupted rollout can be repeated.
 
 use super::args::{ImageFlags, WaitFlags};
+use super::data::{self, SUPERSEDED};
 use super::decide::{self, Action, Recreate, Step, config_hash, pod_of, reference};
-use super::down::{anonymous_volumes, delete_volumes, warn_about_orphans};
+use super::down::{anonymous_volumes, delete_volumes, retire_volumes, warn_about_orphans};
 use super::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
 use super::objects::{self, Namespace, SUPPORTING_KINDS};
 use super::project::{Checked, invalid};
-use super::session::{Session, kind_of};
+use super::session::{Session, annotation, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
 use super::{binds, ports};
+use rkube_api::docker::VOLUME_GROUP;
 use rkube_api::kinds::{self};
-use rkube_api::object::uid;
+use rkube_api::object::{name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
     Binds, External, Inputs, OneOff, Plan, Upload, labels, names, plan, plan_one_off,
@@ -38,6 +40,10 @@ pub struct Request {
     pub remove_orphans: bool,
     pub renew_anonymous_volumes: bool,
     pub timeout: Option<u32>,
+    /// Whether new containers are only created.
+    pub no_start: bool,
+    /// Whether services may start on other data than before.
+    pub is_confirmed: bool,
     /// A pod whose image and objects are prepared as well. The caller creates it.
     pub one_off: Option<OneOff>,
 }
@@ -45,13 +51,13 @@ pub struct Request {
 /// The plan of a project, moved to the session's namespace and sorted by how its objects are applied.
 pub struct Planned {
     pub plan: Plan,
-    namespace: Value,
-    supporting: Vec<Value>,
+    pub namespace: Value,
+    pub supporting: Vec<Value>,
     /// In dependency order.
     pub workloads: Vec<OwnedWorkload>,
     /// The one-off pod, and the objects to delete with it.
     pub one_off: Option<(OwnedWorkload, Vec<Value>)>,
-    uploads: Vec<Upload>,
+    pub uploads: Vec<Upload>,
     external: Vec<External>,
 }
 
@@ -74,6 +80,18 @@ impl Planned {
             objects.extend(
                 plan.objects.into_iter().filter(|object| !known.contains(&reference(object))),
             );
+            for upload in &plan.uploads {
+                // Only `--volume` has this source.
+                if checked
+                    .model
+                    .all_bind_sources()
+                    .all(|source| upload.source != Path::new(source.path))
+                    && let Some(claim) =
+                        objects.iter_mut().find(|object| name(object) == upload.claim)
+                {
+                    claim["metadata"]["annotations"][SUPERSEDED] = "true".into();
+                }
+            }
             let known = BTreeSet::from_iter(uploads.iter().map(|upload| upload.claim.clone()));
             uploads
                 .extend(plan.uploads.into_iter().filter(|upload| !known.contains(&upload.claim)));
@@ -85,13 +103,27 @@ impl Planned {
         for object in objects.into_iter().map(place) {
             match kind_of(&object)? {
                 kinds::NAMESPACE => namespace = object,
-                kinds::DEPLOYMENT | kinds::JOB => {
+                kinds::DEPLOYMENT | kinds::DAEMON_SET | kinds::JOB => {
                     workloads.push(Workload::new(object).map_err(Error::msg)?)
                 }
                 _ => supporting.push(object),
             }
         }
         Ok(Planned { plan, namespace, supporting, workloads, one_off, uploads, external })
+    }
+
+    pub async fn upload(&self, session: &Session<'_>) -> Result<()> {
+        if self.uploads.is_empty() {
+            return Ok(());
+        }
+        if let Some(simulation) = session.simulation {
+            simulation.skip(Topic::Node, "The files of bind mounts would be uploaded.".into());
+            return Ok(());
+        }
+        let runnables = self.runnables();
+        let specs =
+            Vec::from_iter(runnables.iter().map(|workload| &pod_of(workload.value())["spec"]));
+        binds::upload(session.ctx, &session.namespace, &self.uploads, &specs).await
     }
 
     /// The workloads and the one-off pod.
@@ -116,6 +148,8 @@ pub struct Rollout<'a> {
     namespace: Namespace,
     /// The metadata of the project's supporting objects when the command began.
     existing: Vec<Value>,
+    /// The claims of uploads that services stop or resume using.
+    switched: Vec<Value>,
     pub images: Obtained,
     pub planned: Planned,
     pub steps: Vec<Step>,
@@ -135,11 +169,13 @@ impl<'a> Rollout<'a> {
 
         let mut sources =
             Vec::from_iter(model.bind_sources().filter(|source| needed.contains(source.service)));
+        let of_services = sources.clone();
         sources.extend(
             run.into_iter().flat_map(|run| bind_sources(checked, &run.service, &run.volumes)),
         );
-        let has_ports = needed.iter().any(|name| !model.services[name].ports.is_empty())
-            || run.is_some_and(|run| !run.ports.is_empty());
+        let has_ports =
+            needed.iter().any(|name| !request.no_start && !model.services[name].ports.is_empty())
+                || run.is_some_and(|run| !run.ports.is_empty());
         let (tracker, existing, namespace, holders, binds) = tokio::try_join!(
             Tracker::start(session),
             session.list_metadata(&SUPPORTING_KINDS),
@@ -155,11 +191,37 @@ impl<'a> Rollout<'a> {
         inputs.taken_ports = holders.keys().copied().collect();
         inputs.allocated_ports =
             live.iter().map(|w| (w.owner().name.clone(), w.owner().ports.clone())).collect();
+        let recreate = |workload: &OwnedWorkload| {
+            let mut policies =
+                workload.record.services.iter().filter_map(|s| request.recreate.get(&s.name));
+            policies.next().copied().unwrap_or_default()
+        };
+        add_existing(
+            &mut inputs,
+            &existing,
+            live.iter().filter(|w| recreate(w) != Recreate::Always),
+        );
 
         // Builds can take long, so whatever does not depend on images is checked first.
         let draft = Planned::new(session, checked, &inputs, run)?;
         ports::check(&draft.runnables(), &holders)?;
         objects::check_external(session, &draft.external).await?;
+        let switched = data::switched_uploads(
+            &existing,
+            &of_services,
+            &draft.uploads,
+            &checked.project.directory,
+        );
+        let (switched, problems): (Vec<_>, Vec<_>) =
+            switched.into_iter().map(|(c, why)| (c.clone(), why)).unzip();
+        confirm(session, request, &problems)?;
+        let uploading = draft.uploads.iter().flat_map(|upload| &upload.services);
+        for name in BTreeSet::from_iter(uploading.filter(|name| model.services[*name].is_global()))
+        {
+            session.ctx.io.warn(&format!(
+                "the global service {name:?} has one replica, because its upload is on one node"
+            ));
+        }
         let is_live = matches!(inputs.binds, Binds::Nodes(_));
         let is_uploaded =
             |path| draft.uploads.iter().any(|upload| Path::new(path).starts_with(&upload.source));
@@ -179,13 +241,15 @@ impl<'a> Rollout<'a> {
             let wanted = [planned.supporting.clone(), workloads(&planned.workloads)].concat();
             objects::check_ownership(session, &wanted, &own).await?;
         }
-        let recreate = |workload: &OwnedWorkload| {
-            let mut policies =
-                workload.record.services.iter().filter_map(|s| request.recreate.get(&s.name));
-            policies.next().copied().unwrap_or_default()
-        };
-        let steps =
-            tracker.read(|snapshot| decide::steps(snapshot, &planned.workloads, recreate))?;
+        let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
+        let steps = tracker
+            .read(|snapshot| decide::steps(snapshot, &planned.workloads, recreate, starts))?;
+        let replaced =
+            steps.iter().filter(|step| step.action == Action::Replace).filter_map(|step| {
+                let old = live.iter().find(|old| old.name() == step.workload.name())?;
+                Some(data::left_behind(old, &step.workload, &planned.uploads))
+            });
+        confirm(session, request, &Vec::from_iter(replaced.flatten()))?;
         let mut rollout = Rollout {
             session,
             checked,
@@ -193,6 +257,7 @@ impl<'a> Rollout<'a> {
             tracker,
             namespace,
             existing,
+            switched,
             images,
             planned,
             steps,
@@ -204,8 +269,11 @@ impl<'a> Rollout<'a> {
     /// Gives the pods that will be created the user's Docker credentials for the registries of the project's images.
     async fn add_pull_secret(&mut self) -> Result<()> {
         let is_pulled = |workload: &OwnedWorkload| workload.runs_any(&self.images.pulled);
-        let steps =
-            self.steps.iter_mut().filter(|step| !step.keeps_pods()).map(|step| &mut step.workload);
+        let steps = self
+            .steps
+            .iter_mut()
+            .filter(|step| !step.keeps_pods() || step.action == Action::Start)
+            .map(|step| &mut step.workload);
         let created = steps.chain(self.planned.one_off.iter_mut().map(|(pod, _)| pod));
         let created = Vec::from_iter(created.filter(|workload| is_pulled(workload)));
         if created.is_empty() {
@@ -265,26 +333,39 @@ impl<'a> Rollout<'a> {
             self.steps.iter().filter(|step| step.action != Action::Keep).map(|step| &step.workload);
         let created = created.chain(planned.one_off.iter().map(|(pod, _)| pod));
         objects::apply(session, &changed, &Vec::from_iter(created.map(Workload::value))).await?;
-        ports::await_balancers(session, tracker, &changed).await?;
-        self.upload().await?;
+        if !self.request.no_start {
+            ports::await_balancers(session, tracker, &changed).await?;
+        }
+        self.mark_claims().await?;
+        planned.upload(session).await?;
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;
         objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
-        ports::report(session, tracker, &planned.workloads).await
+        match self.request.no_start {
+            true => Ok(()),
+            false => ports::report(session, tracker, &planned.workloads).await,
+        }
     }
 
-    async fn upload(&self) -> Result<()> {
-        let (session, planned) = (self.session, &self.planned);
-        if planned.uploads.is_empty() {
-            return Ok(());
+    /// Records which uploads hold current data, and adds the claims of release 85ef82b7 to their volume group.
+    async fn mark_claims(&self) -> Result<()> {
+        for claim in &self.switched {
+            let mark = annotation(claim, SUPERSEDED).is_none().then_some("true");
+            self.session
+                .patch(claim, json!({"metadata": {"annotations": {SUPERSEDED: mark}}}))
+                .await?;
         }
-        if let Some(simulation) = session.simulation {
-            simulation.skip(Topic::Node, "The files of bind mounts would be uploaded.".into());
-            return Ok(());
+        for planned in &self.planned.supporting {
+            let group = label(planned, VOLUME_GROUP);
+            let mut existing = self.existing.iter();
+            if let Some(old) = existing.find(|old| reference(old) == reference(planned))
+                && label(old, VOLUME_GROUP) != group
+            {
+                self.session
+                    .patch(old, json!({"metadata": {"labels": {VOLUME_GROUP: group}}}))
+                    .await?;
+            }
         }
-        let runnables = planned.runnables();
-        let specs =
-            Vec::from_iter(runnables.iter().map(|workload| &pod_of(workload.value())["spec"]));
-        binds::upload(session.ctx, &session.namespace, &planned.uploads, &specs).await
+        Ok(())
     }
 
     /// The workloads that will match the plan. With `--no-recreate`, others keep an earlier configuration.
@@ -296,7 +377,7 @@ impl<'a> Rollout<'a> {
         current.map(|(_, planned)| planned.name()).collect()
     }
 
-    /// Removes workloads whose service has moved to another one, and removes or reports orphans.
+    /// Removes surplus replicas and workloads whose service has moved to another one, and removes or reports orphans.
     async fn remove_obsolete(&self) -> Result<()> {
         let mut live = self.tracker.read(|snapshot| snapshot.owned_workloads())?;
         live.retain(|workload| {
@@ -313,7 +394,11 @@ impl<'a> Rollout<'a> {
         } else if !self.checked.is_enabled("COMPOSE_IGNORE_ORPHANS") {
             warn_about_orphans(self.session, &orphans);
         }
-        self.lifecycle().remove_all(&obsolete).await
+        self.lifecycle().remove_all(&obsolete).await?;
+        let planned = BTreeSet::from_iter(self.planned.supporting.iter().map(reference));
+        let mut claims = anonymous_volumes(&self.existing, &obsolete);
+        claims.retain(|claim| !planned.contains(&reference(claim)));
+        retire_volumes(self.session, &self.tracker, claims).await
     }
 
     /// Deletes the anonymous volumes of the workloads that will be created or replaced. Returns the claims' UIDs.
@@ -330,6 +415,43 @@ impl<'a> Rollout<'a> {
         delete_volumes(self.session, &self.tracker, claims.clone()).await?;
         Ok(claims.into_iter().map(uid).collect())
     }
+}
+
+/// Tells the planner about the project's claims, and about workloads that can stay on their nodes.
+fn add_existing<'a>(
+    inputs: &mut Inputs,
+    objects: &[Value],
+    workloads: impl Iterator<Item = &'a OwnedWorkload>,
+) {
+    inputs.keeps_containers = true;
+    for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
+        let is_current = label(claim, labels::VOLUME) == Some(labels::ANONYMOUS);
+        let origin = annotation(claim, labels::NAME).filter(|_| is_current);
+        inputs.claims.insert(name(claim).into(), origin.map(Into::into));
+    }
+    let Binds::Nodes(nodes) = &inputs.binds else { return };
+    for workload in workloads.filter(|workload| !workload.is_global()) {
+        if nodes.iter().any(|node| data::pinned_nodes(workload).contains(node.as_str())) {
+            let hash = config_hash(workload.value()).unwrap_or_default().into();
+            inputs
+                .pinned
+                .insert(workload.name().into(), (hash, data::node_affinity(workload).clone()));
+        }
+    }
+}
+
+/// Stops the command if services would start on other data, unless the user has confirmed that.
+fn confirm(session: &Session<'_>, request: &Request, problems: &[String]) -> Result<()> {
+    let problems = Vec::from_iter(problems.iter().map(|problem| printable(problem)));
+    if request.is_confirmed || problems.is_empty() {
+        problems.iter().for_each(|problem| session.ctx.io.warn(problem));
+        return Ok(());
+    }
+    Err(Error::msg(format!(
+        "nothing was changed, because a service would start on other data than before:\n  {}\n\
+         Copy what you need with `rkubectl compose cp`, then confirm with `rkubectl compose up --yes`.",
+        problems.join("\n  ")
+    )))
 }
 
 fn bind_sources<'a>(

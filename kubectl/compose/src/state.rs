@@ -2,7 +2,8 @@
 
 use super::session::{annotation, label};
 use jiff::Timestamp;
-use rkube_api::object::{is_finished, is_terminating, list, name, number, text, uid};
+use rkube_api::kept::{self, Control, Rest};
+use rkube_api::object::{condition, is_finished, is_terminating, list, name, number, text, uid};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
 use rkube_compose_planner::names;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ const GENERATED_LABELS: [&str; 4] = [
     "batch.kubernetes.io/job-name",
 ];
 
-/// A Deployment or Job, planned or in the cluster, or a one-off pod.
+/// A Deployment, DaemonSet or Job, planned or in the cluster, or a one-off pod.
 #[derive(Clone, Debug)]
 pub struct Workload<T> {
     pub object: T,
@@ -56,6 +57,10 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
         self.value()["kind"] == "Job"
     }
 
+    pub fn is_global(&self) -> bool {
+        self.value()["kind"] == "DaemonSet"
+    }
+
     pub fn is_one_off(&self) -> bool {
         self.value()["kind"] == "Pod"
     }
@@ -76,14 +81,44 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// The number of pods in the spec, which `rkubectl scale` may have changed since the record was written.
     pub fn replicas(&self) -> u32 {
-        let field = if self.is_job() { "completions" } else { "replicas" };
-        self.value()["spec"][field].as_u64().and_then(|n| n.try_into().ok()).unwrap_or(1)
+        let (spec, status) = (&self.value()["spec"], &self.value()["status"]);
+        let count = match self.is_global() {
+            true if status["observedGeneration"].is_null() => &Value::Null,
+            true => &status["desiredNumberScheduled"],
+            false => &spec[if self.is_job() { "completions" } else { "replicas" }],
+        };
+        count.as_u64().and_then(|n| n.try_into().ok()).unwrap_or(1)
     }
 
-    /// Whether `stop` has kept the workload from creating pods.
-    pub fn is_stopped(&self) -> bool {
+    /// The numbers of the workload's replicas within their service.
+    pub fn numbers(&self) -> std::ops::RangeInclusive<u32> {
+        self.record.offset.saturating_add(1)..=self.record.offset.saturating_add(self.replicas())
+    }
+
+    /// The fields of the spec that give the workload `replicas` pods, and let it create them.
+    pub fn scaled_spec(&self, replicas: u32) -> Value {
+        match self.is_job() {
+            _ if self.is_global() => json!({}),
+            true => json!({"completions": replicas, "parallelism": replicas, "suspend": null}),
+            false => json!({"replicas": replicas, "paused": null}),
+        }
+    }
+
+    /// The control with which new pods get a service's container. A workload of release 85ef82b7 has none.
+    pub fn control(&self, service: &ServiceRecord) -> Option<Control> {
+        Control::of(self.value(), &service.container)
+    }
+
+    /// Whether the workload creates no pods. That is how release 85ef82b7 stopped a service.
+    pub fn is_suspended(&self) -> bool {
         let spec = &self.value()["spec"];
         spec["paused"] == true || spec["suspend"] == true
+    }
+
+    /// Whether a Job has a replica for which it creates no further pod.
+    fn has_ended_index(&self) -> bool {
+        let status = &self.value()["status"];
+        ["completedIndexes", "failedIndexes"].iter().any(|field| !text(&status[field]).is_empty())
     }
 
     /// The first of the given conditions that is true.
@@ -101,7 +136,7 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
             && self.condition(&["Failed", "FailureTarget"]).is_none()
     }
 
-    /// A manifest that creates the workload again, not stopped, with `replicas` pods.
+    /// A manifest that creates the workload again, not suspended, with `replicas` pods.
     pub fn definition(&self, replicas: u32) -> OwnedWorkload {
         let (old, mut record) = (self.value(), self.record.clone());
         record.replicas = replicas;
@@ -110,14 +145,12 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
             "apiVersion": old["apiVersion"], "kind": old["kind"], "spec": old["spec"],
             "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]},
         });
-        let spec = match self.is_job() {
-            true => {
-                let labels = Value::from_iter(GENERATED_LABELS.map(|key| (key, Value::Null)));
-                json!({"completions": replicas, "parallelism": replicas, "suspend": null, "selector": null,
-                    "template": {"metadata": {"labels": labels}}})
-            }
-            false => json!({"replicas": replicas, "paused": null}),
-        };
+        let mut spec = self.scaled_spec(replicas);
+        if self.is_job() {
+            let labels = Value::from_iter(GENERATED_LABELS.map(|key| (key, Value::Null)));
+            (spec["selector"], spec["template"]) =
+                (Value::Null, json!({"metadata": {"labels": labels}}));
+        }
         let annotations = json!({labels::RECORD: json!(record).to_string()});
         json_patch::merge(
             &mut object,
@@ -154,7 +187,7 @@ impl<'a> Snapshot<'a> {
         for object in objects {
             let has_record = annotation(object, labels::RECORD).is_some();
             match text(&object["kind"]) {
-                "Deployment" | "Job" if has_record => {
+                "Deployment" | "DaemonSet" | "Job" if has_record => {
                     snapshot.workloads.push(Workload::new(object)?)
                 }
                 "Pod" => {
@@ -195,27 +228,29 @@ impl<'a> Snapshot<'a> {
 
     /// The pods of a workload, and those that an earlier workload of its name has left.
     pub fn pods_of(&self, workload: &str) -> Vec<&'a Value> {
-        self.pods
-            .iter()
-            .copied()
-            .filter(|pod| label(pod, labels::SERVICE) == Some(workload))
-            .collect()
+        self.pods.iter().copied().filter(|pod| workload_of(pod) == Some(workload)).collect()
     }
 
     /// Whether no container of a workload runs, and none will until the workload is started.
     pub fn has_exited(&self, workload: &Workload<&'a Value>) -> bool {
-        if workload.is_one_off() {
-            return is_terminal(workload.object);
-        }
-        // The conditions of a Job lag behind its pods.
-        let is_final = |pod: &Value| {
-            pod["status"]["phase"] == "Succeeded" || (is_terminal(pod) && !workload.retries())
+        let is_idle =
+            |pod: &Value| is_terminal(pod) || Rest::of_pod(pod).is_some() || !is_scheduled(pod);
+        let pods = if workload.is_one_off() {
+            vec![workload.object]
+        } else {
+            self.pods_of(workload.name())
         };
-        let has_finished = workload.is_job()
-            && (workload.condition(&["Complete", "Failed"]).is_some()
-                || self.replicas(workload).into_iter().all(|pod| pod.is_some_and(is_final)));
-        (has_finished || workload.is_stopped() || workload.replicas() == 0)
-            && self.pods_of(workload.name()).into_iter().all(is_terminal)
+        self.containers(workload).iter().all(Container::is_idle) && pods.into_iter().all(is_idle)
+    }
+
+    /// Whether a Job must be created again in order to start, because it has permanently lost a pod.
+    pub fn is_spent(&self, workload: &Workload<&'a Value>) -> bool {
+        let mut pods = self.replicas(workload).into_iter().flatten();
+        workload.is_job()
+            && (workload.is_suspended()
+                || workload.has_ended_index()
+                || workload.condition(&["Complete", "Failed", "FailureTarget"]).is_some()
+                || pods.any(|pod| is_finished(pod) || is_terminating(pod)))
     }
 
     /// The current pod of each replica.
@@ -236,7 +271,7 @@ impl<'a> Snapshot<'a> {
             return indexes.map(newest).collect();
         }
         // A Deployment replaces its evicted pods, but does not delete them.
-        pods.retain(|pod| workload.is_stopped() || !is_terminal(pod));
+        pods.retain(|pod| workload.is_suspended() || !is_terminal(pod));
         pods.sort_by_key(|pod| (is_terminating(pod), created(pod), name(pod)));
         indexes.map(|index| pods.get(index as usize).copied()).collect()
     }
@@ -246,7 +281,7 @@ impl<'a> Snapshot<'a> {
         let replicas = self.replicas(workload);
         let mut containers = Vec::new();
         for service in &workload.record.services {
-            let numbered = replicas.iter().zip(1..);
+            let numbered = replicas.iter().zip(workload.numbers());
             containers.extend(numbered.map(|(&pod, number)| Container {
                 workload,
                 service,
@@ -268,6 +303,15 @@ impl<'a> Snapshot<'a> {
         let events = events.filter(|event| event["involvedObject"]["uid"] == uid(object));
         events.max_by_key(|event| text(&event["lastTimestamp"]))
     }
+}
+
+/// The name of a pod's workload.
+pub fn workload_of(pod: &Value) -> Option<&str> {
+    label(pod, labels::REPLICA).or(label(pod, labels::SERVICE))
+}
+
+pub fn is_scheduled(pod: &Value) -> bool {
+    !text(&pod["spec"]["nodeName"]).is_empty()
 }
 
 /// Whether a pod has ended. One that exceeds its deadline fails at once, while its containers get their grace period.
@@ -335,28 +379,81 @@ impl<'a> Container<'a> {
         self.status()["containerID"].as_str()
     }
 
-    /// The code of the latest exit.
-    pub fn exit_code(&self) -> Option<i64> {
-        last_exit(self.status())["exitCode"].as_i64()
+    /// The pod, unless it is ending.
+    pub fn active_pod(&self) -> Option<&'a Value> {
+        self.pod.filter(|pod| !is_finished(pod) && !is_terminating(pod))
     }
 
-    pub fn restarts(&self) -> i64 {
+    /// The control in the container's pod.
+    pub fn control(&self) -> Option<Control> {
+        Control::of(self.active_pod()?, &self.service.container)
+    }
+
+    /// The agent's report about the kept container; null if there is none.
+    pub fn condition(&self) -> &'a Value {
+        let pod = self.active_pod().unwrap_or(&Value::Null);
+        condition(pod, &kept::key(&self.service.container))
+    }
+
+    /// The number of the latest run, from 0.
+    pub fn attempt(&self) -> i64 {
         number(&self.status()["restartCount"])
+    }
+
+    /// The number of restarts since a command started the container.
+    pub fn restarts(&self) -> i64 {
+        (self.attempt() - self.control().map_or(0, |control| control.from.into())).max(0)
+    }
+
+    /// Whether the container has not begun the run that a command has requested.
+    pub fn is_pending(&self) -> bool {
+        self.control()
+            .is_some_and(|c| !c.stopped && (self.id().is_none() || self.attempt() < c.from.into()))
+    }
+
+    /// The record of the latest exit since a command started the container; null if there is none.
+    pub fn exit(&self) -> &'a Value {
+        let is_first_run = self.restarts() == 0 && self.status()["state"]["running"].is_object();
+        if self.is_pending() || is_first_run && self.control().is_some() {
+            &Value::Null
+        } else {
+            last_exit(self.status())
+        }
+    }
+
+    pub fn exit_code(&self) -> Option<i64> {
+        self.exit()["exitCode"].as_i64()
+    }
+
+    /// Whether the container does not run, and will not until it is started.
+    pub fn is_idle(&self) -> bool {
+        let control =
+            self.control().or(self.workload.control(self.service).filter(|_| self.pod.is_none()));
+        let is_certain =
+            !self.pod.is_some_and(is_scheduled) || self.condition()["status"] == "False";
+        match self.state() {
+            State::Created => control.is_some_and(|control| control.stopped) && is_certain,
+            state => matches!(state, State::Exited(_)),
+        }
     }
 
     pub fn state(&self) -> State {
         let workload = self.workload;
-        let is_over =
-            workload.is_stopped() || workload.condition(&["Complete", "Failed"]).is_some();
+        let is_over = workload.is_suspended()
+            || workload.condition(&["Complete", "Failed"]).is_some()
+            || self.pod.is_none() && workload.has_ended_index();
         let always_restarts = !workload.is_job() && !workload.is_one_off();
-        match self.exit_code() {
+        match (self.exit_code(), self.condition()["status"].as_str()) {
             _ if self.status()["state"]["running"].is_object() => State::Running,
-            code if is_over => State::Exited(code),
-            Some(code) if always_restarts || (code != 0 && workload.retries()) => {
+            _ if self.is_pending() => State::Created,
+            (Some(code), Some("False")) => State::Exited(Some(code)),
+            (Some(code), Some(_)) => State::Restarting(code),
+            (code, _) if is_over => State::Exited(code),
+            (Some(code), _) if always_restarts || (code != 0 && workload.retries()) => {
                 State::Restarting(code)
             }
-            None if !self.pod.is_some_and(is_terminal) => State::Created,
-            code => State::Exited(code),
+            (None, _) if !self.pod.is_some_and(is_terminal) => State::Created,
+            (code, _) => State::Exited(code),
         }
     }
 
@@ -367,10 +464,14 @@ impl<'a> Container<'a> {
     /// `starting`, `healthy` or `unhealthy` for a running container with a health check.
     pub fn health(&self, now: Timestamp) -> Option<&'static str> {
         let (limit, started) = (self.service.unhealthy_after()?, self.started_at()?);
+        let is_unhealthy = match self.condition() {
+            Value::Null => now.duration_since(started).as_secs_f64() >= limit.as_secs_f64(),
+            condition => condition["reason"] == kept::UNHEALTHY,
+        };
         Some(match self.status()["ready"] == true {
             true => "healthy",
-            false if now.duration_since(started).as_secs_f64() < limit.as_secs_f64() => "starting",
-            false => "unhealthy",
+            false if is_unhealthy => "unhealthy",
+            false => "starting",
         })
     }
 }

@@ -13,7 +13,7 @@ esac
 group=$gid
 case $wanted in *:?*) group=${wanted#*:} ;; esac
 [ "$uid" = "$(id -u)" ] && { [ "$wanted" = "$user" ] || [ "$group" = "$(id -g)" ]; } && exec "$@"
-[ "$(id -u)" = 0 ] || fail "the container does not run as root; use \`compose run --user\`"
+[ "$(id -u)" = 0 ] || fail "the container does not run as root, and you have no access to nodes/proxy; use \`compose run --user\`"
 export HOME="$home"
 chroot --userspec="$uid:$group" --skip-chdir / true 2>/dev/null && exec chroot --userspec="$uid:$group" --skip-chdir / "$@"
 [ -n "$login" ] && [ "$group" = "$gid" ] && command -v su >/dev/null && exec su -m -s /bin/sh -c 'exec "$@"' -- "$login" sh "$@"

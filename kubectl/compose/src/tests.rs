@@ -29,7 +29,12 @@ fn model(file: &str) -> Model {
 }
 
 fn objects(file: &str) -> Vec<Value> {
-    plan(&project(file), &Inputs::default()).unwrap().all_objects().into_iter().cloned().collect()
+    plan(&project(file), &Inputs { keeps_containers: true, ..Inputs::default() })
+        .unwrap()
+        .all_objects()
+        .into_iter()
+        .cloned()
+        .collect()
 }
 
 fn workloads(file: &str) -> Vec<OwnedWorkload> {
@@ -77,7 +82,8 @@ fn crashing(restarts: i32) -> Value {
 }
 
 fn actions(cluster: &[Value], file: &str, recreate: Recreate) -> Vec<Action> {
-    let steps = steps(&Snapshot::new(cluster).unwrap(), &workloads(file), |_| recreate);
+    let starts = model(file).services.keys().cloned().collect();
+    let steps = steps(&Snapshot::new(cluster).unwrap(), &workloads(file), |_| recreate, &starts);
     steps.iter().map(|step| step.action).collect()
 }
 
@@ -114,7 +120,7 @@ fn up_replaces_only_changed_services_and_starts_exited_ones() {
 }
 
 #[test]
-fn replacement_spreads_only_to_dependents_with_restart() {
+fn replacement_restarts_only_dependents_with_restart() {
     let file = |image: &str| {
         format!(
             "services: {{db: {{image: {image}}}, plain: {{image: a, depends_on: [db]}},
@@ -122,7 +128,7 @@ fn replacement_spreads_only_to_dependents_with_restart() {
         )
     };
     let found = actions(&objects(&file("a")), &file("b"), Recreate::IfChanged);
-    assert_eq!(found, [Action::Replace, Action::Keep, Action::Replace]);
+    assert_eq!(found, [Action::Replace, Action::Keep, Action::Restart]);
 }
 
 #[test]

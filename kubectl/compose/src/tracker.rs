@@ -3,7 +3,7 @@
 
 use super::session::Session;
 use super::state::Snapshot;
-use futures::future::try_join_all;
+use futures::future::join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, text};
 use rkube_kubectl_core::client::{Http, JSON};
@@ -14,7 +14,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-const TRACKED_KINDS: [Kind; 4] = [kinds::DEPLOYMENT, kinds::JOB, kinds::POD, kinds::SERVICE];
+const TRACKED_KINDS: [Kind; 5] =
+    [kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD, kinds::SERVICE];
 
 /// The delay before a watch that has failed is started again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -51,8 +52,13 @@ impl Tracker {
     pub async fn of(http: &Http, paths: &[(Kind, String)]) -> Result<Self> {
         let mut tracker =
             Tracker { collections: watch::Sender::default(), watches: JoinSet::new() };
-        let lists = try_join_all(paths.iter().map(|(_, path)| http.get(path))).await?;
+        let lists = join_all(paths.iter().map(|(_, path)| http.get(path))).await;
         for ((kind, path), list) in paths.iter().zip(lists) {
+            let list = match list {
+                // Only global services need this permission.
+                Err(error) if *kind == kinds::DAEMON_SET && error.is_forbidden() => continue,
+                list => list?,
+            };
             let revision = store(&tracker.collections, *kind, list);
             tracker.watch(http, *kind, path.clone(), Some(revision));
         }

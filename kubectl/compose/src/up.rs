@@ -6,13 +6,13 @@ use super::lifecycle::Lifecycle;
 use super::logs::{Printer, Start};
 use super::project::{Checked, no_such_service};
 use super::rollout::{Planned, Request, Rollout, locate_binds};
-use super::session::{Session, label};
+use super::session::Session;
 use super::state::{Container, OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use super::{ports, watch};
 use rkube_api::object::uid;
+use rkube_compose_planner::Plan;
 use rkube_compose_planner::model::Condition;
-use rkube_compose_planner::{Plan, labels};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
 use rkube_kubectl_core::platform::interrupted;
@@ -30,7 +30,7 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
     let request = request(&checked, args)?;
     let session = Session::new(ctx, flags, &checked.project.name).await?;
     let rollout = Rollout::prepare(&session, &checked, &request).await?;
-    match args.detach || args.wait.wait {
+    match args.detach || args.wait.wait || args.no_start {
         true => rollout.execute(args.wait).await,
         false => attached(&session, &checked, &request, &rollout, args).await,
     }
@@ -53,6 +53,7 @@ pub async fn simulate(
 
 pub fn check_flags(args: &UpArgs) -> Result<(), String> {
     let detach = ("--detach", args.detach);
+    let no_start = ("--no-start", args.no_start);
     let wait = ("--wait", args.wait.wait);
     let on_exit = ("--abort-on-container-exit", args.abort_on_container_exit);
     let on_failure = ("--abort-on-container-failure", args.abort_on_container_failure);
@@ -72,7 +73,9 @@ pub fn check_flags(args: &UpArgs) -> Result<(), String> {
         ("--always-recreate-deps", args.always_recreate_deps),
         ("--renew-anon-volumes", args.renew_anon_volumes),
     ];
-    let rules: [(_, &[_]); 6] = [
+    let rules: [(_, &[_]); 8] = [
+        (no_start, &attached),
+        (no_start, &[wait]),
         (detach, &attached),
         (wait, &attached),
         (("--no-recreate", args.no_recreate), &recreating),
@@ -120,6 +123,8 @@ fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
         remove_orphans: args.remove_orphans,
         renew_anonymous_volumes: args.renew_anon_volumes,
         timeout: args.timeout.seconds,
+        no_start: args.no_start,
+        is_confirmed: args.yes,
         one_off: None,
     })
 }
@@ -156,26 +161,28 @@ async fn attached(
 ) -> Result<()> {
     let tracker = &rollout.tracker;
     let services = attached_services(checked, request, args);
-    // Earlier output is not repeated, and pods that are about to be replaced are not shown.
+    // Earlier output is not repeated, and containers that are about to be replaced are not shown.
     let (earlier_pods, earlier_ids) = tracker.read(|snapshot| {
-        let is_kept = |workload| {
-            rollout.steps.iter().any(|s| s.keeps_pods() && Some(s.workload.name()) == workload)
-        };
-        let pods = snapshot
-            .pods
-            .iter()
-            .map(|pod| (uid(pod).to_owned(), is_kept(label(pod, labels::SERVICE))));
         let containers = snapshot.all_containers();
-        let ids = containers.iter().filter_map(|container| container.id().map(String::from));
-        (BTreeMap::from_iter(pods), BTreeSet::from_iter(ids))
+        let ids = containers.iter().filter_map(|container| {
+            let mut steps = rollout.steps.iter();
+            let stays =
+                steps.any(|s| s.keeps_pods() && s.workload.name() == container.workload.name());
+            Some((container.id()?.to_owned(), stays && !container.is_idle()))
+        });
+        (
+            BTreeSet::from_iter(snapshot.pods.iter().map(|pod| uid(pod).to_owned())),
+            BTreeMap::from_iter(ids),
+        )
     })?;
-    let start = |container: &Container<'_>| match container
-        .pod
-        .and_then(|pod| earlier_pods.get(uid(pod)))
+    let start = |container: &Container<'_>| match container.id().and_then(|id| earlier_ids.get(id))
     {
         _ if container.workload.is_one_off() || !services.contains(&container.service.name) => None,
+        Some(is_shown) => is_shown.then_some(Start::Tail(0)),
+        None if container.pod.is_some_and(|pod| earlier_pods.contains(uid(pod))) => {
+            Some(Start::Run)
+        }
         None => Some(Start::Beginning),
-        Some(&is_kept) => is_kept.then_some(Start::Tail(0)),
     };
     let mut printer = Printer::new(session, args.prefix, args.timestamps);
     printer.align(&rollout.planned.workloads, &services);
@@ -215,7 +222,7 @@ async fn until_end(
     checked: &Checked,
     request: &Request,
     args: &UpArgs,
-    earlier_ids: &BTreeSet<String>,
+    earlier_ids: &BTreeMap<String, bool>,
 ) -> Result<Ending> {
     let on_failure = args.abort_on_container_failure;
     let on_exit = !on_failure && (args.abort_on_container_exit || args.exit_code_from.is_some());
@@ -227,7 +234,7 @@ async fn until_end(
     let awaited = BTreeSet::from_iter(awaited.map(|(name, _)| name));
     let aborting = |container: &Container<'_>| {
         let name = &container.service.name;
-        let is_earlier = container.id().is_some_and(|id| earlier_ids.contains(id));
+        let is_earlier = container.id().is_some_and(|id| earlier_ids.contains_key(id));
         let code =
             container.exit_code().filter(|_| !is_earlier || container.state() != State::Running)?;
         let is_expected =
@@ -315,7 +322,7 @@ pub async fn stop(
         interrupted().await;
     };
     tokio::select! {
-        result = lifecycle.stop_all(workloads) => result,
+        result = lifecycle.stop_all(workloads, None) => result,
         () = interrupts => Err(Error::Exit(INTERRUPTED)),
     }
 }
@@ -350,11 +357,11 @@ async fn watch_files(
     services: &[String],
     plan: &Plan,
 ) -> Result<()> {
-    let rebuild = async |service: &str| {
+    let rebuild = async |service: &str, recreate: Recreate| {
         let services = checked.model.select([service], false);
         let request = Request {
             services,
-            recreate: BTreeMap::new(),
+            recreate: [(service.to_owned(), recreate)].into(),
             renew_anonymous_volumes: false,
             ..request.clone()
         };

@@ -8,6 +8,7 @@ mod events;
 mod rules;
 
 use super::binds::Uploader;
+use crate::decide::Recreate;
 use crate::file_sync::Transfer;
 use crate::file_sync::scan::local_path;
 use containers::{Containers, Pods};
@@ -32,7 +33,7 @@ pub struct Watch<'a> {
 pub async fn watch(
     ctx: &Context,
     Watch { model, plan, services: selected }: Watch<'_>,
-    rebuild: impl AsyncFn(&str) -> Result<()>,
+    rebuild: impl AsyncFn(&str, Recreate) -> Result<()>,
 ) -> Result<()> {
     let is_selected = |name: &String| selected.is_empty() || selected.contains(name);
     let planned = Vec::from_iter(plan.services.iter().filter(|s| is_selected(&s.record.name)));
@@ -129,7 +130,7 @@ impl Service<'_> {
         &mut self,
         ctx: &Context,
         changes: &Changes,
-        rebuild: &impl AsyncFn(&str) -> Result<()>,
+        rebuild: &impl AsyncFn(&str, Recreate) -> Result<()>,
     ) -> Result<()> {
         let (mut update, mut differences, mut rebuilds) = (Update::default(), Vec::new(), false);
         for (index, rule) in self.rules.iter_mut().enumerate() {
@@ -148,7 +149,7 @@ impl Service<'_> {
         }
         if rebuilds {
             ctx.io.note(format!("Rebuilding service {:?} after changes were detected", self.name));
-            rebuild(self.name).await?;
+            rebuild(self.name, Recreate::IfChanged).await?;
         }
         self.apply(ctx, update, rebuild).await?;
         for (index, difference) in differences {
@@ -161,7 +162,7 @@ impl Service<'_> {
         &self,
         ctx: &Context,
         mut update: Update,
-        rebuild: &impl AsyncFn(&str) -> Result<()>,
+        rebuild: &impl AsyncFn(&str, Recreate) -> Result<()>,
     ) -> Result<()> {
         if update.is_empty() {
             return Ok(());
@@ -169,10 +170,9 @@ impl Service<'_> {
         let (name, containers) = (self.name, &self.containers);
         let mut pods = containers.pods(ctx, false).await?;
         // The change may well be the fix for what stopped the container, so the service starts again from its image.
-        if let Pods::Exited(exited) = &pods {
+        if pods == Pods::Exited {
             ctx.io.note(format!("Recreating service {name:?}, whose container has exited"));
-            try_join_all(exited.iter().map(|pod| containers.delete(ctx, pod))).await?;
-            rebuild(name).await?;
+            rebuild(name, Recreate::Always).await?;
             pods = containers.pods(ctx, true).await?;
             let recent = std::mem::take(&mut update.transfers);
             self.rules.iter().for_each(|rule| update.add(rule, rule.all_transfers()));

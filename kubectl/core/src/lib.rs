@@ -11,6 +11,7 @@ pub mod build;
 pub mod change;
 pub mod client;
 pub mod context;
+pub mod copy;
 pub mod deletion;
 pub mod diagnosis;
 pub mod discovery;

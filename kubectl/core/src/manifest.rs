@@ -311,6 +311,9 @@ fn check_type(source: &str, document: &Document, at: &str, object: &Value) -> Re
         (false, ..) => {
             "couldn't get version/kind; json parse error: an object is expected".to_owned()
         }
+        (_, true, true) if object["services"].is_object() => {
+            "[apiVersion not set, kind not set]; this is a Compose file: run `rkubectl compose -f FILE up`".to_owned()
+        }
         (_, true, true) => "[apiVersion not set, kind not set]".to_owned(),
         (_, true, false) => "apiVersion not set".to_owned(),
         (_, false, true) => "kind not set".to_owned(),

@@ -50,6 +50,16 @@ pub async fn open(
     streams: &Streams,
 ) -> Result<Process> {
     let sub = if command.is_some() { "exec" } else { "attach" };
+    connect(http, &format!("{pod_path}/{sub}"), command, streams).await
+}
+
+/// Like [`open`], for the path of the request, which may have a query.
+pub async fn connect(
+    http: &Http,
+    path: &str,
+    command: Option<&[String]>,
+    streams: &Streams,
+) -> Result<Process> {
     let mut pairs: Vec<(&str, String)> =
         command.into_iter().flatten().map(|c| ("command", c.clone())).collect();
     pairs.push(("container", streams.container.clone()));
@@ -64,7 +74,8 @@ pub async fn open(
             pairs.push((name, "true".into()));
         }
     }
-    let path = format!("{pod_path}/{sub}{}", query(&pairs));
+    let path =
+        format!("{path}{}{}", if path.contains('?') { '&' } else { '?' }, &query(&pairs)[1..]);
     let connection = http.upgrade(&path, spdy::UPGRADE, spdy::PROTOCOL).await?;
     let Streams { stdin, tty, .. } = *streams;
     Ok(spdy::open(connection, StreamOptions { stdin, stdout: true, stderr: !tty, tty }))

@@ -107,6 +107,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Drain(args) => drain::drain(ctx, &args).await,
         Verb::Taint(args) => taint::run(ctx, &args).await,
         Verb::Auth(args) => auth::run(ctx, &args).await,
+        Verb::Compose(args) if args.is_dry_run() => plan::compose_dry_run(ctx, &args).await,
         Verb::Compose(args) => rkube_compose_cli::run(ctx, &args).await,
         Verb::Config(args) => config::run(ctx, &args).await,
         Verb::Completion(args) => completion::run(ctx, &args),

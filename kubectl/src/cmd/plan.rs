@@ -57,9 +57,23 @@ pub async fn run(ctx: &Context, args: &PlanArgs) -> Result<()> {
     super::diff::exit_like_diff(ctx, plan(ctx, args).await)
 }
 
+/// `compose up --dry-run`, which unlike `plan` succeeds if there are changes.
+pub async fn compose_dry_run(ctx: &Context, args: &rkube_compose_cli::ComposeArgs) -> Result<()> {
+    let outcome = on_copy(ctx, async |s| rkube_compose_cli::dry_run(s, args).await).await?;
+    print(ctx, Output::Text, outcome).await.map(drop)
+}
+
 async fn plan(ctx: &Context, args: &PlanArgs) -> Result<u8> {
-    let (report, result) = simulate(ctx, args).await?;
-    match args.output {
+    print(ctx, args.output, simulate(ctx, args).await?).await
+}
+
+/// Returns 1 if there are changes.
+async fn print(
+    ctx: &Context,
+    output: Output,
+    (report, result): (Report, Result<()>),
+) -> Result<u8> {
+    match output {
         // A command that fails before its first write has no outcome to describe.
         Output::Text if result.is_err() && !report.has_changes() => {}
         Output::Text => {

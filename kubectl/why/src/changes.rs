@@ -20,7 +20,6 @@ const MAX_CONFIGURATION_DELAY: SignedDuration = SignedDuration::from_hours(24);
 const CLOCK_TOLERANCE: SignedDuration = SignedDuration::from_secs(2);
 const MAX_FIELDS: usize = 5;
 const MAX_SUSPECTS: usize = 3;
-const COMPOSE_PROJECT: &str = "compose.rkube.dev/project";
 
 /// The faults that only some fields can cause, with a part of those fields' paths.
 const CAUSING_FIELDS: &[(&str, &[&str])] = &[
@@ -66,7 +65,7 @@ pub fn annotate(cluster: &Cluster, mut finding: Finding, with_history: bool) -> 
 
 fn manager(object: &Value) -> Option<String> {
     let metadata = &object["metadata"];
-    if let Some(project) = metadata["labels"][COMPOSE_PROJECT].as_str() {
+    if let Some(project) = metadata["labels"][crate::remedy::COMPOSE_PROJECT].as_str() {
         return Some(format!("the Compose file of project {project}"));
     }
     if let Some(release) = metadata["annotations"][helm::RELEASE].as_str() {

@@ -7,6 +7,28 @@ use rkube_api::object::{controller, list, name, namespace, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// The label of every object of a Compose project.
+pub(crate) const COMPOSE_PROJECT: &str = "compose.rkube.dev/project";
+
+/// A part of a patch of a pod spec, and the key of a Compose service that sets it. The first match counts.
+const COMPOSE_KEYS: [(&str, &str); 15] = [
+    (r#""limits":{"memory""#, "mem_limit"),
+    (r#""requests":{"memory""#, "mem_reservation"),
+    (r#""resources""#, "deploy.resources"),
+    (r#""image""#, "image"),
+    (r#""/dev/shm""#, "shm_size"),
+    (r#""emptyDir""#, "tmpfs"),
+    (r#""defaultMode""#, "mode"),
+    (r#"Probe""#, "healthcheck"),
+    (r#""postStart""#, "post_start"),
+    (r#""command""#, "entrypoint"),
+    (r#""env""#, "environment"),
+    (r#""runAsUser""#, "user"),
+    (r#""readOnlyRootFilesystem""#, "read_only"),
+    (r#""sysctls""#, "sysctls"),
+    (r#""nodeSelector""#, "deploy.placement"),
+];
+
 /// One way to fix a fault.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Remedy {
@@ -140,11 +162,36 @@ impl<'a> Workload<'a> {
         }
     }
 
+    /// Whether a Compose file defines the workload. A direct change would not last.
+    pub fn is_compose(&self) -> bool {
+        self.object["metadata"]["labels"][COMPOSE_PROJECT].is_string()
+    }
+
+    /// The Compose service that a container runs, or else the one that owns the pod.
+    pub fn compose_service(&self, container: Option<&str>) -> Option<String> {
+        let record = self.object["metadata"]["annotations"]["compose.rkube.dev/record"].as_str()?;
+        let record: Value =
+            serde_json::from_str(record).ok().filter(|_| self.reference.kind != "Pod")?;
+        let mut services = list(&record["services"]).iter();
+        let service = services.find(|s| container.is_none_or(|name| s["container"] == name))?;
+        Some(text(&service["name"]).into())
+    }
+
+    /// A remedy that changes the Compose file. It names the key that corresponds to a patch, if there is one.
+    fn edit_compose_file(&self, action: &str, patch: &Value) -> Remedy {
+        let patch = patch.to_string();
+        let key = COMPOSE_KEYS.iter().find(|(part, _)| patch.contains(part));
+        let place = key.map_or_else(String::new, |(_, key)| format!("`{key}` in "));
+        let remedy = Remedy::new(format!("{action}: change {place}the Compose file, and apply it"));
+        remedy.run(self.namespace(), "compose up -d", &[])
+    }
+
     /// A remedy that applies a strategic merge patch to the pod spec, in the way that the kind requires.
     pub fn patch_spec(&self, action: impl Into<String>, spec: Value) -> Remedy {
         let (remedy, target) = (Remedy::new(action), &self.reference);
         let patch = json!({"template": {"spec": spec}});
         match target.kind.as_str() {
+            _ if self.is_compose() => self.edit_compose_file(&remedy.action, &patch),
             "Pod" => remedy.recreate(target, &patch["template"]),
             "Job" | "CronJob" => self.patch_job(remedy.action, patch),
             _ => self.replacing_pod(remedy.patch(target, &json!({"spec": patch}))),
@@ -154,6 +201,9 @@ impl<'a> Workload<'a> {
     /// A remedy that patches the spec of a Job, which then runs again, or of a CronJob's future Jobs.
     pub fn patch_job(&self, action: impl Into<String>, mut spec: Value) -> Remedy {
         let (remedy, target) = (Remedy::new(action), &self.reference);
+        if self.is_compose() {
+            return self.edit_compose_file(&remedy.action, &spec);
+        }
         if target.kind == "CronJob" {
             return remedy.patch(target, &json!({"spec": {"jobTemplate": {"spec": spec}}}));
         }
@@ -218,7 +268,7 @@ impl<'a> Workload<'a> {
 
     /// A remedy that changes the image of a container.
     pub fn set_image(&self, action: impl Into<String>, container: &str, image: &str) -> Remedy {
-        if self.reference.kind == "Job" {
+        if self.reference.kind == "Job" || self.is_compose() {
             return self.patch_container(action, container, json!({"image": image}));
         }
         let (target, assignment) = (self.reference.to_string(), format!("{container}={image}"));
@@ -233,6 +283,7 @@ impl<'a> Workload<'a> {
     pub fn edit(&self, action: impl Into<String>) -> Remedy {
         let (action, target) = (action.into(), self.reference.to_string());
         match self.reference.kind.as_str() {
+            _ if self.is_compose() => self.edit_compose_file(&action, &Value::Null),
             "Pod" | "Job" => Remedy::new(format!(
                 "{action} in the manifest, and recreate {target}"
             ))
@@ -245,7 +296,11 @@ impl<'a> Workload<'a> {
 
     /// Adds the command that restarts the pods, so that they read their configuration again.
     pub fn restart(&self, remedy: Remedy) -> Remedy {
+        if let Some(service) = self.compose_service(None) {
+            return remedy.run(self.namespace(), "compose restart {}", &[&service]);
+        }
         match self.reference.kind.as_str() {
+            _ if self.is_compose() => remedy,
             "Deployment" | "DaemonSet" => {
                 remedy.run(self.namespace(), "rollout restart {}", &[&self.reference.to_string()])
             }

@@ -3,6 +3,7 @@
 use crate::node::seconds;
 use jiff::Timestamp;
 use kube::core::Object;
+use rkube_api::kept::{self, Control, Rest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;
@@ -35,6 +36,14 @@ pub struct Status {
     #[serde(rename = "podIP")]
     pub pod_ip: String,
     pub conditions: Vec<Condition>,
+    #[serde(rename = "containerStatuses")]
+    pub containers: Vec<ContainerStatus>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ContainerStatus {
+    pub restart_count: u32,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -73,8 +82,25 @@ pub fn decide(pod: &Pod) -> Action {
     }
     match pod.status.as_ref().map_or("", |status| &status.phase) {
         "" | "Pending" => Action::Report,
+        "Running" if !follows_controls(pod) => Action::Report,
         _ => Action::Ignore,
     }
+}
+
+/// The control of each container; empty unless they are [kept] ones.
+fn controls(pod: &Pod) -> Vec<(&Container, Control)> {
+    let all = kept::controls(&pod.metadata);
+    let containers = pod.spec.containers.iter().filter(|_| !all.is_empty());
+    containers.map(|c| (c, all.get(&c.name).copied().unwrap_or_default())).collect()
+}
+
+fn follows_controls(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    controls(pod).iter().zip(&status.containers).all(|((container, control), reported)| {
+        let condition = status.conditions.iter().find(|c| c.kind == kept::key(&container.name));
+        reported.restart_count == control.from
+            && condition.is_some_and(|c| (c.status == "False") == control.stopped)
+    })
 }
 
 /// Like [`decide`], for a node that has just started. The node controller marks the pods of an unreachable node as not
@@ -89,11 +115,17 @@ pub fn decide_at_start(pod: &Pod) -> Action {
 }
 
 /// The status patch that reports all containers as running and ready. If the restart policy is not `Always`, it reports
-/// them as completed successfully instead.
+/// them as completed successfully instead. A kept container runs unless it is stopped.
 pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> Value {
     let (now, host) = (seconds(now), host.to_string());
     let address = address.to_string();
-    let runs = matches!(pod.spec.restart_policy.as_str(), "" | "Always");
+    let controls = controls(pod);
+    let runs = match controls.is_empty() {
+        true => matches!(pod.spec.restart_policy.as_str(), "" | "Always"),
+        false => controls.iter().any(|(_, control)| !control.stopped),
+    };
+    let is_stopped =
+        |c: &Container| controls.iter().any(|(o, control)| o.name == c.name && control.stopped);
     let condition = |kind: &str| {
         let holds = runs || !matches!(kind, "Ready" | "ContainersReady");
         let mut condition = json!({
@@ -106,7 +138,7 @@ pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> V
     };
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let mut status = json!({
-        "phase": if runs { "Running" } else { "Succeeded" },
+        "phase": if runs || !controls.is_empty() { "Running" } else { "Succeeded" },
         "startTime": now,
         "hostIP": host,
         "hostIPs": [{"ip": host}],
@@ -114,8 +146,16 @@ pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> V
         "podIPs": [{"ip": address}],
         "conditions": (["PodReadyToStartContainers", "Initialized", "ContainersReady", "Ready"]
             .map(condition)),
-        "containerStatuses": statuses(uid, &pod.spec.containers, |_| runs, runs, &now),
+        "containerStatuses": statuses(uid, &pod.spec.containers, |c| runs && !is_stopped(c), runs, &now),
     });
+    for (index, (container, control)) in controls.iter().enumerate() {
+        status["containerStatuses"][index]["restartCount"] = control.from.into();
+        let own = json!({
+            "type": kept::key(&container.name), "status": if control.stopped { "False" } else { "True" },
+            "reason": control.stopped.then_some(Rest::Stopped.as_str()), "lastTransitionTime": now,
+        });
+        status["conditions"].as_array_mut().into_iter().for_each(|all| all.push(own.clone()));
+    }
     if !pod.spec.init_containers.is_empty() {
         let sidecar = |c: &Container| runs && c.restart_policy.as_deref() == Some("Always");
         status["initContainerStatuses"] =

@@ -57,6 +57,11 @@ async fn check_plugin(plugin: &Path) -> Result<()> {
     }
 }
 
+/// The name of a node's network, and of its directory for IPAM.
+pub fn network_name(node: &str) -> String {
+    format!("rkube-{node}")
+}
+
 /// The network configuration list of a node.
 ///
 /// Each pod has a separate veth pair and route, so that traffic between pods passes through the node's rules.
@@ -83,8 +88,7 @@ pub fn conflist(node: &str, pod_cidrs: Dual<IpNet>, mtu: u32, ipam_dir: &Path) -
             "routes": Vec::from_iter(pod_cidrs.iter().map(route)),
         },
     }));
-    let list =
-        json!({"cniVersion": SPEC_VERSION, "name": format!("rkube-{node}"), "plugins": plugins});
+    let list = json!({"cniVersion": SPEC_VERSION, "name": network_name(node), "plugins": plugins});
     format!("{list:#}\n")
 }
 

@@ -141,6 +141,16 @@ impl PodNetwork for Pods {
         }
     }
 
+    fn taken_port(&self, ports: &[PortMapping]) -> Option<u16> {
+        let collides = |a: &PortMapping, b: &PortMapping| {
+            (a.protocol, a.host_port) == (b.protocol, b.host_port)
+                && a.host_ip.zip(b.host_ip).is_none_or(|(a, b)| a == b)
+        };
+        let taken = self.ports.watch().borrow().clone();
+        let is_taken = |port: &&PortMapping| taken.iter().any(|(_, other)| collides(port, other));
+        ports.iter().find(is_taken).map(|port| port.host_port)
+    }
+
     async fn guard(&self, _pod_uid: &str) -> Result<()> {
         let at = self.started.lock().at;
         let mut in_force = self.enforced.subscribe();

@@ -1,5 +1,6 @@
 //! Executes a plan's actions. Each is a separate future that yields an [`Outcome`]; none touches the worker's state.
 
+use super::cleanup::{clean, release};
 use super::env::{Placement, environment};
 use super::patch::status_patch;
 use super::plan::Action;
@@ -9,13 +10,11 @@ use super::sandbox::sandbox_config;
 use super::security::{Seccomp, join_pid_namespace};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
-use super::{demands, layer, lifecycle, mounted, resize, stray_task, views, volumes};
+use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
-use crate::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
-use crate::mounts::unmount_below;
 use crate::node::machine::max_tasks;
 use crate::oci_runtime::RUNC_HANDLER;
 use crate::pod::containers::{Role, find_any};
@@ -85,6 +84,8 @@ pub struct Job {
     pub sandbox: Option<Sandbox>,
     /// See [`super::restarts::round`].
     pub round: u32,
+    /// See [`State::holders`](super::state::State::holders).
+    pub holders: Vec<cri::Container>,
     /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
     pub terminating: CancellationToken,
     /// The status stored in the API server.
@@ -183,7 +184,10 @@ impl Job {
     async fn pull(self, container: String) -> Outcome {
         let Some((spec, _)) = find_any(&self.pod, &container) else { return Outcome::Nothing };
         let images = &self.context.images;
-        let mut result = images.ensure(&self.pod, &spec).await;
+        let mut result = match self.kept_image(&spec).await {
+            Some(image) => Ok(image),
+            None => images.ensure(&self.pod, &spec).await,
+        };
         if result.is_ok()
             && let Err(error) = images.ensure_volumes(&self.pod, &spec).await
         {
@@ -219,6 +223,7 @@ impl Job {
         for message in demands::without_effect(&demands, &capabilities) {
             self.warn("FieldWithoutEffect", message);
         }
+        self.check_host_ports().await?;
         self.allocate_ids().await?;
         let create = self.create_sandbox(attempt, &handler);
         let created = context.starts.sandboxes.run(&self.terminating, create).await;
@@ -252,7 +257,8 @@ impl Job {
         fs::create_dir_all(&config.log_directory)
             .with_context(|| format!("failed to create {}", config.log_directory))?;
         let _access = self.grant_access()?;
-        context.runtime.run_sandbox(&config, handler).await.map_err(|error| anyhow!(error.message))
+        let create = context.runtime.run_sandbox(&config, handler);
+        context.addresses.allocate(&self.pod, create).await.map_err(|error| anyhow!(error.message))
     }
 
     fn sandbox_config(&self, attempt: u32) -> Result<PodSandboxConfig> {
@@ -363,6 +369,7 @@ impl Job {
         let volumes = mounted::images(&self.pod, spec);
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
         let images = images.map_err(|error| fail("CreateContainerError", error))?;
+        self.prepare_restart(spec).await;
         let config = self.config(spec, attempt, image, &sandbox.handler, &images).await;
         let mut config = config.map_err(|error| fail("CreateContainerConfigError", error))?;
         let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
@@ -415,9 +422,10 @@ impl Job {
         let id = id.map_err(|e| self.start_failed(spec, "CreateContainerError", e.message))?;
         context.own(&id, &self.uid());
         event("Created", format!("Container created: {}", spec.name));
-        if let Err(why) = layer::carry_over(context, &self.uid(), &spec.name, &id).await {
+        if let Err(why) = self.carry_over(spec, &id).await {
             self.container_event(spec, EventType::Warning, "FailedKeepFiles", &format!("{why:#}"));
         }
+        crate::tails::hold(context, self.uid(), &id, self.log_of(&spec.name, attempt)).await;
         if let Err(error) = self.start_created(&id, spec).await {
             let mut failure = self.start_failed(spec, "RunContainerError", error.message);
             failure.container = self.inspect(&id, spec).await.map(|mut container| {
@@ -437,9 +445,12 @@ impl Job {
     /// Starts a created container. If the runtime does not respond, the container may be running anyway.
     async fn start_created(&self, id: &str, spec: &Container) -> cri::Result<()> {
         // The OCI runtime replaces the flags of the node's mount with the options of the container's mount.
-        let images = mounted::image_paths(&self.pod, spec);
-        if !images.is_empty() {
-            self.context.runtime.set_noexec(id, &images).await?;
+        let amendments = cri::Amendments {
+            noexec: mounted::image_paths(&self.pod, spec),
+            rlimits: self.rlimits(spec),
+        };
+        if amendments != cri::Amendments::default() {
+            self.context.runtime.amend_container(id, &amendments).await?;
         }
         let mut delays = PollDelays::default();
         loop {
@@ -629,6 +640,7 @@ impl Job {
     }
 
     async fn remove(self, id: String, container: &str, attempt: u32) -> Outcome {
+        self.hand_back(container, &id, attempt).await;
         let removed = self.context.runtime.remove_container(&id).await;
         if let Err(error) = &removed {
             tracing::warn!(%error, "failed to remove container");
@@ -708,48 +720,6 @@ impl Job {
         let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
         clean(self.context.clone(), self.uid(), Some((namespace, name))).await
     }
-}
-
-/// Releases the volumes, plugin devices and ID range of a pod that has no processes, so that other pods can use them.
-async fn release(context: &Context, uid: &str) -> Result<()> {
-    context.devices.release(uid)?;
-    context.user_namespaces.release(uid)?;
-    let dir = context.config.pod_dir(uid);
-    let unmount = move || unmount_below(&dir).context("failed to unmount volumes");
-    tokio::task::spawn_blocking(unmount).await??;
-    context.csi.release(uid).await?;
-    volumes::exclusive::release(&context.config.pod_dir(uid))
-        .context("failed to release ReadWriteOncePod volumes")
-}
-
-/// Removes all node resources of a pod that has no running processes.
-pub async fn clean(
-    context: Arc<Context>,
-    uid: String,
-    name: Option<(String, String)>,
-) -> Result<()> {
-    context.objects.track(&uid, &Default::default());
-    context.disown(&uid);
-    context.network.stop_dns(&uid);
-    context.probe_results.forget(&uid);
-    release(&context, &uid).await?;
-    context.dra.release(&uid).await?;
-    volumes::image::release(context.runtime.as_ref(), &context.config.pod_dir(&uid), &uid).await?;
-    let remove = move || -> Result<()> {
-        let config = &context.config;
-        volumes::remove(&config.pod_dir(&uid)).context("failed to remove volumes")?;
-        context.volumes.detach_unused_devices()?;
-        if let Some((namespace, name)) = name {
-            let logs = config.log_dir(&namespace, &name, &uid);
-            DeletedLogs::new(config)
-                .keep(&logs)
-                .with_context(|| format!("failed to remove {}", logs.display()))?;
-        }
-        let cgroup = config.cgroup_of(&uid);
-        time_cgroup("destroy", || context.cgroups.remove(&cgroup))
-            .with_context(|| format!("failed to remove cgroup {cgroup}"))
-    };
-    tokio::task::spawn_blocking(remove).await?
 }
 
 /// A failed action is planned again as soon as its outcome is known, so delay the outcome.

@@ -2,7 +2,8 @@
 //!
 //! While a sandbox is in use, the pod manager ignores it. After a crash it is an orphan, and is removed like any other.
 
-use super::actions::{Job, clean};
+use super::actions::Job;
+use super::clean;
 use super::resources::linux_resources;
 use super::sandbox::sandbox_config;
 use super::security::{Seccomp, of_container};
@@ -63,6 +64,7 @@ pub async fn start(context: &Arc<Context>, mut pod: Pod, host_network: bool) -> 
         pod: Arc::new(pod),
         sandbox: None,
         round: 0,
+        holders: Vec::new(),
         terminating: Default::default(),
         known: None,
     };

@@ -26,17 +26,19 @@ mod stray_task;
 pub mod volumes;
 pub mod worker;
 
-mod accounts;
+pub(crate) mod accounts;
 mod actions;
+mod cleanup;
 mod env_file;
+mod kept;
 pub(crate) mod mounted;
 mod network;
 mod options;
 mod patch;
-mod runtime_queries;
+pub(crate) mod runtime_queries;
 #[cfg(test)]
 mod simulation;
 mod users;
 mod views;
 
-pub(crate) use actions::clean;
+pub(crate) use cleanup::clean;

@@ -32,9 +32,33 @@ impl Job {
         if !self.has_own_network() {
             return;
         }
+        self.remember_addresses(sandbox).await;
         let ports = host_ports(&self.pod);
         if let Err(error) = self.context.network.set(&self.pod, &ips(sandbox), ports).await {
             self.warn("FailedHostPort", format!("Failed to set host ports: {error:#}"));
+        }
+    }
+
+    async fn remember_addresses(&self, sandbox: &Sandbox) {
+        if let Err(error) = self.context.addresses.remember(&self.pod, ips(sandbox)).await {
+            self.warn(
+                "FailedKeepAddress",
+                format!("Failed to record the pod's address: {error:#}"),
+            );
+        }
+    }
+
+    /// Another pod may have taken the host ports of kept containers while they were at rest.
+    pub(super) async fn check_host_ports(&self) -> Result<()> {
+        let is_kept = !rkube_api::kept::controls(&self.pod.metadata).is_empty();
+        let ports = if is_kept { host_ports(&self.pod) } else { Vec::new() };
+        if self.context.network.taken_port(&ports).is_some() {
+            // A failed attempt of this pod may have mapped them.
+            self.context.network.clear(&self.uid()).await?;
+        }
+        match self.context.network.taken_port(&ports) {
+            Some(port) => Err(anyhow!("host port {port} is already allocated to another pod")),
+            None => Ok(()),
         }
     }
 
@@ -67,7 +91,8 @@ impl Job {
         if self.sandbox.as_ref().is_some_and(|current| current.id != id) {
             return;
         }
-        if self.sandbox.is_some() {
+        if let Some(sandbox) = &self.sandbox {
+            self.remember_addresses(sandbox).await;
             self.context.network.stop_dns(&self.uid());
         }
         if let Err(error) = self.context.network.clear(&self.uid()).await {

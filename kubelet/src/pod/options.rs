@@ -1,4 +1,4 @@
-//! Completes a container's CRI config with its user, and with the groups and devices of its [`ContainerOptions`].
+//! Completes a container's CRI config with its user, and with the groups, devices and limits of its [`ContainerOptions`].
 //!
 //! The checks repeat those of the API server, because a pod may be older than they are.
 
@@ -47,6 +47,39 @@ impl Job {
         };
         set_user(security, &options, &accounts, non_root).with_context(invalid)
     }
+
+    /// A container's resource limits, lowered to what the node can grant, because it would not start otherwise.
+    pub(super) fn rlimits(&self, spec: &Container) -> Vec<(String, u64, u64)> {
+        let options = docker::container_options(&self.pod.metadata, &spec.name).unwrap_or_default();
+        let lowered = |(name, limit): (String, docker::Ulimit)| {
+            let ((soft, hard), most) = (limit.values(), max_limit(&name).unwrap_or(u64::MAX));
+            if hard > most {
+                let message = format!(
+                    "The ulimit {name} of {} is {most}, the most that the node allows",
+                    spec.name
+                );
+                self.warn("UlimitLowered", message);
+            }
+            (name, soft.min(most), hard.min(most))
+        };
+        options.ulimits.into_iter().map(lowered).collect()
+    }
+}
+
+/// The highest hard limit that the runtime can set; `None` if there is no bound.
+fn max_limit(name: &str) -> Option<u64> {
+    const CAP_SYS_RESOURCE: u32 = 24;
+    let read = |path: &str| std::fs::read_to_string(path).ok();
+    let status = read("/proc/self/status")?;
+    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
+    let may_raise = u64::from_str_radix(capabilities.trim(), 16).ok()? >> CAP_SYS_RESOURCE & 1 == 1;
+    if may_raise && !rkube_process::host::in_user_namespace() {
+        return read("/proc/sys/fs/nr_open").filter(|_| name == "nofile")?.trim().parse().ok();
+    }
+    // After the heading, each line has a label of 26 characters, the soft limit and the hard limit.
+    let (limits, row) =
+        (read("/proc/self/limits")?, docker::ULIMITS.iter().position(|n| *n == name)?);
+    limits.lines().nth(row + 1)?.get(26..)?.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Whether the user or a group depends on the image's files.

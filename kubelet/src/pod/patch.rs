@@ -29,9 +29,10 @@ pub fn status_patch(
             status.conditions.iter().flatten().map(|c| c.type_.clone()).collect()
         };
         let (had, has) = (before.map(types).unwrap_or_default(), types(status));
-        let over = had
-            .iter()
-            .filter(|c| super::resize::CONDITIONS.contains(&c.as_str()) && !has.contains(c));
+        let is_optional = |c: &str| {
+            super::resize::CONDITIONS.contains(&c) || c.starts_with(rkube_api::kept::PREFIX)
+        };
+        let over = had.iter().filter(|c| is_optional(c) && !has.contains(c));
         if let Some(list) = new.get_mut("conditions").and_then(|list| list.as_array_mut()) {
             list.iter_mut().for_each(without_old_reason);
             list.extend(over.map(|gone| json!({"$patch": "delete", "type": gone})));

@@ -166,6 +166,9 @@ impl Draft<'_> {
         if self.is_past_active_deadline() {
             return;
         }
+        if self.state.is_resting() {
+            return self.rest();
+        }
         self.prepare();
         self.sandbox();
         self.pulls();
@@ -192,7 +195,7 @@ impl Draft<'_> {
             Volumes::Failed { due, .. } => *due,
             Volumes::Unprepared | Volumes::Outdated => self.now,
         };
-        if self.is_due(due) {
+        if self.is_due(due) && !self.state.busy("release") {
             self.push(Action::Prepare);
         }
     }
@@ -234,7 +237,7 @@ impl Draft<'_> {
     fn pulls(&mut self) {
         let state = self.state;
         for (spec, role) in specs(&state.pod) {
-            if state.current_here(&spec.name).is_none_or(|c| restarts(state, c, role)) {
+            if is_to_start(state, spec, role) {
                 self.pull(&spec.name);
             }
         }
@@ -312,10 +315,14 @@ impl Draft<'_> {
     }
 
     fn start_if_ended(&mut self, spec: &Container, role: Role) {
-        let current = self.state.current_here(&spec.name);
-        if !current.is_none_or(|current| restarts(self.state, current, role)) {
+        if !is_to_start(self.state, spec, role) {
             return;
         }
+        // After a reboot, such an instance of a kept container may have its files.
+        let current = match self.state.is_kept() {
+            true => self.state.current(&spec.name),
+            false => self.state.current_here(&spec.name),
+        };
         match current {
             // It never ran, so the next instance reuses its attempt number.
             Some(made) if made.state == ContainerState::Created => self.remove(made),
@@ -337,6 +344,7 @@ impl Draft<'_> {
         let error_due = state.start_errors.get(name).map_or(self.now, |error| error.due);
         if self.is_due(error_due.max(self.restart_due(name))) {
             let attempt = state.current(name).map_or(0, |c| c.attempt + 1);
+            let attempt = attempt.max(state.control(name).map_or(0, |control| control.from));
             let image = image.clone();
             self.push(Action::Start { container: name.to_owned(), attempt, image, target });
         }
@@ -345,7 +353,13 @@ impl Draft<'_> {
     /// Stops containers that failed a probe, whose image differs from the spec's, or whose sandbox has died.
     fn unhealthy(&mut self) {
         let state = self.state;
-        let stopping: Vec<_> = state.running().filter_map(|c| self.why_restart(c)).collect();
+        let mut stopping = Vec::new();
+        for container in state.running() {
+            match state.kept.deadlines.get(&container.id) {
+                Some(deadline) => self.stop(container, *deadline),
+                None => stopping.extend(self.why_restart(container)),
+            }
+        }
         for stop in stopping {
             if !state.busy(&format!("stop/{}/", stop.0.id)) {
                 let (container, grace, message) = stop;
@@ -371,25 +385,25 @@ impl Draft<'_> {
             // It may be running, and a second instance must not start beside it.
             let message =
                 format!("Container {name} is in unknown state, try killing it before restart");
-            return Some((container, self.grace(), message));
+            return Some((container, self.state.grace_seconds(), message));
         }
         let dead =
             self.state.sandbox.as_ref().is_some_and(|s| !s.ready && s.id == container.sandbox);
         if dead {
             let message = "Pod sandbox changed, it will be killed and re-created.".into();
-            return Some((container, self.grace(), message));
+            return Some((container, self.state.grace_seconds(), message));
         }
         if self.state.is_restart_requested(container) {
             let message = format!("Container {name} will be restarted on request");
-            return Some((container, self.grace(), message));
+            return Some((container, self.state.grace_seconds(), message));
         }
         if is_outdated(container, spec) {
             let message = format!("Container {name} definition changed, will be restarted");
-            return Some((container, self.grace(), message));
+            return Some((container, self.state.grace_seconds(), message));
         }
         if self.state.needs_resize(container) && self.restarts_for_resize(spec, container) {
             let message = format!("Container {name} resize requires restart");
-            return Some((container, self.grace(), message));
+            return Some((container, self.state.grace_seconds(), message));
         }
         let probed = self.state.probes.get(name).filter(|p| p.id == container.id)?;
         let kind = probed.unhealthy?;
@@ -397,12 +411,7 @@ impl Draft<'_> {
         let probe_type = kind.name().to_lowercase();
         let after = if kind == Kind::Startup { "startup" } else { probe_type.as_str() };
         let message = format!("Container {name} failed {after} probe, will be restarted");
-        Some((container, own_grace.unwrap_or_else(|| self.grace()), message))
-    }
-
-    fn grace(&self) -> i64 {
-        let spec = self.state.pod.spec.as_ref();
-        spec.and_then(|s| s.termination_grace_period_seconds).unwrap_or(30)
+        Some((container, own_grace.unwrap_or_else(|| self.state.grace_seconds()), message))
     }
 
     fn restarts_for_resize(&self, spec: &Container, instance: &cri::Container) -> bool {
@@ -448,6 +457,21 @@ impl Draft<'_> {
         }
     }
 
+    /// All kept containers are at rest: release the IP, the host ports and the devices.
+    fn rest(&mut self) {
+        let state = self.state;
+        self.stop_running();
+        if state.running().next().is_none() && !state.busy("start/") {
+            self.stop_sandbox();
+            // Another range of user IDs would not match the owners of the containers' files.
+            if devices::requests_extended_resources(&state.pod)
+                && !crate::user_namespaces::is_requested(&state.pod)
+            {
+                self.is_released();
+            }
+        }
+    }
+
     // --- terminating ---
 
     fn terminate(&mut self) {
@@ -471,7 +495,8 @@ impl Draft<'_> {
     /// Stops the main containers first, then the sidecars in reverse order.
     fn stop_running(&mut self) {
         let state = self.state;
-        let deadline = state.deadline.unwrap_or_else(|| after(self.now, self.grace()));
+        let deadline =
+            state.deadline.unwrap_or_else(|| after(self.now, self.state.grace_seconds()));
         let is_sidecar = |c: &&cri::Container| {
             find(&state.pod, &c.name).is_some_and(|(_, role)| role == Role::Sidecar)
         };
@@ -483,12 +508,15 @@ impl Draft<'_> {
         } else {
             mains
         };
-        for container in stopping {
-            let (name, id) = (container.name.clone(), container.id.clone());
-            let hook = !state.busy(&format!("stop/{id}/"));
-            let message = format!("Stopping container {name}");
-            self.push(Action::Stop { container: name, id, deadline, hook, message });
-        }
+        stopping.into_iter().for_each(|container| self.stop(container, deadline));
+    }
+
+    /// Stops a container, or moves the deadline of its stop.
+    fn stop(&mut self, container: &cri::Container, deadline: Timestamp) {
+        let (name, id) = (container.name.clone(), container.id.clone());
+        let hook = !self.state.busy(&format!("stop/{id}/"));
+        let message = format!("Stopping container {name}");
+        self.push(Action::Stop { container: name, id, deadline, hook, message });
     }
 
     /// Whether nothing of the pod runs and its volumes are released. The pod must not be reported as gone before that.
@@ -536,10 +564,12 @@ impl Draft<'_> {
 
     fn old_sandboxes(&mut self) {
         for id in self.state.old_sandboxes.iter().cloned() {
-            self.actions.push(match self.state.stopped.contains(&id) {
-                true => Action::RemoveSandbox { id },
-                false => Action::StopSandbox { id },
-            });
+            let is_deleted = matches!(self.state.ending, Some(Ending::Deleted | Ending::Gone));
+            if !self.state.stopped.contains(&id) {
+                self.actions.push(Action::StopSandbox { id });
+            } else if is_deleted || !self.state.has_kept_files_in(&id) {
+                self.actions.push(Action::RemoveSandbox { id });
+            }
         }
     }
 
@@ -574,6 +604,12 @@ impl Draft<'_> {
             self.actions.insert(0, Action::Report(Box::new(wanted)));
         }
     }
+}
+
+/// Whether a container needs a new instance in the current sandbox.
+fn is_to_start(state: &State, spec: &Container, role: Role) -> bool {
+    state.rest(&spec.name).is_none()
+        && state.current_here(&spec.name).is_none_or(|current| restarts(state, current, role))
 }
 
 /// Whether an instance exited successfully.

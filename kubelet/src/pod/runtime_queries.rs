@@ -57,6 +57,9 @@ impl Job {
     pub async fn inspect(&self, id: &str, spec: &Container) -> Option<cri::Container> {
         let mut container =
             retry_until_response(|| self.context.runtime.container_status(id)).await?;
+        if container.state == ContainerState::Exited {
+            self.context.tails.finish(id).await;
+        }
         if container.state == ContainerState::Exited && container.message.is_empty() {
             let log = self.log_of(&spec.name, container.attempt);
             let dir = self.context.config.pod_dir(&self.uid());

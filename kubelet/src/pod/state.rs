@@ -9,6 +9,7 @@
 use super::admission::Rejection;
 use super::backoff::{BackOff, delay};
 use super::evicted::Eviction;
+use super::kept::Kept;
 use super::mounted;
 use super::probes::{Count, Kind};
 use super::resize::{self, Amounts, Pending};
@@ -37,6 +38,7 @@ pub enum Ending {
     /// The pod was evicted: [`State::eviction`].
     Evicted,
     /// The node is shutting down. Unlike an evicted pod, the pod is Failed only once its containers have exited.
+    /// A pod with kept containers does not fail, and continues after the next boot.
     Shutdown,
 }
 
@@ -162,6 +164,7 @@ pub struct State {
     pub round_due: Option<Timestamp>,
     /// The ID of the instance that a user last requested to restart, by container name.
     pub restart_requests: BTreeMap<String, String>,
+    pub kept: Kept,
     /// The state of the image for the next start, by container name.
     pub images: BTreeMap<String, ImageState>,
     /// The setup state of the pod's volumes and files.
@@ -204,6 +207,8 @@ impl State {
     ) -> Self {
         let closed = super::status::already_terminal(&pod);
         let mut state = Self { pod, since: now, closed, ..Self::default() };
+        state.read_controls(now);
+        state.backoff.clear();
         for sandbox in sandboxes {
             state.on_sandbox(sandbox);
         }
@@ -246,14 +251,22 @@ impl State {
 
     /// Whether an exited instance is restarted.
     pub fn restarts_after(&self, role: Role, ended: &cri::Container) -> bool {
-        self.is_superseded(ended)
-            || self.is_restart_requested(ended)
-            || restarts::restarts_after(&self.pod, role, ended)
+        self.control_restarts(ended).unwrap_or_else(|| {
+            self.is_superseded(ended)
+                || self.is_restart_requested(ended)
+                || restarts::restarts_after(&self.pod, role, ended)
+        })
+    }
+
+    /// The pod's termination grace period.
+    pub fn grace_seconds(&self) -> i64 {
+        self.pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30)
     }
 
     /// Whether a user requested a restart of this instance, which overrides the restart policy and the back-off.
     pub fn is_restart_requested(&self, instance: &cri::Container) -> bool {
         self.restart_requests.get(&instance.name) == Some(&instance.id)
+            || self.control(&instance.name).is_some_and(|control| instance.attempt < control.from)
     }
 
     /// Records a user's request to restart a running container.
@@ -299,10 +312,10 @@ impl State {
         }
         if mounted::volumes(&pod).count() > mounted::volumes(&self.pod).count() {
             // A new ephemeral container is the first to use a volume, and must wait for it.
-            self.volumes = Volumes::Unprepared;
-            self.volumes_after_attempt = self.busy("prepare").then_some(Volumes::Unprepared);
+            self.prepare_again();
         }
         self.pod = resize::with(&pod, &self.allocated);
+        self.read_controls(now);
         let meta = &self.pod.metadata;
         let Some(deleted) = &meta.deletion_timestamp else { return };
         self.ending = match self.ending {
@@ -313,6 +326,12 @@ impl State {
         let grace = meta.deletion_grace_period_seconds.unwrap_or(30);
         let until = deleted.0.min(after(now, grace));
         self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
+    }
+
+    /// Makes containers wait for a setup of the volumes that begins after this call.
+    pub(super) fn prepare_again(&mut self) {
+        self.volumes = Volumes::Unprepared;
+        self.volumes_after_attempt = self.busy("prepare").then_some(Volumes::Unprepared);
     }
 
     /// The API server has accepted a status update. `response` is the updated object, or `None` if the object is gone.
@@ -409,12 +428,9 @@ impl State {
         if self.ending.is_none() && !super::status::is_terminal(self) {
             let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
             self.ending = Some(Ending::Shutdown);
-            self.eviction = Some(Eviction {
-                reason: "Terminated",
-                message,
-                grace_seconds,
-                is_disruption: true,
-            });
+            let eviction =
+                Eviction { reason: "Terminated", message, grace_seconds, is_disruption: true };
+            self.eviction = Some(eviction).filter(|_| !self.is_kept());
         }
     }
 
@@ -466,6 +482,7 @@ impl State {
         if ended {
             self.count_exit(&name, now);
         }
+        self.set_stop_deadlines(now);
     }
 
     /// A synthetic exited status for a container that the runtime no longer knows, so that its real exit status is
@@ -503,11 +520,12 @@ impl State {
             && self.ending.is_none()
             && !super::status::is_terminal(self);
         let is_outdated = find(&self.pod, name).is_some_and(|(spec, _)| is_outdated(current, spec));
-        let next = match self.backoff.get(name) {
-            _ if is_outdated || self.is_restart_requested(current) => BackOff::nth(0, ended),
-            // Exits that the previous agent process counted are reflected in the attempt number.
-            None => BackOff::nth(current.attempt.saturating_add(1).min(8), ended),
-            previous => BackOff::after(previous.copied(), ended, ran),
+        // Exits that the previous agent process counted are reflected in the attempt number.
+        let exits = current.attempt.saturating_sub(self.control(name).map_or(0, |c| c.from));
+        let previous = self.backoff.get(name).copied().unwrap_or(BackOff::nth(exits.min(7), ended));
+        let next = match is_outdated || self.is_restart_requested(current) {
+            true => BackOff::nth(0, ended),
+            false => BackOff::after(Some(previous), ended, ran),
         };
         if restarts_all {
             (self.round, self.round_due) = (self.round + 1, Some(next.due));

@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
+use rkube_api::kept;
 use rkube_cri::{self as cri, ContainerState as Cri};
 use rkube_runtime::clock::whole_seconds;
 use std::collections::BTreeMap;
@@ -27,7 +28,7 @@ pub struct Node {
     pub ips: Vec<String>,
 }
 
-/// The conditions that the kubelet owns; all others belong to other writers.
+/// The conditions that the kubelet owns besides those of kept containers; all others belong to other writers.
 pub const OWN_CONDITIONS: [&str; 8] = [
     "PodScheduled",
     "PodReadyToStartContainers",
@@ -93,7 +94,9 @@ fn own(status: &PodStatus) -> PodStatus {
         ..status.clone()
     };
     if let Some(list) = &mut own.conditions {
-        list.retain(|condition| OWN_CONDITIONS.contains(&condition.type_.as_str()));
+        list.retain(|c| {
+            OWN_CONDITIONS.contains(&c.type_.as_str()) || c.type_.starts_with(kept::PREFIX)
+        });
         list.sort_by(|one, other| one.type_.cmp(&other.type_));
     }
     own
@@ -125,7 +128,9 @@ pub fn is_terminal(state: &State) -> bool {
         return true;
     }
     let mut mains = specs(pod).filter(|(_, role)| *role == Role::Main).peekable();
-    mains.peek().is_some() && mains.all(|(spec, role)| ended(spec, role).is_some())
+    !state.is_kept()
+        && mains.peek().is_some()
+        && mains.all(|(spec, role)| ended(spec, role).is_some())
 }
 
 /// Whether the pod's stored phase is Succeeded or Failed.
@@ -153,6 +158,7 @@ fn spec_of(state: &State) -> Option<&PodSpec> {
 fn pod_ips(state: &State, node: &Node) -> Vec<String> {
     let host = spec_of(state).and_then(|s| s.host_network) == Some(true);
     match &state.sandbox {
+        Some(sandbox) if state.is_kept() && (state.is_resting() || !sandbox.ready) => Vec::new(),
         Some(_) if host => node.ips.clone(),
         Some(sandbox) if !sandbox.ips.is_empty() => {
             // The API server accepts one address per IP family.
@@ -204,6 +210,7 @@ fn phase(state: &State) -> String {
             "Failed"
         }
         false if over && !state.busy("start/") => match state.ending {
+            Some(Ending::Shutdown) if state.is_kept() => unfinished,
             Some(Ending::Shutdown) => "Failed",
             _ => ended_phase(state),
         },
@@ -248,7 +255,25 @@ fn conditions(state: &State, phase: &str, now: Timestamp) -> Vec<PodCondition> {
     ];
     let lasting = entries.map(|(name, value)| condition(state, name, value, now));
     let optional = disrupted(state, now).into_iter().chain(restarting_all(state, now));
-    lasting.into_iter().chain(resizing(state, now)).chain(optional).collect()
+    lasting
+        .into_iter()
+        .chain(resizing(state, now))
+        .chain(optional)
+        .chain(of_kept(state, now))
+        .collect()
+}
+
+/// The conditions of kept containers. A terminating pod keeps those from before, which decide whether it is replaced.
+fn of_kept(state: &State, now: Timestamp) -> Vec<PodCondition> {
+    if state.ending.is_some() || is_terminal(state) {
+        let known = state.known_status().into_iter().flat_map(|s| s.conditions.iter().flatten());
+        return known.filter(|c| c.type_.starts_with(kept::PREFIX)).cloned().collect();
+    }
+    let convert = |(name, holds, reason): (String, bool, Option<&str>)| PodCondition {
+        reason: reason.map(Into::into),
+        ..condition(state, &name, if holds { Ok(()) } else { Err(None) }, now)
+    };
+    state.kept_conditions().map(convert).collect()
 }
 
 /// The condition of a pod that has a `RestartAllContainers` rule.
@@ -356,6 +381,7 @@ fn containers_ready(state: &State, phase: &str) -> ConditionResult {
     let unready: Vec<_> = specs(&state.pod)
         .filter(|(spec, role)| {
             *role != Role::Init
+                && (state.rest(&spec.name).is_none() || state.is_resting())
                 && !state.current_here(&spec.name).is_some_and(|c| state.is_ready(spec, c))
         })
         .map(|(spec, _)| spec.name.as_str())
@@ -460,6 +486,9 @@ fn waiting(
     }
     if current.is_some_and(|c| !state.restarts_after(role, c)) {
         return None;
+    }
+    if state.rest(&spec.name).is_some() {
+        return Some(wait("Stopped", ""));
     }
     if let Some(failed @ ImageState::Failed { .. }) = state.images.get(&spec.name) {
         return image_wait(failed, now);

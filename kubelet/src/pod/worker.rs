@@ -207,6 +207,10 @@ struct Worker {
 impl Worker {
     async fn run(mut self) -> String {
         self.restore_network().await;
+        for instance in self.state.running() {
+            let log = self.job().log_of(&instance.name, instance.attempt);
+            crate::tails::hold(&self.context, self.state.uid(), &instance.id, log).await;
+        }
         loop {
             let recheck = self.step();
             if self.state.finished() {
@@ -289,7 +293,9 @@ impl Worker {
     fn allocate(&mut self) {
         let (state, allocations) = (&mut self.state, &self.context.allocations);
         let uid = state.uid();
-        if state.ending.is_some() && state.running().next().is_none() || status::is_terminal(state)
+        if state.ending.is_some() && state.running().next().is_none()
+            || status::is_terminal(state)
+            || state.is_resting()
         {
             return allocations.free(&uid);
         }
@@ -345,6 +351,7 @@ impl Worker {
             pod: self.state.pod.clone(),
             sandbox: self.state.sandbox.clone(),
             round: self.state.round,
+            holders: self.state.holders().cloned().collect(),
             terminating: self.terminating.clone(),
             known: self.state.known_status().cloned(),
         }
@@ -508,6 +515,9 @@ impl Worker {
         if let Ok(_) | Err(Failure::Failed(_) | Failure::Refused(_)) = &result {
             self.state.on_probe(container, id, kind, result.is_ok());
         }
+        if !matches!(result, Err(Failure::Unanswered(_))) {
+            self.state.on_health(container, id, kind, result.is_ok(), Timestamp::now());
+        }
         let (reason, what, text) = match &result {
             Ok(Success { warning: None }) => return,
             Ok(Success { warning: Some(text) }) => ("ProbeWarning", "warning", text.as_str()),
@@ -582,7 +592,12 @@ impl Worker {
                 );
                 self.state.finalize_due = Some(after(now, RETRY_DELAY_SECONDS));
             }
-            Outcome::Released(result) => self.state.released = result.is_ok(),
+            // A kept container may have been started meanwhile.
+            Outcome::Released(result) => {
+                let state = &mut self.state;
+                let is_running = state.is_kept() && state.ending.is_none() && !state.is_resting();
+                state.released = result.is_ok() && (!is_running || status::is_terminal(state));
+            }
             Outcome::Cleaned(result) => {
                 if let Err(error) = result {
                     // Housekeeping finds the leftovers and retries.

@@ -168,12 +168,15 @@ fn is_name(text: &str) -> bool {
 
 async fn runs(shared: &Shared, uid: &str, container: &str, attempt: u32) -> bool {
     let Ok(containers) = shared.context.runtime.list_containers().await else { return true };
-    containers.iter().any(|c| {
-        c.state == ContainerState::Running
-            && c.attempt == attempt
+    let found = containers.iter().find(|c| {
+        c.attempt == attempt
             && c.labels.get(POD_UID).is_some_and(|label| label == uid)
             && c.labels.get(CONTAINER_NAME).is_some_and(|label| label == container)
-    })
+    });
+    if let Some(exited) = found.filter(|c| c.state == ContainerState::Exited) {
+        shared.context.tails.finish(&exited.id).await;
+    }
+    found.is_some_and(|c| c.state == ContainerState::Running)
 }
 
 /// The newest log in a container's directory, or the one before it.

@@ -13,6 +13,7 @@ mod images;
 mod logs;
 mod metrics;
 mod node_logs;
+mod processes;
 mod sharing;
 mod stream;
 mod tls;
@@ -181,6 +182,10 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         }
         ["restart", namespace, pod, container] if request.method() == Method::POST => {
             files::restart(&shared, namespace, pod, container).await.unwrap_or_else(|error| error)
+        }
+        ["processes", namespace, pod, container, path @ ..] => {
+            let served = processes::serve(&shared, [*namespace, *pod, *container], path, request);
+            served.await.unwrap_or_else(|error| error)
         }
         ["files", path @ ..] => {
             files::serve(&shared, path, request).await.unwrap_or_else(|error| error)

@@ -1,12 +1,16 @@
 //! exec, attach and port-forward: the runtime serves the streams and the kubelet proxies them.
 //!
 //! The runtime returns a single-use URL. The client's upgrade request is forwarded there with only the address changed,
-//! and once both sides have switched protocols, bytes are copied both ways. SPDY and WebSocket therefore need no code
-//! here.
+//! and once both sides have switched protocols, bytes are copied both ways. The exception is the output of an attached
+//! container, which gets its [tail](crate::tails).
 
 use super::handler::{Body, Query, Shared, full, text};
+use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::runtime_queries::PollDelays;
+use crate::tails::Output;
 use anyhow::{Context as _, Result, anyhow};
+use futures::future::BoxFuture;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty};
@@ -15,14 +19,21 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rkube_cri::{AttachOptions, Container, ContainerState, ExecOptions};
+use rkube_streaming::spdy::{self, StreamOptions};
 use rkube_transport::http::handshake;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
 type ErrorResponse = Response<Body>;
+/// The streams of an attached client, and [`missing_output`].
+type Completion = (StreamOptions, BoxFuture<'static, Output>);
 
+/// The size of the buffer for the output of an attached container.
+const RELAY_BYTES: usize = 64 << 10;
 /// The upgrade protocol of a connection that carries raw bytes.
 const RAW_PROTOCOL: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
@@ -47,7 +58,7 @@ pub async fn exec(
         shared.context.runtime.exec_url(&options).await.map_err(runtime_error)
     };
     match options.await {
-        Ok(url) => proxy_upgrade(&url, request).await,
+        Ok(url) => proxy_upgrade(&url, request, None).await,
         Err(rejection) => rejection,
     }
 }
@@ -59,17 +70,47 @@ pub async fn attach(
     container: &str,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    let query = Query::of(&request);
-    let options = async {
+    let (tty, stdin, stdout, stderr) = streams(&Query::of(&request));
+    let is_spdy = request.headers().get(UPGRADE).is_some_and(|protocol| protocol == spdy::UPGRADE);
+    let prepared = async {
         let id = running(shared, namespace, pod, container).await?.id;
-        let (tty, stdin, stdout, stderr) = streams(&query);
+        let found = find(shared, namespace, pod)?;
+        let is_once = find_any(&found, container).is_some_and(|(c, _)| c.stdin_once == Some(true));
+        // Otherwise containerd may detach the client early, and the tail would follow a gap.
+        let is_contiguous = !stdin || tty || is_once;
+        let missing = match is_spdy && is_contiguous {
+            true => missing_output(shared, &id).await,
+            false => None,
+        };
         let options = AttachOptions { container: id, tty, stdin, stdout, stderr };
-        shared.context.runtime.attach_url(&options).await.map_err(runtime_error)
+        let url = shared.context.runtime.attach_url(&options).await.map_err(runtime_error)?;
+        Ok((url, missing))
     };
-    match options.await {
-        Ok(url) => proxy_upgrade(&url, request).await,
+    match prepared.await {
+        Ok((url, missing)) => {
+            let options = StreamOptions { stdin, stdout, stderr, tty };
+            proxy_upgrade(&url, request, missing.map(|missing| (options, missing))).await
+        }
         Err(rejection) => rejection,
     }
+}
+
+/// The output that the runtime has omitted, to be awaited when it has ended the streams of a running container.
+async fn missing_output(shared: &Shared, id: &str) -> Option<BoxFuture<'static, Output>> {
+    let (tail, runtime) = (shared.context.tails.get(id)?, shared.context.runtime.clone());
+    let (pid, id) = (runtime.container_pid(id).await.ok()?, id.to_owned());
+    Some(Box::pin(async move {
+        // The client has detached, or the runtime has read all output.
+        if Path::new(&format!("/proc/{pid}")).exists() {
+            return Output::default();
+        }
+        let mut delays = PollDelays::default();
+        while runtime.container_status(&id).await.is_ok_and(|c| c.state == ContainerState::Running)
+        {
+            delays.next().await;
+        }
+        tail.unread().await
+    }))
 }
 
 pub async fn port_forward(
@@ -92,7 +133,7 @@ pub async fn port_forward(
         shared.context.runtime.port_forward_url(&ready.id, &ports).await.map_err(runtime_error)
     };
     match url.await {
-        Ok(url) => proxy_upgrade(&url, request).await,
+        Ok(url) => proxy_upgrade(&url, request, None).await,
         Err(rejection) => rejection,
     }
 }
@@ -118,10 +159,15 @@ pub async fn dial(
         let Ok(client) = client.await else { return };
         rkube_streaming::join(TokioIo::new(client), stream).await;
     });
+    switching_to(RAW_PROTOCOL)
+}
+
+/// The response that accepts an upgrade.
+pub(super) fn switching_to(protocol: &'static str) -> Response<Body> {
     let mut response = Response::new(full(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
-    headers.insert(UPGRADE, HeaderValue::from_static(RAW_PROTOCOL));
+    headers.insert(UPGRADE, HeaderValue::from_static(protocol));
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     response
 }
@@ -150,7 +196,7 @@ async fn connect_to_pod(
 }
 
 /// The requested streams, under the kubelet API's parameter names or the API server's.
-fn streams(query: &Query) -> (bool, bool, bool, bool) {
+pub(super) fn streams(query: &Query) -> (bool, bool, bool, bool) {
     let either = |one, other| query.flag(one) || query.flag(other);
     let tty = query.flag("tty");
     (tty, either("input", "stdin"), either("output", "stdout"), either("error", "stderr") && !tty)
@@ -182,17 +228,21 @@ pub(super) async fn running(
     })
 }
 
-fn runtime_error(error: rkube_cri::CriError) -> ErrorResponse {
+pub(super) fn runtime_error(error: rkube_cri::CriError) -> ErrorResponse {
     text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n"))
 }
 
-async fn proxy_upgrade(url: &str, mut request: Request<Incoming>) -> Response<Body> {
+async fn proxy_upgrade(
+    url: &str,
+    mut request: Request<Incoming>,
+    completion: Option<Completion>,
+) -> Response<Body> {
     if !request.headers().contains_key(UPGRADE) {
         return text(StatusCode::BAD_REQUEST, "Upgrade request required\n");
     }
     let client = hyper::upgrade::on(&mut request);
     match forward_request(url, &request).await {
-        Ok(response) => switch(response, client),
+        Ok(response) => switch(response, client, completion),
         Err(error) => text(
             StatusCode::BAD_GATEWAY,
             format!("failed to reach the container runtime's streaming server: {error:#}\n"),
@@ -216,7 +266,11 @@ async fn forward_request(url: &str, request: &Request<Incoming>) -> Result<Respo
 }
 
 /// Forwards the runtime's response and, if it has switched protocols, the bytes that follow.
-fn switch(mut upstream: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -> Response<Body> {
+fn switch(
+    mut upstream: Response<Incoming>,
+    client: hyper::upgrade::OnUpgrade,
+    completion: Option<Completion>,
+) -> Response<Body> {
     let status = upstream.status();
     let headers: HeaderMap = upstream.headers().clone();
     if status != StatusCode::SWITCHING_PROTOCOLS {
@@ -227,7 +281,16 @@ fn switch(mut upstream: Response<Incoming>, client: hyper::upgrade::OnUpgrade) -
     let runtime = hyper::upgrade::on(&mut upstream);
     tokio::spawn(async move {
         let (Ok(client), Ok(runtime)) = tokio::join!(client, runtime) else { return };
-        rkube_streaming::join(TokioIo::new(client), TokioIo::new(runtime)).await;
+        let (client, runtime) = (TokioIo::new(client), TokioIo::new(runtime));
+        let Some((options, missing)) = completion else {
+            return rkube_streaming::join(client, runtime).await;
+        };
+        let ((from, to), (reader, writer)) =
+            (tokio::io::split(runtime), tokio::io::duplex(RELAY_BYTES));
+        let completing = spdy::server::complete(BufReader::new(from), writer, options, missing);
+        // If either side fails, the client sees that the streams have not ended.
+        let _ =
+            tokio::join!(completing, rkube_streaming::join(client, tokio::io::join(reader, to)));
     });
     let mut response = Response::new(full(""));
     *response.status_mut() = status;

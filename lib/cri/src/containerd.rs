@@ -6,9 +6,9 @@ use crate::config::{
 };
 use crate::socket::channel;
 use crate::{
-    AttachOptions, Code, Container, CriError, Event, ExecOptions, ExecOutput, Features, FsUsage,
-    HandlerFeatures, Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats,
-    Version, View,
+    Amendments, AttachOptions, Code, Container, CriError, Event, ExecOptions, ExecOutput, Features,
+    FsUsage, HandlerFeatures, Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox,
+    Stats, Version, View,
 };
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
@@ -20,7 +20,9 @@ use rkube_proto::containerd::{
 };
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 
 /// The namespace in which containerd's CRI plugin keeps its containers.
@@ -44,6 +46,8 @@ pub struct Containerd {
     events: EventsClient<Channel>,
     tasks: TasksClient<Channel>,
     store: crate::Store,
+    /// The CRI plugin's directory for volatile state.
+    state_dir: Arc<OnceCell<Option<PathBuf>>>,
     pub(crate) snapshots: SnapshotsClient<Channel>,
 }
 
@@ -60,6 +64,7 @@ impl Containerd {
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             events: EventsClient::new(channel.clone()),
             tasks: TasksClient::new(channel.clone()),
+            state_dir: Arc::default(),
             store: crate::Store::over(channel.clone()),
             snapshots: SnapshotsClient::new(channel),
         }
@@ -67,15 +72,6 @@ impl Containerd {
 }
 
 impl Containerd {
-    /// Sends a signal to a container's init process. It is not an error if that has exited.
-    async fn signal(&self, id: &str, signal: u32) -> Result<()> {
-        let message =
-            tasks::KillRequest { container_id: id.to_owned(), signal, ..Default::default() };
-        let mut tasks = self.tasks.clone();
-        let sent = tasks.kill(in_namespace(message, QUERY_TIMEOUT)).await;
-        ignore_not_found(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
-    }
-
     /// Waits until a container's init process has exited, or until `limit`.
     async fn wait_for_exit(&self, id: &str, limit: Duration) {
         let message = tasks::WaitRequest { container_id: id.to_owned(), ..Default::default() };
@@ -187,15 +183,24 @@ fn netns(info: &Map) -> Option<PathBuf> {
     network["path"].as_str().map(PathBuf::from)
 }
 
-/// Adds `noexec` to the mounts at `paths` in an OCI runtime specification.
-fn with_noexec(spec: &[u8], paths: &[&str]) -> serde_json::Result<Vec<u8>> {
+/// Applies amendments to an OCI runtime specification.
+fn amended(spec: &[u8], amendments: &Amendments<'_>) -> serde_json::Result<Vec<u8>> {
     let mut spec: serde_json::Value = serde_json::from_slice(spec)?;
     for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
-        if paths.iter().any(|path| mount["destination"] == *path)
+        if amendments.noexec.iter().any(|path| mount["destination"] == *path)
             && let Some(options) = mount["options"].as_array_mut()
         {
             options.push("noexec".into());
         }
+    }
+    for (name, soft, hard) in &amendments.rlimits {
+        let (all, kind) =
+            (&mut spec["process"]["rlimits"], format!("RLIMIT_{}", name.to_uppercase()));
+        let others = all.as_array().into_iter().flatten().filter(|other| other["type"] != *kind);
+        *all = others
+            .cloned()
+            .chain([serde_json::json!({"type": kind, "soft": soft, "hard": hard})])
+            .collect();
     }
     serde_json::to_vec(&spec)
 }
@@ -377,9 +382,9 @@ impl Runtime for Containerd {
             .map(|response| response.container_id)
     }
 
-    async fn set_noexec(&self, id: &str, paths: &[&str]) -> Result<()> {
+    async fn amend_container(&self, id: &str, amendments: &Amendments<'_>) -> Result<()> {
         let mut record = self.store.container(id).await?;
-        record.spec.value = with_noexec(&record.spec.value, paths).map_err(|error| {
+        record.spec.value = amended(&record.spec.value, amendments).map_err(|error| {
             CriError::new("UpdateContainer", id, Code::Other, error.to_string())
         })?;
         self.store.update_container(record).await
@@ -398,6 +403,25 @@ impl Runtime for Containerd {
         };
         let name = "UpdateContainerResources";
         call!(self.runtime, update_container_resources, name, id, CHANGE_TIMEOUT, message).map(drop)
+    }
+
+    async fn signal(&self, id: &str, signal: u32) -> Result<()> {
+        let message =
+            tasks::KillRequest { container_id: id.to_owned(), signal, ..Default::default() };
+        let mut tasks = self.tasks.clone();
+        let sent = tasks.kill(in_namespace(message, QUERY_TIMEOUT)).await;
+        ignore_not_found(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
+    }
+
+    async fn output_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 2]> {
+        let state_dir = self.state_dir.get_or_try_init(async || {
+            let config = configuration(&self.runtime_info().await?);
+            Ok::<_, CriError>(config["stateDir"].as_str().map(PathBuf::from))
+        });
+        let io = state_dir.await?.iter().map(|dir| dir.join("containers").join(id).join("io"));
+        // The FIFOs are in the only subdirectory, whose name is random.
+        let dir = io.flat_map(std::fs::read_dir).flatten().flatten().next();
+        Ok(["stdout", "stderr"].map(|name| Some(dir.as_ref()?.path().join(format!("{id}-{name}")))))
     }
 
     async fn stop_container(

@@ -478,7 +478,15 @@ impl Runtime for FakeRuntime {
         Err(CriError::new("ContainerStatus", id, Code::Other, "a fake container has no process"))
     }
 
-    async fn set_noexec(&self, _id: &str, _paths: &[&str]) -> Result<()> {
+    async fn output_fifos(&self, _id: &str) -> Result<[Option<std::path::PathBuf>; 2]> {
+        Ok([None, None])
+    }
+
+    async fn signal(&self, _id: &str, _signal: u32) -> Result<()> {
+        self.enter("Kill", None).await
+    }
+
+    async fn amend_container(&self, _id: &str, _amendments: &crate::Amendments<'_>) -> Result<()> {
         self.enter("UpdateContainer", None).await
     }
 

@@ -70,12 +70,16 @@ pub trait Runtime: Send + Sync + 'static {
         config: &ContainerConfig,
         sandbox_config: &PodSandboxConfig,
     ) -> Result<String>;
-    /// Adds `noexec` to the mounts at these paths of a created container. The CRI has no field for mount options.
-    async fn set_noexec(&self, id: &str, paths: &[&str]) -> Result<()>;
+    /// Changes what the CRI has no field for in a created container.
+    async fn amend_container(&self, id: &str, amendments: &Amendments<'_>) -> Result<()>;
+    /// The FIFOs through which the runtime reads the stdout and the stderr of a created or running container.
+    async fn output_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 2]>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
     /// Updates the CPU and memory of a running container.
     async fn update_container(&self, id: &str, amounts: &LinuxContainerResources) -> Result<()>;
+    /// Sends a signal to a container's main process. It is not an error if that has exited.
+    async fn signal(&self, id: &str, signal: u32) -> Result<()>;
     /// Sends a signal, then SIGKILL after `grace_seconds`, and returns when the container has exited. The default
     /// signal is the image's stop signal, or SIGTERM.
     async fn stop_container(&self, id: &str, signal: Option<u32>, grace_seconds: i64)
@@ -88,7 +92,7 @@ pub trait Runtime: Send + Sync + 'static {
     async fn list_containers(&self) -> Result<Vec<Container>>;
     /// The ID of a running container's main process.
     async fn container_pid(&self, id: &str) -> Result<u32>;
-    /// The directory of a container's writable layer. Only an overlay has one.
+    /// The directory of a container's writable layer. The snapshotters `overlayfs` and `native` have one.
     async fn writable_layer(&self, id: &str) -> Result<PathBuf>;
     /// Reopens a container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;

@@ -147,6 +147,15 @@ pub struct Container {
     pub log_path: String,
 }
 
+/// Changes of a container's OCI runtime specification.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Amendments<'a> {
+    /// The paths of the mounts that get the option `noexec`.
+    pub noexec: Vec<&'a str>,
+    /// Resource limits: the name without `RLIMIT_`, the soft and the hard limit.
+    pub rlimits: Vec<(String, u64, u64)>,
+}
+
 /// An image on the node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Image {

@@ -9,6 +9,8 @@
 //! when the connection closes, or when the error stream and all output streams have closed. The error stream carries
 //! its status.
 
+pub mod server;
+
 use serde_json::Value;
 use std::collections::HashMap;
 use std::io;
@@ -252,21 +254,27 @@ async fn read_frames(
     let _ = status_sender.send(status);
 }
 
+/// Reads the header and the body of a frame.
+async fn read_raw(from: &mut (impl AsyncRead + Unpin)) -> io::Result<([u8; 8], Vec<u8>)> {
+    let mut head = [0u8; 8];
+    from.read_exact(&mut head).await?;
+    let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
+    if length > MAX_FRAME {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "frame too long"));
+    }
+    let mut body = vec![0; length];
+    from.read_exact(&mut body).await?;
+    Ok((head, body))
+}
+
 /// Reads one frame. Returns false when the peer ends the session.
 async fn read_frame(
     from: &mut (impl AsyncRead + Unpin),
     streams: &mut Streams,
     frames: &mpsc::Sender<Vec<u8>>,
 ) -> io::Result<bool> {
-    let mut head = [0u8; 8];
-    from.read_exact(&mut head).await?;
-    let [first, second, third, fourth, flags, a, b, c] = head;
-    let length = u32::from_be_bytes([0, a, b, c]) as usize;
-    if length > MAX_FRAME {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "frame too long"));
-    }
-    let mut body = vec![0; length];
-    from.read_exact(&mut body).await?;
+    let (head, body) = read_raw(from).await?;
+    let [first, second, third, fourth, flags, ..] = head;
     let number = |at: usize| -> u32 {
         body.get(at..at + 4).map_or(0, |n| u32::from_be_bytes([n[0] & 0x7f, n[1], n[2], n[3]]))
     };

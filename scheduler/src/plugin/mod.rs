@@ -18,6 +18,7 @@ pub mod node_volume_limits;
 pub mod pod_topology_spread;
 pub mod taint_toleration;
 pub mod volume_binding;
+pub mod volume_group;
 pub mod volume_restrictions;
 pub mod volume_zone;
 
@@ -214,6 +215,7 @@ plugins! {
     controller_spread::ControllerSpread = "PodTopologySpread",
     pod_topology_spread::PodTopologySpread = "PodTopologySpread",
     inter_pod_affinity::InterPodAffinity = "InterPodAffinity",
+    volume_group::VolumeGroup = "VolumeBinding",
     volume_restrictions::VolumeRestrictions = "VolumeRestrictions",
     node_volume_limits::NodeVolumeLimits = "NodeVolumeLimits",
     volume_zone::VolumeZone = "VolumeZone",

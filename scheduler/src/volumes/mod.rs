@@ -18,8 +18,9 @@ use rkube_api::claims::{
     LOCAL_PROVISIONER, SELECTED_NODE, annotation, class_of_claim, find_class, is_enough, refers_to,
     requested, volume_name,
 };
+use rkube_api::docker::VOLUME_GROUP;
 use rkube_runtime::ObjectKey;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// All storage state that the scheduler tracks.
@@ -245,6 +246,24 @@ impl Volumes {
         let promised = self.promised.get(key).filter(|promise| promise.volume.is_none());
         let selected = || self.claims.get(key).map(|c| annotation(&c.metadata, SELECTED_NODE));
         promised.map(|promise| &*promise.node).or_else(selected).filter(|node| !node.is_empty())
+    }
+
+    /// The node with most volumes of an unbound claim's [`VOLUME_GROUP`].
+    pub(crate) fn node_of_group(&self, key: &ObjectKey) -> Option<&str> {
+        fn group(claim: &PersistentVolumeClaim) -> Option<&String> {
+            claim.metadata.labels.as_ref()?.get(VOLUME_GROUP)
+        }
+        let own = group(self.claims.get(key).filter(|claim| volume_name(claim).is_empty())?)?;
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for (other, claim) in &self.claims {
+            if other.namespace == key.namespace
+                && group(claim) == Some(own)
+                && let Some(node) = self.node_of(other)
+            {
+                *counts.entry(node).or_default() += 1;
+            }
+        }
+        counts.into_iter().max_by_key(|(_, count)| *count).map(|(node, _)| node)
     }
 
     /// The volume that is already pre-bound or promised to the claim.

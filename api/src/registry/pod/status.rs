@@ -53,12 +53,15 @@ pub(super) fn check(errors: &mut ErrorList, new: &Value, old: &Value) {
     restarts(errors, status, old);
 }
 
-/// A container that has terminated may run again only if a restart policy allows it.
+/// A container that has terminated may run again only if a restart policy allows it, or if it is a kept one.
 fn restarts(errors: &mut ErrorList, status: &Value, old: &Value) {
     let spec = &old["spec"];
     let containers = || items(spec, "containers").chain(items(spec, "initContainers"));
     let mut rules = containers().flat_map(|(_, c)| items(c, "restartPolicyRules"));
-    if rules.any(|(_, rule)| rule["action"] == "RestartAllContainers") {
+    let mut annotations = old["metadata"]["annotations"].as_object().into_iter().flatten();
+    let is_kept = annotations.any(|(key, _)| key.starts_with(crate::kept::PREFIX));
+    let is_kept = is_kept && !crate::object::is_finished(old);
+    if is_kept || rules.any(|(_, rule)| rule["action"] == "RestartAllContainers") {
         return;
     }
     for (index, before) in items(&old["status"], "containerStatuses") {

@@ -54,7 +54,7 @@ type Check = fn(&Value, &[&Value], Minor) -> Option<Violation>;
 
 /// The baseline checks, each with the first version that has it and the first version in which a restricted check
 /// replaces it.
-const BASELINE: [(Minor, Minor, Check); 13] = [
+const BASELINE: [(Minor, Minor, Check); 14] = [
     (0, LATEST, app_armor),
     (0, 22, |_, all, _| {
         capabilities(all, &DEFAULT_CAPABILITIES).map(|how| ("non-default capabilities", how))
@@ -73,6 +73,7 @@ const BASELINE: [(Minor, Minor, Check); 13] = [
     (0, LATEST, sysctls),
     (0, LATEST, host_process),
     (0, LATEST, devices),
+    (0, LATEST, ulimits),
 ];
 /// The restricted checks, each with the first version that has it.
 const RESTRICTED: [(Minor, Check); 8] = [
@@ -518,6 +519,18 @@ fn devices(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> {
     Some(("host devices", how))
 }
 
+/// These limits guard the node's scheduler and memory.
+fn ulimits(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> {
+    const GUARDS: [&str; 5] = ["memlock", "msgqueue", "nice", "rtprio", "sigpending"];
+    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS].as_str()?;
+    // The check of devices reports a malformed annotation.
+    serde_json::from_str::<BTreeMap<String, ContainerOptions>>(text).ok()?;
+    let how = options_where(pod, &format!("the ulimits {}", GUARDS.join(", ")), |options| {
+        GUARDS.iter().any(|name| options.ulimits.contains_key(*name))
+    })?;
+    Some(("ulimits", how))
+}
+
 /// Any other name of user 0 is rejected by the agent, because this level requires `runAsNonRoot`.
 fn root_user(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> {
     let how = options_where(pod, "the user root", |options| {
@@ -591,6 +604,9 @@ mod tests {
         assert_eq!(reasons(Level::Baseline, json!({"devices": [device]})), ["host devices"]);
         assert_eq!(reasons(Level::Baseline, json!({"devices": 1})), ["host devices"]);
         assert!(reasons(Level::Privileged, json!({"devices": [device]})).is_empty());
+        let limited = |name: &str| json!({"ulimits": {name: {"soft": -1, "hard": -1}}});
+        assert_eq!(reasons(Level::Baseline, limited("rtprio")), ["ulimits"]);
+        assert!(reasons(Level::Restricted, limited("nofile")).is_empty());
         assert!(reasons(Level::Baseline, json!({"user": "root"})).is_empty());
         assert!(reasons(Level::Restricted, json!({"user": "app:0"})).is_empty());
         for user in ["root", "0", "00:staff"] {

@@ -87,6 +87,15 @@ pub struct Service {
     pub mem_limit: Option<Number<i64>>,
     pub mem_reservation: Option<Number<i64>>,
     pub gpus: Vec<DeviceRequest>,
+    pub ulimits: BTreeMap<String, Ulimit>,
+}
+
+/// An entry of `ulimits`.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(untagged)]
+pub enum Ulimit {
+    Both(Number<i64>),
+    Each { soft: Number<i64>, hard: Number<i64> },
 }
 
 /// The network namespace of a service.
@@ -125,6 +134,11 @@ impl Service {
         self.network_mode() == NetworkMode::Host
             || self.ports.iter().any(has_address)
             || !self.devices.is_empty()
+    }
+
+    /// Whether the service should run on every node.
+    pub fn is_global(&self) -> bool {
+        self.deploy.mode.as_deref() == Some("global")
     }
 
     /// The number of containers that the file requests.
@@ -193,6 +207,18 @@ pub struct Deploy {
     pub labels: BTreeMap<String, String>,
     pub resources: Resources,
     pub restart_policy: Option<RestartPolicy>,
+    pub placement: Placement,
+}
+
+/// `deploy.placement`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Placement {
+    /// Each entry is `ATTRIBUTE==VALUE` or `ATTRIBUTE!=VALUE`.
+    pub constraints: Vec<String>,
+    /// Each entry has the key `spread`.
+    pub preferences: Vec<BTreeMap<String, String>>,
+    pub max_replicas_per_node: Option<Number<i64>>,
 }
 
 /// `deploy.resources`.

@@ -275,3 +275,21 @@ fn one_off_pod_joins_the_networks_but_not_the_service() {
     assert_eq!(plan.owned[1]["spec"]["selector"], json!({labels::RUN: "web-run-x1"}));
     assert_eq!(plan.ports[0].published, 80);
 }
+
+#[test]
+fn placement_becomes_affinity_and_a_global_service_a_daemon_set() {
+    let placement = "{constraints: ['node.labels.disk != hdd'], max_replicas_per_node: 1}";
+    let plan = planned(&web(&format!("deploy: {{mode: global, placement: {placement}}}")));
+    assert_eq!(workload(&plan, "web")["kind"], "DaemonSet");
+    let affinity = &template(&plan, "web")["spec"]["affinity"];
+    let terms = &affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
+    assert_eq!(
+        terms[0]["matchExpressions"],
+        json!([{"key": "disk", "operator": "NotIn", "values": ["hdd"]}])
+    );
+    assert!(affinity["podAntiAffinity"].is_object());
+
+    let constrained = |text| web(&format!("deploy: {{placement: {{constraints: ['{text}']}}}}"));
+    assert!(warnings(&constrained("node.role == manager"))[0].contains("nodes have no node.role"));
+    assert!(rejections(&constrained("node.hostname"))[0].contains("ATTRIBUTE == VALUE"));
+}

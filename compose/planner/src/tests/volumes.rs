@@ -58,8 +58,15 @@ fn volumes_are_claims_that_the_image_fills() {
 #[test]
 fn replicas_do_not_share_anonymous_volumes() {
     let plan = planned(&web("volumes: [/a, /b], scale: 2"));
-    let (a, b) = (mount(&plan, "web", "/a").1, mount(&plan, "web", "/b").1);
-    assert!(a["ephemeral"].is_object() && a["name"] != b["name"]);
+    let volumes = |object: &Value| object["spec"]["template"]["spec"]["volumes"].clone();
+    let jobs = plan.all_objects().into_iter().filter(|object| object["kind"] == "Job");
+    let [second, first] = &Vec::from_iter(jobs)[..] else { panic!("{plan:?}") };
+    let claims = [volumes(first), volumes(second)];
+    let claims = claims.iter().flat_map(|all| [&all[0], &all[1]]);
+    let names = claims.map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str().unwrap());
+    assert_eq!(std::collections::BTreeSet::from_iter(names).len(), 4);
+    // Scaling replaces neither the first replica nor its claims.
+    assert_eq!(first["spec"], workload(&planned(&web("volumes: [/a, /b]")), "web")["spec"]);
 }
 
 #[test]

@@ -5,10 +5,13 @@ use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::usage::{self, Amount, Series};
 use crate::watch::Objects;
+use rkube_api::kept::{self, Control, Rest};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{condition, is_final_phase, name, text};
+use rkube_compose_planner::labels;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 /// The reasons for which a container waits although nothing is wrong.
@@ -23,7 +26,7 @@ pub struct Inventory {
     pub nodes: Loaded<Objects<Node>>,
     /// In the chosen namespace, like the workloads.
     pub pods: Loaded<Objects<Pod>>,
-    workloads: [Loaded<Objects<Workload>>; 3],
+    workloads: [Loaded<Objects<Workload>>; 4],
     /// The revisions of further objects whose change can start or end a fault.
     revisions: [Loaded<Objects<String>>; 3],
     pub usage: Loaded<Series>,
@@ -32,13 +35,14 @@ pub struct Inventory {
 impl Inventory {
     pub fn watch(page: &Page) -> Self {
         let path = |kind: Kind| kind.collection(page.route.param("ns"));
-        let workloads = [kinds::DEPLOYMENT, kinds::STATEFUL_SET, kinds::DAEMON_SET];
+        let services = crate::app::selecting(kinds::JOB, page.route.param("ns"), labels::SERVICE);
+        let workloads =
+            [path(kinds::DEPLOYMENT), path(kinds::STATEFUL_SET), path(kinds::DAEMON_SET), services];
         let revision = |object: Versioned| Some(object.metadata.resource_version);
         Inventory {
             nodes: page.watch(&path(kinds::NODE), |node: Value| Some(Node::new(&node))),
             pods: page.watch(&path(kinds::POD), |pod: PodFields| Some(Pod::new(pod))),
-            workloads: workloads
-                .map(|kind| page.watch(&path(kind), |w: WorkloadFields| Some(Workload::new(w)))),
+            workloads: workloads.map(|path| page.watch(&path, Workload::new)),
             revisions: [kinds::SERVICE, kinds::INGRESS, kinds::CLAIM]
                 .map(|kind| page.watch(&path(kind), revision)),
             usage: usage::nodes(page),
@@ -56,7 +60,7 @@ impl Inventory {
             || self.revisions.iter().any(loads)
     }
 
-    /// The Deployments, StatefulSets and DaemonSets.
+    /// The Deployments, StatefulSets, DaemonSets and Compose services, except those that are stopped or have completed.
     pub fn workloads(&self) -> Result<Vec<&Workload>, Missing> {
         let mut all = Vec::new();
         for loaded in &self.workloads {
@@ -156,13 +160,29 @@ pub struct Workload {
 }
 
 impl Workload {
-    fn new(WorkloadFields { metadata, spec, status }: WorkloadFields) -> Self {
-        let desired = spec.replicas + status.desired_number_scheduled;
-        Workload {
-            desired,
-            ready: status.ready_replicas + status.number_ready,
-            generation: metadata.generation,
+    fn new(WorkloadFields { metadata, spec, status }: WorkloadFields) -> Option<Self> {
+        let controls = metadata.annotations.iter().filter(|(key, _)| key.starts_with(kept::PREFIX));
+        let stopped =
+            controls.map(|(_, text)| Control::parse(text)?.stopped.then_some(Rest::Stopped));
+        let is_idle = |c: &Condition| match c.r#type.as_str() {
+            kept::JOB_EXITED => c.is_idle(),
+            kind => kind == "Complete" && c.status == "True",
+        };
+        if Rest::of_all(stopped).is_some() || status.conditions.iter().any(is_idle) {
+            return None;
         }
+        Some(Workload {
+            desired: spec.replicas + spec.completions + status.desired_number_scheduled,
+            ready: status.ready_replicas + status.number_ready + status.ready,
+            generation: metadata.generation,
+        })
+    }
+}
+
+impl Condition {
+    /// Whether a condition of kept containers says that they are at rest without a failure.
+    fn is_idle(&self) -> bool {
+        Rest::parse(&self.reason).is_some_and(|rest| rest != Rest::Failed)
     }
 }
 
@@ -182,13 +202,19 @@ fields! {
         name: String,
         generate_name: String,
         resource_version: String,
-        generation: i64,
         labels: Value,
         deletion_timestamp: Option<String>,
     }
-    WorkloadFields { metadata: Metadata, spec: WorkloadSpec, status: WorkloadStatus }
-    WorkloadSpec { replicas: i64 }
-    WorkloadStatus { ready_replicas: i64, desired_number_scheduled: i64, number_ready: i64 }
+    WorkloadFields { metadata: WorkloadMetadata, spec: WorkloadSpec, status: WorkloadStatus }
+    WorkloadMetadata { generation: i64, annotations: BTreeMap<String, String> }
+    WorkloadSpec { replicas: i64, completions: i64 }
+    WorkloadStatus {
+        ready_replicas: i64,
+        desired_number_scheduled: i64,
+        number_ready: i64,
+        ready: i64,
+        conditions: Vec<Condition>,
+    }
     PodFields { metadata: Metadata, spec: PodSpec, status: PodStatus }
     PodSpec {
         node_name: String,
@@ -226,7 +252,12 @@ impl Metadata {
 
 impl PodFields {
     fn is_finished(&self) -> bool {
-        is_final_phase(&self.status.phase)
+        is_final_phase(&self.status.phase) || self.rest().is_some()
+    }
+
+    fn rest(&self) -> Option<Rest> {
+        let own = self.status.conditions.iter().filter(|c| c.r#type.starts_with(kept::PREFIX));
+        Rest::of_all(own.map(|condition| Rest::parse(&condition.reason)))
     }
 
     fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {
@@ -247,6 +278,8 @@ impl PodFields {
             ("Failed", _) if !status.reason.is_empty() => (Tone::Error, &status.reason),
             ("Failed", failure) => (Tone::Error, failure.unwrap_or("Failed")),
             _ if self.metadata.deletion_timestamp.is_some() => (Tone::Neutral, "Terminating"),
+            _ if self.rest() == Some(Rest::Stopped) => (Tone::Neutral, "Stopped"),
+            _ if self.rest() == Some(Rest::Completed) => (Tone::Neutral, "Completed"),
             _ if condition("Ready").is_some_and(|c| c.status == "True") => (Tone::Ok, "Running"),
             (_, Some(failure)) => (Tone::Error, failure),
             _ if condition("PodScheduled").is_some_and(|c| c.reason == "Unschedulable") => {

@@ -50,7 +50,7 @@ fn problems(page: &Page, report: &Loaded<Report>) -> Markup {
     };
     ui::panel_with("Problems", examined, || {
         let report = report.clone()?;
-        // A Job is in progress for as long as it runs, which for a Compose service is indefinitely.
+        // A Job is in progress for as long as it runs, which is no change of the cluster.
         let is_job = |subject: &&Subject| matches!(subject.object.kind.as_str(), "Job" | "CronJob");
         let changing = Vec::from_iter(report.objects.iter().filter(|subject| !is_job(subject)));
         Ok(html! {

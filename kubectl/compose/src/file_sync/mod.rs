@@ -4,9 +4,11 @@
 
 pub mod scan;
 
+use crate::project::Running;
 use bytes::Bytes;
 use http::{Method, Request};
 use rkube_api::file_sync::{Batch, Change, Kind, Outcome, Part};
+use rkube_api::object::{name, namespace, text};
 use rkube_kubectl_core::client::{Http, escape};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, Status};
@@ -35,6 +37,17 @@ impl Route {
         Self { node: node.to_owned(), path }
     }
 
+    /// A route for the processes of a container.
+    pub fn processes(target: &Running, action: &[&str]) -> Self {
+        let (pod, container) = (&target.pod, target.service.container.as_str());
+        let segments = [&["processes", namespace(pod), name(pod), container], action].concat();
+        Self::new(text(&pod["spec"]["nodeName"]), &segments)
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
     pub fn with_query(self, name: &str, value: &str) -> Self {
         Self {
             path: self.path + &rkube_kubectl_core::client::query(&[(name, value.to_owned())]),
@@ -57,7 +70,9 @@ impl Route {
         let mut status = Status::parse(head.status.as_u16(), &body);
         if !status.is_status_object {
             status.message = match String::from_utf8_lossy(&body).trim() {
-                "404 page not found" => format!("node {node} cannot receive files; upgrade it"),
+                "404 page not found" => {
+                    format!("node {node} does not support this request; upgrade rkube there")
+                }
                 text => format!("node {node}: {text}"),
             };
         }

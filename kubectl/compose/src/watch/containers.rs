@@ -2,12 +2,13 @@
 
 use crate::binds::wait_for;
 use crate::file_sync::{self, Route, Transfer};
+use crate::state::container_status as status;
 use http::Method;
-use rkube_api::object::{is_finished, list, name, text};
+use rkube_api::object::{is_finished, name, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::stream::{self, Streams};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::time::Duration;
 
 /// How long a container may take to start, after the previous one has stopped.
@@ -26,39 +27,35 @@ pub struct Containers<'a> {
 #[derive(Debug, PartialEq)]
 pub enum Pods {
     Running(Vec<Value>),
-    /// The container has exited in these pods, so it cannot receive files.
-    Exited(Vec<Value>),
+    /// The container has exited in a pod, so it cannot receive files.
+    Exited,
     Absent,
 }
 
 /// Classifies the pods of a service; `None` while a container is starting.
 fn classify(pods: &[Value], container: &str) -> Option<Pods> {
-    let (mut running, mut exited, mut finished) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut running, mut has_exited, mut has_finished) = (Vec::new(), false, false);
     for pod in pods.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()) {
         let state = &status(pod, container)["state"];
+        let waiting = text(&state["waiting"]["reason"]);
         if is_finished(pod) {
-            finished.push(pod.clone());
+            has_finished = true;
         } else if state["running"].is_object() {
             running.push(pod.clone());
         } else if state["terminated"].is_object()
-            || state["waiting"]["reason"] == "CrashLoopBackOff"
+            || matches!(waiting, "CrashLoopBackOff" | "Stopped")
         {
-            exited.push(pod.clone());
+            has_exited = true;
         } else {
             return None;
         }
     }
     // A Job keeps the pods of its earlier attempts.
-    Some(match (exited.is_empty(), running.is_empty(), finished.is_empty()) {
-        (true, false, _) => Pods::Running(running),
-        (true, true, true) => Pods::Absent,
-        _ => Pods::Exited(exited),
+    Some(match (has_exited, running.is_empty(), has_finished) {
+        (false, false, _) => Pods::Running(running),
+        (false, true, false) => Pods::Absent,
+        _ => Pods::Exited,
     })
-}
-
-fn status<'a>(pod: &'a Value, container: &str) -> &'a Value {
-    let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
-    statuses.find(|status| status["name"] == container).unwrap_or(&Value::Null)
 }
 
 impl Containers<'_> {
@@ -85,14 +82,6 @@ impl Containers<'_> {
             classify(pods, self.name).filter(|pods| !are_expected || *pods != Pods::Absent)
         };
         self.wait(ctx, START_TIMEOUT, decide).await
-    }
-
-    pub async fn delete(&self, ctx: &Context, pod: &Value) -> Result<()> {
-        let path = format!("{}/{}", self.collection(), name(pod));
-        match ctx.http().await?.delete(&path, &json!({})).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
     }
 
     fn route(&self, pod: &Value, prefix: &[&str]) -> Route {
@@ -130,6 +119,7 @@ impl Containers<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn service_is_running_unless_a_container_is_starting_or_has_exited() {
@@ -142,7 +132,7 @@ mod tests {
         assert_eq!(classify(&[]), Some(Pods::Absent));
         assert_eq!(classify(&[&running, &pod("Pending", Value::Null)]), None);
         assert_eq!(classify(&[&failed, &running]), Some(Pods::Running(vec![running.clone()])));
-        assert_eq!(classify(&[&running, &crashing]), Some(Pods::Exited(vec![crashing.clone()])));
-        assert_eq!(classify(&[&failed]), Some(Pods::Exited(Vec::new())));
+        assert_eq!(classify(&[&running, &crashing]), Some(Pods::Exited));
+        assert_eq!(classify(&[&failed]), Some(Pods::Exited));
     }
 }

@@ -120,7 +120,8 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         | (["config", "rename-context" | "delete-context"], []) => Some(Entries("contexts")),
         (["config", "set-cluster" | "delete-cluster"], []) => Some(Entries("clusters")),
         (["config", "set-credentials" | "delete-user"], []) => Some(Entries("users")),
-        (["compose", "ls"], _) | (["compose", "exec" | "run" | "port"], [_, ..]) => None,
+        (["compose", "ls" | "cp" | "scale" | "version" | "volume"], _)
+        | (["compose", "exec" | "run" | "port"], [_, ..]) => None,
         (["compose", _], _) => Some(Services),
         (["completion"], []) => Some(Words(&["bash", "fish", "zsh"])),
         // Without a known command, the words are a plugin's arguments.

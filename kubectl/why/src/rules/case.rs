@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::finding::Log;
 use crate::remedy::Workload;
 use jiff::SignedDuration;
+use rkube_api::kept::Control;
 use rkube_api::object::{is_sidecar, list, name, namespace, number, text};
 use serde_json::Value;
 use std::fmt;
@@ -43,6 +44,8 @@ pub struct Container<'a> {
     pub status: &'a Value,
     /// Whether the container must finish before the others start. A sidecar does not.
     pub is_init: bool,
+    /// The number of the last run that a user has requested. Earlier runs of a kept container say nothing about it.
+    first_run: i64,
 }
 
 impl<'a> Container<'a> {
@@ -55,7 +58,8 @@ impl<'a> Container<'a> {
                 let status =
                     list(&pod["status"][statuses]).iter().find(|s| s["name"] == spec["name"]);
                 let is_init = specs == "initContainers" && !is_sidecar(spec);
-                Container { spec, status: status.unwrap_or(&Value::Null), is_init }
+                let first_run = Control::of(pod, text(&spec["name"])).map_or(0, |c| c.from.into());
+                Container { spec, status: status.unwrap_or(&Value::Null), is_init, first_run }
             })
         })
     }
@@ -80,13 +84,20 @@ impl<'a> Container<'a> {
     /// The current or else the previous termination, or null.
     pub fn last_exit(self) -> &'a Value {
         match self.state("terminated") {
+            Value::Null
+                if self.first_run > 0
+                    && self.restarts() == 0
+                    && self.waiting_reason() != "CrashLoopBackOff" =>
+            {
+                &Value::Null
+            }
             Value::Null => &self.status["lastState"]["terminated"],
             exit => exit,
         }
     }
 
     pub fn restarts(self) -> i64 {
-        number(&self.status["restartCount"])
+        (number(&self.status["restartCount"]) - self.first_run).max(0)
     }
 
     pub fn limit(self, resource: &str) -> &'a Value {

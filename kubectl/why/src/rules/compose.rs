@@ -1,34 +1,45 @@
-//! Services of a Compose project that `rkubectl compose stop` has stopped. Their workloads are paused or suspended, their
-//! pods have exceeded a deadline, and their Services have no endpoints, none of which is a fault.
+//! Services of a Compose project that are stopped or have completed. Their pods are not ready and their Services have no
+//! endpoints, neither of which is a fault.
 
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::remedy::Remedy;
+use rkube_api::kept::Rest;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, namespace};
 use serde_json::Value;
 
-/// The label with the name of a service's workload.
+/// The label with the name of a service's first workload.
 const COMPOSE_SERVICE: &str = "compose.rkube.dev/service";
+const WORKLOADS: [Kind; 3] = [kinds::DEPLOYMENT, kinds::JOB, kinds::DAEMON_SET];
 
-/// The diagnosis of a workload, pod or Service that belongs to a stopped service.
-pub fn stopped<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
-    let service = object["metadata"]["labels"][COMPOSE_SERVICE].as_str()?;
-    let within = namespace(object);
+/// The name of the service to which a workload, a pod or a Service belongs.
+pub fn service(object: &Value) -> Option<&str> {
+    object["metadata"]["labels"][COMPOSE_SERVICE].as_str()
+}
+
+/// The diagnosis of a workload, pod or Service that belongs to an idle service.
+pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
+    let (service, within) = (service(object)?, namespace(object));
     let workload = match Kind::of(object)? {
         _ if is_terminating(object) => return None,
-        kinds::DEPLOYMENT | kinds::JOB => object,
-        kinds::POD | kinds::SERVICE => [kinds::DEPLOYMENT, kinds::JOB]
+        kind if WORKLOADS.contains(&kind) => object,
+        kinds::POD | kinds::SERVICE => WORKLOADS
             .into_iter()
             .find_map(|kind| cluster.quietly(|| cluster.get(kind, within, service)).found())?,
         _ => return None,
     };
-    if workload["spec"]["paused"] != true && workload["spec"]["suspend"] != true {
-        return None;
+    // Release 85ef82b7 paused or suspended the workload.
+    let is_held = workload["spec"]["paused"] == true || workload["spec"]["suspend"] == true;
+    match Rest::of_workload(workload).or(is_held.then_some(Rest::Stopped))? {
+        Rest::Failed => None,
+        Rest::Completed => Some(Diagnosis::new("completed")),
+        Rest::Stopped => {
+            let start = Remedy::new("start it, in the project's directory");
+            let finding =
+                Finding::info("ComposeServiceStopped", workload, "the Compose service is stopped")
+                    .remedy(start.run(within, "compose start", &[]));
+            Some(Diagnosis { findings: vec![finding], ..Diagnosis::new("stopped") })
+        }
     }
-    let start =
-        Remedy::new("start it, in the project's directory").run(within, "compose start", &[]);
-    let finding =
-        Finding::info("ComposeServiceStopped", workload, "the Compose service is stopped");
-    Some(Diagnosis { findings: vec![finding.remedy(start)], ..Diagnosis::new("stopped") })
 }

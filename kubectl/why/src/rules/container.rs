@@ -8,6 +8,7 @@ use crate::nearest::nearest;
 use crate::object::{counted, data_keys, duration_text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
+use rkube_api::kept::Rest;
 use rkube_api::object::{condition, is_finished, list, name, text};
 use serde_json::{Value, json};
 
@@ -52,6 +53,9 @@ fn diagnose<'a>(
     let policy = [&container.spec["restartPolicy"], &case.pod["spec"]["restartPolicy"]];
     let policy = policy.into_iter().find_map(Value::as_str).unwrap_or("Always");
     let may_finish = container.is_init || policy != "Always";
+    if Rest::of_container(case.pod, container.name()) == Some(Rest::Stopped) {
+        return None;
+    }
     // A sidecar is stopped when its pod finishes.
     if container.has_succeeded() && may_finish || is_finished(case.pod) && !may_finish {
         return None;

@@ -68,6 +68,16 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         return None;
     } else if matches!(text(&exit["reason"]), "StartError" | "ContainerCannotRun") {
         return container::start_failure(case, container, text(&exit["message"]));
+    } else if exit["reason"] == "Unknown" && exit["exitCode"] == 255 {
+        // That is how containerd records a container that it no longer finds when it starts.
+        let node = text(&case.pod["spec"]["nodeName"]);
+        let cause = format!("{container} ended when node {node} was shut down or restarted");
+        let again = Remedy::new("start it again");
+        let again = match case.workload.is_compose() {
+            true => again.run(case.namespace(), "compose up -d", &[]),
+            false => case.workload.restart(again),
+        };
+        Finding::error("EndedByShutdown", &case.workload, cause).remedy(again)
     } else if let Some(is_startup) = probe::likely_killer(container) {
         probe::killed(case, container, is_startup)
     } else {
@@ -165,16 +175,19 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let finding = known.unwrap_or_else(|| {
         let logs =
             if container.is_running() { "logs {} -c {} --previous" } else { "logs {} -c {}" };
-        let read = Remedy::new(
-            "correct the error that the application reports; read its whole log",
-        )
-        .run(case.namespace(), logs, &[name(case.pod), container.name()]);
+                let read = Remedy::new("correct the error that the application reports; read its whole log");
+        let read = match workload.compose_service(Some(container.name())) {
+            Some(service) => read.run(case.namespace(), "compose logs {}", &[&service]),
+            None => read.run(case.namespace(), logs, &[name(case.pod), container.name()]),
+        };
         let code_text = format!("exit code {code}{}", meaning(code));
         if code == 0 {
             let cause =
                 format!("{container} exits with code 0, and restartPolicy Always restarts it");
-            let action =
-                "keep the command running in the foreground, or use a Job for a task that ends";
+            let action = match workload.is_compose() {
+true => "keep the command running in the foreground, or remove `restart` for a task that ends",
+false => "keep the command running in the foreground, or use a Job for a task that ends",
+};
             Finding::error("ContainerExits", workload, cause).remedy(workload.edit(action))
         } else if is_serving(case, container) {
             let cause = format!("{container} is ready now, but keeps terminating with {code_text}");

@@ -1,6 +1,6 @@
 //! Explains Jobs and CronJobs.
 
-use super::{creation, logs, pod, replicas};
+use super::{compose, creation, logs, pod, replicas};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Log};
 use crate::object::{condition_text, counted, duration_text, event_text, last_seen, shown, time};
@@ -19,12 +19,18 @@ const SCHEDULE_TOLERANCE: SignedDuration = SignedDuration::from_mins(1);
 pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
     let count = |field: &str| number(&job["status"][field]);
     let completions = job["spec"]["completions"].as_i64().unwrap_or(1);
-    let mut diagnosis = Diagnosis::new(format!(
-        "{} of {completions} completed, {} active, {} failed",
-        count("succeeded"),
-        count("active"),
-        count("failed")
-    ));
+    // A Compose service need not end.
+    let is_service = compose::service(job).is_some();
+    let mut diagnosis = Diagnosis::new(match is_service {
+        true if is_complete(job) => "completed".into(),
+        true => format!("{} of {completions} replicas ready", count("ready")),
+        false => format!(
+            "{} of {completions} completed, {} active, {} failed",
+            count("succeeded"),
+            count("active"),
+            count("failed")
+        ),
+    });
     if is_complete(job) && cluster.is_survey() {
         let stuck =
             replicas::owned(cluster, job).into_iter().flatten().filter(|pod| is_terminating(pod));
@@ -65,7 +71,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
     let found = pod::diagnose_all(cluster, &active);
     diagnosis.details.extend(found.details.iter().take(3).cloned());
     diagnosis.absorb(found);
-    diagnosis.in_progress = true;
+    diagnosis.in_progress |= !is_service || active.is_empty();
     if active.is_empty() {
         diagnosis.absorb(creation::diagnose(cluster, job));
     }

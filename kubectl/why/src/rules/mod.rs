@@ -77,8 +77,8 @@ pub const PRELOADED: &[Kind] = &[kinds::EVENT, kinds::ENDPOINT_SLICE];
 
 /// Examines an object of any kind.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
-    if let Some(stopped) = compose::stopped(cluster, object) {
-        return stopped;
+    if let Some(idle) = compose::idle(cluster, object) {
+        return idle;
     }
     let mut diagnosis = match Kind::of(object) {
         Some(kinds::POD) => {

@@ -9,6 +9,7 @@ use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::kept::Rest;
 use rkube_api::object::{condition, is_ready, is_terminating, list, name, namespace, number, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -65,7 +66,8 @@ pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis 
 /// Examines one pod.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::new(summary(pod));
-    if pod["status"]["phase"] == "Succeeded" && !is_terminating(pod) {
+    let is_idle = Rest::of_pod(pod).is_some_and(|rest| rest != Rest::Failed);
+    if (is_idle || pod["status"]["phase"] == "Succeeded") && !is_terminating(pod) {
         return diagnosis;
     }
     let case =
@@ -97,10 +99,12 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
 }
 
 fn summary(pod: &Value) -> String {
+    let rest = Rest::of_pod(pod).map_or("", Rest::as_str);
     let state = match (pod["metadata"]["deletionTimestamp"].as_str(), text(&pod["status"]["phase"]))
     {
         (Some(_), _) => "Terminating".into(),
         (_, phase @ ("Succeeded" | "Failed")) => phase.into(),
+        _ if !rest.is_empty() => rest.into(),
         (_, phase) if is_ready(pod) => format!("{phase}, ready"),
         (_, phase) => format!("{phase}, not ready"),
     };

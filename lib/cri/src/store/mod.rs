@@ -7,12 +7,14 @@ mod containers;
 mod content;
 mod images;
 mod leases;
+mod processes;
 mod snapshots;
 
 pub use containers::ContainerRecord;
 pub use content::Blob;
 pub use images::{ImageRecord, PlatformImage};
 pub use leases::{Lease, Resource};
+pub use processes::{Process, ProcessOptions};
 
 use crate::containerd::in_namespace;
 use crate::{Code, CriError, Result};

@@ -194,7 +194,16 @@ impl<'a> Pending<'a, '_> {
                     ),
                     None => "correct the claim that the message names".into(),
                 };
+                let places = claims_of(self.pod).into_iter().filter_map(|name| {
+                    let claim =
+                        self.cluster.get(kinds::CLAIM, namespace(self.pod), &name).found()?;
+                    let node =
+                        claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"]
+                            .as_str()?;
+                    Some(format!("claim {name} is on node {node}"))
+                });
                 Finding::error("VolumeUnavailable", workload, self.cause(message))
+                    .all_evidence(places)
                     .remedy(workload.edit(action))
             }
             Obstacle::Devices { .. } | Obstacle::Other { .. } | Obstacle::Unknown => {

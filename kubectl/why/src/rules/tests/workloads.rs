@@ -65,6 +65,50 @@ fn stopped_compose_service_is_not_a_fault() {
 }
 
 #[test]
+fn compose_job_is_explained_as_a_service() {
+    let examine = |rest: &str, state: Value| {
+        let labels =
+            json!({"compose.rkube.dev/project": "shop", "compose.rkube.dev/service": "web"});
+        let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "web", "uid": "j", "controller": true}]);
+        let (spec, is_up) = (spec(json!({})), rest.is_empty());
+        let name = &spec["containers"][0]["name"];
+        let record = json!({"services": [{"name": "my_web", "container": name}]}).to_string();
+        let metadata = json!({"name": "web", "uid": "j", "labels": labels, "annotations": {"compose.rkube.dev/record": record}});
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata,
+            "spec": {"selector": {"matchLabels": labels}, "template": {"spec": spec}},
+            "status": {"conditions": [{"type": "rkube.dev/Exited", "reason": rest}]}});
+        let conditions = json!([{"type": format!("container.rkube.dev/{}", name.as_str().unwrap()), "reason": rest},
+            {"type": "Ready", "status": if is_up { "True" } else { "False" }}]);
+        let pod = json!({"kind": "Pod", "metadata": {"name": "web-0", "labels": labels, "ownerReferences": owner},
+            "spec": with(spec.clone(), json!({"nodeName": "n1", "restartPolicy": "Never"})),
+            "status": {"phase": "Running", "conditions": conditions,
+                "containerStatuses": [{"name": name, "ready": is_up, "state": state}]}});
+        Fake::new([job, pod, node()]).survey()
+    };
+    let exit =
+        |code: i32, reason: &str| json!({"terminated": {"exitCode": code, "reason": reason}});
+    for (rest, state) in [
+        ("", json!({"running": {}})),
+        ("Completed", exit(0, "Completed")),
+        ("Stopped", exit(137, "Error")),
+    ] {
+        let report = examine(rest, state);
+        assert!(report.findings.is_empty() && report.objects.is_empty(), "{}", report.text());
+    }
+    assert_finds(
+        &examine("Failed", exit(3, "Error")),
+        "ContainerCrashed",
+        &["compose logs my_web"],
+    );
+    assert_finds(&examine("Failed", exit(255, "Unknown")), "EndedByShutdown", &["compose up -d"]);
+    assert_finds(
+        &examine("Failed", exit(137, "OOMKilled")),
+        "OutOfMemory",
+        &["`mem_reservation`", "compose up -d"],
+    );
+}
+
+#[test]
 fn rejections_name_their_source() {
     let examine = |message: &str| {
         let failure = json!({"status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": message}]}});

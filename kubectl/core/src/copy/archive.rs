@@ -1,7 +1,7 @@
 //! The tar archives of `cp`. An archive from a container is untrusted: only files and directories are
 //! unpacked, and only below the destination.
 
-use rkube_kubectl_core::platform;
+use crate::platform;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

@@ -1,0 +1,148 @@
+//! Kept containers: those that can be stopped and started in their pod, and keep their files, log and address as in
+//! Docker. A pod that has them never finishes by itself.
+//!
+//! The annotation [`key`] holds a container's [`Control`], and makes all containers of the pod kept ones. The agent
+//! reports each in a pod condition of the same name, which is `False` while the container is at [`Rest`]. Once the pod
+//! is terminating, these conditions no longer change.
+
+use crate::object::{condition, list, text};
+use k8s_openapi::api::core::v1::PodStatus;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The prefix of the annotations and the conditions. The container's name follows.
+pub const PREFIX: &str = "container.rkube.dev/";
+
+/// The reason in the condition of a running container whose readiness probe has failed by Docker's rules.
+pub const UNHEALTHY: &str = "Unhealthy";
+
+/// A Job's condition that is true while all its pods are at rest. Its reason is a [`Rest`].
+pub const JOB_EXITED: &str = "rkube.dev/Exited";
+
+type Annotations = BTreeMap<String, String>;
+
+/// The desired state of a kept container.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct Control {
+    /// The container must not run.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stopped: bool,
+    /// A run with a lower `restartCount` is stopped and followed by a new one, whatever the restart policy.
+    #[serde(skip_serializing_if = "is_default")]
+    pub from: u32,
+    /// The grace period of a stop that `stopped` or `from` causes, instead of the pod's.
+    #[serde(skip_serializing_if = "is_default")]
+    pub grace_seconds: Option<u32>,
+    /// How often the container is restarted after a failure, counted from `from`, if its policy does not restart it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retries: u32,
+    /// How long failed probes do not make a new run [`UNHEALTHY`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub start_period_seconds: u32,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The name of a container's annotation, and the type of its condition.
+pub fn key(container: &str) -> String {
+    format!("{PREFIX}{container}")
+}
+
+impl Control {
+    /// A container's control in the annotations of a pod or a workload.
+    pub fn of(object: &Value, container: &str) -> Option<Self> {
+        Control::parse(object["metadata"]["annotations"][key(container)].as_str()?)
+    }
+
+    /// Parses the value of the annotation.
+    pub fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    /// The value of the annotation.
+    pub fn encode(self) -> String {
+        serde_json::json!(self).to_string()
+    }
+}
+
+fn annotations(metadata: &ObjectMeta) -> impl Iterator<Item = (&String, &String)> {
+    metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with(PREFIX))
+}
+
+/// The controls of a pod by container name. The API server rejects a malformed one.
+pub fn controls(pod: &ObjectMeta) -> BTreeMap<String, Control> {
+    let parse = |text: &str| Control::parse(text).unwrap_or_default();
+    annotations(pod).map(|(key, text)| (key[PREFIX.len()..].to_owned(), parse(text))).collect()
+}
+
+/// The annotations of a new pod: those of its template, and the controls of its owner. They are not in the template,
+/// because a stop must not start a rollout.
+pub fn inherit(mut of_template: Option<Annotations>, owner: &ObjectMeta) -> Option<Annotations> {
+    for (key, value) in annotations(owner) {
+        of_template.get_or_insert_default().insert(key.clone(), value.clone());
+    }
+    of_template
+}
+
+/// Why a container neither runs nor is about to. For several containers, the greatest value counts.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Rest {
+    /// It has exited with 0.
+    Completed,
+    /// See [`Control::stopped`].
+    Stopped,
+    /// It has exited with another code.
+    Failed,
+}
+
+impl Rest {
+    /// The reason in a condition.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Rest::Completed => "Completed",
+            Rest::Stopped => "Stopped",
+            Rest::Failed => "Failed",
+        }
+    }
+
+    /// Parses the reason in a condition.
+    pub fn parse(reason: &str) -> Option<Self> {
+        [Rest::Completed, Rest::Stopped, Rest::Failed].into_iter().find(|r| r.as_str() == reason)
+    }
+
+    /// `None` if there is no state, or one that is not at rest.
+    pub fn of_all(states: impl IntoIterator<Item = Option<Rest>>) -> Option<Self> {
+        states.into_iter().reduce(|all, one| Some(all?.max(one?)))?
+    }
+
+    pub fn of_container(pod: &Value, container: &str) -> Option<Self> {
+        Rest::parse(text(&condition(pod, &key(container))["reason"]))
+    }
+
+    /// The state of a pod whose containers are all at rest. It then has no address, host ports or resources.
+    pub fn of_pod(pod: &Value) -> Option<Self> {
+        let conditions = list(&pod["status"]["conditions"]).iter();
+        let own = conditions.filter(|c| text(&c["type"]).starts_with(PREFIX));
+        Rest::of_all(own.map(|c| Rest::parse(text(&c["reason"]))))
+    }
+
+    /// The state of a workload whose controls stop all its containers, or of a Job whose pods are all at rest.
+    pub fn of_workload(workload: &Value) -> Option<Self> {
+        let containers = list(&workload["spec"]["template"]["spec"]["containers"]).iter();
+        let stopped = containers.map(|container| {
+            Control::of(workload, text(&container["name"]))?.stopped.then_some(Rest::Stopped)
+        });
+        Rest::of_all(stopped).or(Rest::parse(text(&condition(workload, JOB_EXITED)["reason"])))
+    }
+
+    /// Like [`Rest::of_pod`].
+    pub fn of_status(status: Option<&PodStatus>) -> Option<Self> {
+        let own = status?.conditions.iter().flatten().filter(|c| c.type_.starts_with(PREFIX));
+        Rest::of_all(own.map(|c| Rest::parse(c.reason.as_deref()?)))
+    }
+}

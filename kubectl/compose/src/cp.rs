@@ -1,0 +1,41 @@
+//! `compose cp`.
+
+use super::args::{CpArgs, ProjectFlags};
+use super::project::Deployed;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::copy::Remote;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::resource;
+use std::path::Path;
+
+/// Splits `SERVICE:PATH`. A local path may contain a colon if it starts with a dot or is absolute.
+fn remote(text: &str) -> Option<(&str, &str)> {
+    text.split_once(':').filter(|_| !text.starts_with('.') && !Path::new(text).is_absolute())
+}
+
+pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()> {
+    let (from, to) = (args.source.as_str(), args.destination.as_str());
+    let ((service, path), is_upload) = match (remote(from), remote(to)) {
+        _ if from == "-" || to == "-" => {
+            return Err(Error::msg(
+                "archives on stdin and stdout are not supported; run tar with `compose exec -T`",
+            ));
+        }
+        (Some(source), None) => (source, false),
+        (None, Some(destination)) => (destination, true),
+        _ => return Err(Error::msg("exactly one of the paths must have the form SERVICE:PATH")),
+    };
+    let names = [service.to_owned()];
+    let deployed = Deployed::find(ctx, flags, &names).await?;
+    // As in Docker, the path is relative to the container's root.
+    let (path, pods) = (format!("/{}", path.trim_start_matches('/')), ctx.resource("pods").await?);
+    for target in deployed.running(&names, args.index)? {
+        let pod = resource::from_item(&pods, target.pod);
+        let container = Remote { pod: &pod, container: target.service.container };
+        if !is_upload {
+            return container.download(ctx, &path, Path::new(to)).await;
+        }
+        container.upload(ctx, Path::new(from), &path).await?;
+    }
+    Ok(())
+}
