@@ -17,11 +17,13 @@ pub const TESTS: &[Test] = &[
 const IDENTITY: &str = "hostname; hostname -i; cat /mark";
 
 fn identity(cluster: &Cluster) {
+    // An address belongs to a node, and the scheduler may otherwise choose another one for a new pod.
     let file = |greeting: &str| {
         format!(
-            "services:
-  job: {{<<: *server, environment: {{GREETING: {greeting}}}}}
-  always: {{<<: *server, restart: always, environment: {{GREETING: {greeting}}}}}"
+            "x-pinned: &pinned {{<<: *server, deploy: {{placement: {{constraints: [node.hostname == node-2]}}}}}}
+services:
+  job: {{<<: *pinned, environment: {{GREETING: {greeting}}}}}
+  always: {{<<: *pinned, restart: always, environment: {{GREETING: {greeting}}}}}"
         )
     };
     let project = Project::new(cluster, "identity", &file("one"));
@@ -97,13 +99,13 @@ fn whole_output(cluster: &Cluster) {
 
 fn volumes(cluster: &Cluster) {
     let file = "
-volumes: {a: {}, b: {}, c: {}, outside: {external: true}}
+volumes: {va: {}, vb: {}, vc: {}, outside: {external: true}}
 services:
   app: {<<: *server, volumes: [/own, 'outside:/outside']}
-  a: {<<: *server, volumes: ['a:/data']}
-  b: {<<: *server, volumes: ['b:/data']}
-  c: {<<: *server, volumes: ['c:/data']}
-  backup: {<<: *once, profiles: [tools], command: ['ls /v'], volumes: ['a:/v/a', 'b:/v/b', 'c:/v/c']}";
+  a: {<<: *server, volumes: ['va:/data']}
+  b: {<<: *server, volumes: ['vb:/data']}
+  c: {<<: *server, volumes: ['vc:/data']}
+  backup: {<<: *once, profiles: [tools], command: ['ls /v'], volumes: ['va:/v/a', 'vb:/v/b', 'vc:/v/c']}";
     let project = Project::new(cluster, "owned", file);
     assert_has(&project.compose("up -d").fails(), &["compose -p owned volume create outside"]);
     project.progress("volume create outside");

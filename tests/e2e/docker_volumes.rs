@@ -204,8 +204,11 @@ fn watch(cluster: &Cluster) {
     // A container that has exited is replaced, and gets all files again.
     let pod = |path: &str| cluster.get(&["-n", project.name, "pods"], path);
     project.write("app.conf", "bad");
-    eventually("the pod has failed", 60, || {
-        pod("{.items[*].status.phase}").contains("Failed").then_some(())
+    eventually("the container has failed", 60, || {
+        pod("{.items[*].status.conditions[*].reason}")
+            .split(' ')
+            .any(|reason| reason == "Failed")
+            .then_some(())
     });
     project.write("app.conf", "5");
     expect("cat /tmp/starts /app/new/file", "52");
