@@ -1,11 +1,11 @@
 //! Kept containers: those that can be stopped and started in their pod, and keep their files, log and address as in
-//! Docker. A pod that has them never finishes by itself.
+//! Docker. Their pod stays `Running` after they have exited.
 //!
 //! The annotation [`key`] holds a container's [`Control`], and makes all containers of the pod kept ones. The agent
 //! reports each in a pod condition of the same name, which is `False` while the container is at [`Rest`]. Once the pod
 //! is terminating, these conditions no longer change.
 
-use crate::object::{condition, list, text};
+use crate::object::{condition, is_default, list, text};
 use k8s_openapi::api::core::v1::PodStatus;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
@@ -42,10 +42,6 @@ pub struct Control {
     /// How long failed probes do not make a new run [`UNHEALTHY`].
     #[serde(skip_serializing_if = "is_default")]
     pub start_period_seconds: u32,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// The name of a container's annotation, and the type of its condition.
@@ -120,6 +116,17 @@ impl Rest {
         states.into_iter().reduce(|all, one| Some(all?.max(one?)))?
     }
 
+    /// Whether the state is no failure.
+    pub fn is_idle(self) -> bool {
+        self != Rest::Failed
+    }
+
+    /// Like [`Rest::of_pod`], given the type and the reason of each of the pod's conditions.
+    pub fn of_conditions<'a>(conditions: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
+        let own = conditions.filter(|(kind, _)| kind.starts_with(PREFIX));
+        Rest::of_all(own.map(|(_, reason)| Rest::parse(reason)))
+    }
+
     pub fn of_container(pod: &Value, container: &str) -> Option<Self> {
         Rest::parse(text(&condition(pod, &key(container))["reason"]))
     }
@@ -127,8 +134,7 @@ impl Rest {
     /// The state of a pod whose containers are all at rest. It then has no address, host ports or resources.
     pub fn of_pod(pod: &Value) -> Option<Self> {
         let conditions = list(&pod["status"]["conditions"]).iter();
-        let own = conditions.filter(|c| text(&c["type"]).starts_with(PREFIX));
-        Rest::of_all(own.map(|c| Rest::parse(text(&c["reason"]))))
+        Rest::of_conditions(conditions.map(|c| (text(&c["type"]), text(&c["reason"]))))
     }
 
     /// The state of a workload whose controls stop all its containers, or of a Job whose pods are all at rest.
@@ -142,7 +148,9 @@ impl Rest {
 
     /// Like [`Rest::of_pod`].
     pub fn of_status(status: Option<&PodStatus>) -> Option<Self> {
-        let own = status?.conditions.iter().flatten().filter(|c| c.type_.starts_with(PREFIX));
-        Rest::of_all(own.map(|c| Rest::parse(c.reason.as_deref()?)))
+        let conditions = status?.conditions.iter().flatten();
+        Rest::of_conditions(
+            conditions.map(|c| (&*c.type_, c.reason.as_deref().unwrap_or_default())),
+        )
     }
 }

@@ -83,9 +83,13 @@ pub fn with_children(pids: &[i32]) -> Vec<i32> {
 }
 
 fn parent(pid: i32) -> Option<i32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat_field(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, 1)
+}
+
+/// A field of `/proc/PID/stat`, counted from the state.
+pub fn stat_field<T: std::str::FromStr>(stat: &str, index: usize) -> Option<T> {
     // The command name in parentheses may contain any character.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+    stat.rsplit_once(')')?.1.split_whitespace().nth(index)?.parse().ok()
 }
 
 /// The inodes of the network namespaces that contain a process.

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 /// The sizes to try for the FIFO of a container that has exited. The first is the most that needs no privilege.
 const FIFO_BYTES: [i32; 2] = [1 << 20, 256 << 10];
-/// How long a log must stay unchanged until containerd has certainly written the lines that it did read.
+/// How long a log must stay unchanged before the tail is appended. containerd does not report when it has written the
+/// lines that it did read, so a longer stall leaves the log complete, but out of order.
 const SETTLE_DELAY: Duration = Duration::from_millis(100);
 
 /// The bytes of stdout and stderr.

@@ -32,8 +32,7 @@ pub async fn check(setup: &Setup) -> Finding {
 }
 
 fn missing_capabilities(status: &str) -> Vec<&'static str> {
-    let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+    let mask = rkube_process::host::effective_capabilities(status).unwrap_or(0);
     CAPABILITIES.iter().filter(|(_, bit)| mask & (1 << bit) == 0).map(|(name, _)| *name).collect()
 }
 

@@ -8,6 +8,9 @@ pub mod typed;
 
 use serde_json::Value;
 
+/// An annotation of a pod. A ReplicaSet deletes the pods with the lowest value first.
+pub const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+
 /// A string, or `""`.
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
@@ -16,6 +19,11 @@ pub fn text(value: &Value) -> &str {
 /// An integer, or 0.
 pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or_default()
+}
+
+/// Whether a field has its zero value, and can be omitted.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The items of an array, or none.

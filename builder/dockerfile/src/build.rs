@@ -317,7 +317,6 @@ impl<'a> Planner<'a> {
         };
         let missing = || self.error(from, format!("the configuration of {reference} is missing"));
         let mut image = configurations.get(name).ok_or_else(missing)?.clone();
-
         if image.os.is_empty() || image.architecture.is_empty() {
             image.set_platform(platform);
         }

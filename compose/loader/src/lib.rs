@@ -36,6 +36,7 @@ mod yaml;
 
 pub use error::{Error, Location};
 pub use files::{Disk, Files, Memory};
+pub use paths::join as join_paths;
 pub use project::{Options, Project, load, project_name};
 
 /// Variables by name.

@@ -156,7 +156,7 @@ fn tone(pod: &Value, status: &str) -> Tone {
     match text(&pod["status"]["phase"]) {
         _ if is_terminating(pod) => Tone::Neutral,
         "Succeeded" => Tone::Neutral,
-        _ if Rest::of_pod(pod).is_some_and(|rest| rest != Rest::Failed) => Tone::Neutral,
+        _ if Rest::of_pod(pod).is_some_and(Rest::is_idle) => Tone::Neutral,
         // `compose stop` of release 85ef82b7 gave the pod a deadline.
         "Failed" if is_compose && pod["status"]["reason"] == "DeadlineExceeded" => Tone::Neutral,
         "Failed" => Tone::Error,

@@ -5,7 +5,7 @@ use super::{
     pods::{ended_at, failures_before, index_of, is_tracked},
     policy::{Failure, evaluate},
 };
-use crate::common::{is_active, is_terminating, name, phase, uid};
+use crate::common::{is_active, is_terminating, name, phase, pod_condition, uid};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
 use rkube_api::kept::{self, Rest};
 use rkube_runtime::Pod;
@@ -196,9 +196,8 @@ impl<'a> Progress<'a> {
 /// repeated, and a server that exits with 0 when it is evicted is replaced.
 fn end_of_kept(pod: &Pod) -> Option<End> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let is_disrupted =
-        conditions.clone().any(|c| c.type_ == "DisruptionTarget" && c.status == "True");
     conditions.find(|condition| condition.type_.starts_with(kept::PREFIX))?;
+    let is_disrupted = pod_condition(pod, "DisruptionTarget").is_some_and(|c| c.status == "True");
     match Rest::of_status(pod.status.as_ref()) {
         Some(Rest::Completed) => Some(End::Succeeded),
         _ => is_disrupted.then_some(End::Failed),

@@ -2,10 +2,9 @@
 
 use crate::common::{annotation, is_ready, phase, pod_condition, uid};
 use jiff::Timestamp;
+use rkube_api::object::DELETION_COST;
 use rkube_runtime::Pod;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
-
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// The first `count` pods to delete: unassigned before assigned, pending before running, not ready before ready, lower
 /// deletion cost first, doubled up on a node before alone, recently ready before long ready, more restarts before

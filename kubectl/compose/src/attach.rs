@@ -17,7 +17,7 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The start of a gated command. Kubernetes turns `$$` into `$`. A terminal echoes by itself.
+/// The start of a gated command. Kubernetes turns `$$` into `$`. With a terminal, the TTY driver echoes the lines.
 const GATE: [&str; 4] = [
     "/bin/sh",
     "-c",

@@ -162,7 +162,7 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
 }
 
 fn always_restarts(container: &Container<'_>) -> bool {
-    let spec = &super::decide::pod_of(container.workload.value())["spec"];
+    let spec = container.workload.pod_spec();
     let own = list(&spec["containers"]).iter().find(|c| c["name"] == container.service.container);
     own.and_then(|own| own.get("restartPolicy")).unwrap_or(&spec["restartPolicy"]) == "Always"
 }

@@ -3,21 +3,18 @@
 use super::session::{annotation, label};
 use super::state::OwnedWorkload;
 use rkube_api::object::{list, name, text};
+use rkube_compose_loader::join_paths;
 use rkube_compose_planner::model::BindSource;
 use rkube_compose_planner::{Upload, labels, names};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
 /// An annotation on the claim of an upload that holds no service's current data.
 pub const SUPERSEDED: &str = "compose.rkube.dev/superseded";
 
-fn pod_spec(workload: &OwnedWorkload) -> &Value {
-    &super::decide::pod_of(workload.value())["spec"]
-}
-
 pub fn node_affinity(workload: &OwnedWorkload) -> &Value {
-    &pod_spec(workload)["affinity"]["nodeAffinity"]
+    &workload.pod_spec()["affinity"]["nodeAffinity"]
 }
 
 /// The nodes that had the client's files when the workload was planned.
@@ -29,7 +26,7 @@ pub fn pinned_nodes(workload: &OwnedWorkload) -> BTreeSet<&str> {
 
 /// The container, the path and the volume of each writable mount.
 fn mounts(workload: &OwnedWorkload) -> impl Iterator<Item = (&Value, &str, &Value)> {
-    let spec = pod_spec(workload);
+    let spec = workload.pod_spec();
     list(&spec["containers"]).iter().flat_map(move |container| {
         let writable = list(&container["volumeMounts"]).iter().filter(|m| m["readOnly"] != true);
         writable.filter_map(move |mount| {
@@ -83,7 +80,7 @@ pub fn switched_uploads<'a>(
         {
             return None;
         }
-        let (root, claim_name) = (absolute(directory, origin), name(claim));
+        let (root, claim_name) = (join_paths(directory, origin), name(claim));
         let is_used = uploads.iter().any(|upload| upload.claim == claim_name);
         let overlaps =
             |s: &&BindSource<'_>| root.starts_with(s.path) || Path::new(s.path).starts_with(&root);
@@ -102,17 +99,4 @@ pub fn switched_uploads<'a>(
         ))
     };
     claims.iter().filter_map(switched).collect()
-}
-
-/// Resolves a relative path without reading the disk.
-fn absolute(directory: &Path, relative: &str) -> PathBuf {
-    let mut path = directory.to_owned();
-    for part in Path::new(relative).components() {
-        match part {
-            Component::ParentDir => drop(path.pop()),
-            Component::CurDir => {}
-            part => path.push(part),
-        }
-    }
-    path
 }

@@ -2,7 +2,7 @@
 
 use super::order::dependencies;
 use super::session::{annotation, label};
-use super::state::{Container, OwnedWorkload, Snapshot};
+use super::state::{Container, OwnedWorkload, Snapshot, pod_of};
 use rkube_api::kept::{self, Control};
 use rkube_api::object::references::required;
 use rkube_api::object::{is_terminating, list, name, text};
@@ -123,11 +123,6 @@ pub fn steps(
         steps.push(next);
     }
     steps
-}
-
-/// A pod, or the pod template of a workload.
-pub fn pod_of(object: &Value) -> &Value {
-    if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
 }
 
 /// The lowercase kind and the name of each Secret, ConfigMap and claim that some pods or workloads use.

@@ -14,8 +14,8 @@ use super::tracker::Tracker;
 use super::wait::wait;
 use futures::future::try_join_all;
 use rkube_api::kept::{self, Control};
-use rkube_api::object::{name, text, uid};
-use rkube_compose_planner::labels;
+use rkube_api::object::{DELETION_COST, name, text, uid};
+use rkube_compose_planner::labels::{self, ServiceRecord};
 use rkube_compose_planner::model::Condition;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
@@ -25,9 +25,6 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a pod may outlast its grace period before that is reported.
 const OVERDUE_DELAY: Duration = Duration::from_secs(15);
-
-/// A ReplicaSet deletes the pods with the lowest value first.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// Changes the workloads of a project.
 pub struct Lifecycle<'a> {
@@ -46,8 +43,7 @@ impl<'a> Lifecycle<'a> {
 
     /// Reports an event for each container of a workload, or of those of its services that are in `only`.
     fn report(&self, workload: &OwnedWorkload, only: Option<&BTreeSet<String>>, event: &str) {
-        let services = workload.record.services.iter();
-        for service in services.filter(|s| only.is_none_or(|only| only.contains(&s.name))) {
+        for service in chosen(workload, only) {
             for number in workload.numbers() {
                 let name = workload.container_name(&self.session.project, service, number);
                 self.session.report("Container", &name, event);
@@ -87,9 +83,7 @@ impl<'a> Lifecycle<'a> {
             }
             let live = self.execute(step).await?;
             let only = Some(&step.starts).filter(|starts| !starts.is_empty());
-            for service in
-                live.record.services.iter().filter(|s| only.is_none_or(|o| o.contains(&s.name)))
-            {
+            for service in chosen(&live, only) {
                 let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
                 match started {
                     Err(error) if is_optional(&live, &workloads) => {
@@ -209,7 +203,7 @@ impl<'a> Lifecycle<'a> {
         let written = Workload::new(written).map_err(Error::msg)?;
         self.until_seen(written.value()).await?;
         if is_kept {
-            self.steer(&written, |container| self.control_for(step, container)).await?;
+            self.write_controls(&written, |container| self.control_for(step, container)).await?;
         }
         Ok(written)
     }
@@ -248,7 +242,7 @@ impl<'a> Lifecycle<'a> {
     }
 
     /// Writes the controls of a workload's containers where `wanted` returns a different one.
-    async fn steer(
+    async fn write_controls(
         &self,
         workload: &OwnedWorkload,
         wanted: impl Fn(&Container<'_>) -> Option<Control>,
@@ -285,7 +279,7 @@ impl<'a> Lifecycle<'a> {
         })
     }
 
-    /// Deletes the pods of a Deployment that have ended, and makes it remove its last replicas first, as Docker does.
+    /// Deletes a Deployment's terminated pods, and marks its last replicas for removal first, as in Docker.
     async fn order_deletions(&self, live: &OwnedWorkload, wanted: &OwnedWorkload) -> Result<()> {
         let mut ended = self.pods(live)?;
         ended.retain(is_terminal);
@@ -314,9 +308,7 @@ impl<'a> Lifecycle<'a> {
                 self.report(workload, only, "Stopping");
             }
             self.stop(workload, only).await?;
-            if !workload.is_one_off()
-                && only.is_none_or(|only| only.contains(&workload.owner().name))
-            {
+            if !workload.is_one_off() && is_chosen(workload.owner(), only) {
                 ports::release(self.session, self.tracker, workload.name()).await?;
             }
             self.report(workload, only, "Stopped");
@@ -327,11 +319,8 @@ impl<'a> Lifecycle<'a> {
 
     /// Stops containers, including those of pods that are created meanwhile.
     async fn stop(&self, workload: &OwnedWorkload, only: Option<&BTreeSet<String>>) -> Result<()> {
-        let is_chosen = |name: &String| only.is_none_or(|only| only.contains(name));
         if !workload.is_one_off() {
-            let services =
-                workload.record.services.iter().filter(|service| is_chosen(&service.name));
-            let annotations = Value::from_iter(services.map(|service| {
+            let annotations = Value::from_iter(chosen(workload, only).map(|service| {
                 let control =
                     Control { stopped: true, ..workload.control(service).unwrap_or_default() };
                 (kept::key(&service.container), control.encode())
@@ -352,13 +341,13 @@ impl<'a> Lifecycle<'a> {
                         .into_iter()
                         .chain(old.grace_seconds.filter(|_| old.stopped))
                         .min();
-                    is_chosen(&container.service.name).then_some(Control {
+                    is_chosen(container.service, only).then_some(Control {
                         stopped: true,
                         grace_seconds: shortest,
                         ..old
                     })
                 };
-                self.steer(workload, stopped).await?;
+                self.write_controls(workload, stopped).await?;
                 let is_done = self.tracker.until(|snapshot| {
                     match changes(snapshot, workload, &stopped).is_empty() {
                         true => is_idle(snapshot, workload, only).then_some(true),
@@ -373,13 +362,16 @@ impl<'a> Lifecycle<'a> {
         };
         let unsupported = async {
             tokio::time::sleep(OVERDUE_DELAY).await;
-            let is_deaf = |c: &Container<'_>| {
+            let ignores_control = |c: &Container<'_>| {
                 c.control().is_some() && c.id().is_some() && c.condition().is_null()
             };
             let project = &self.session.project;
             self.tracker
                 .until(|s| {
-                    containers(s, workload).into_iter().find(is_deaf).map(|c| c.name(project))
+                    containers(s, workload)
+                        .into_iter()
+                        .find(ignores_control)
+                        .map(|c| c.name(project))
                 })
                 .await
         };
@@ -459,6 +451,18 @@ impl<'a> Lifecycle<'a> {
     }
 }
 
+/// Without a set of names, every service is chosen.
+fn is_chosen(service: &ServiceRecord, only: Option<&BTreeSet<String>>) -> bool {
+    only.is_none_or(|only| only.contains(&service.name))
+}
+
+fn chosen<'a>(
+    workload: &'a OwnedWorkload,
+    only: Option<&BTreeSet<String>>,
+) -> impl Iterator<Item = &'a ServiceRecord> {
+    workload.record.services.iter().filter(move |service| is_chosen(service, only))
+}
+
 /// The current containers of a workload; none if it is gone.
 fn containers<'s>(snapshot: &'s Snapshot<'_>, workload: &OwnedWorkload) -> Vec<Container<'s>> {
     snapshot.by_uid(uid(workload.value())).map(|live| snapshot.containers(live)).unwrap_or_default()
@@ -469,11 +473,8 @@ fn is_idle(
     workload: &OwnedWorkload,
     only: Option<&BTreeSet<String>>,
 ) -> bool {
-    let is_chosen = |c: &Container<'_>| only.is_none_or(|only| only.contains(&c.service.name));
-    containers(snapshot, workload)
-        .into_iter()
-        .filter(is_chosen)
-        .all(|container| container.is_idle())
+    let containers = containers(snapshot, workload);
+    containers.iter().filter(|c| is_chosen(c.service, only)).all(Container::is_idle)
 }
 
 /// The pod, the annotation and the control of each container for which `wanted` returns a new control.

@@ -2,9 +2,10 @@
 
 use super::args::ProjectFlags;
 use super::binds;
-use super::decide::{pod_of, reference, unused};
+use super::decide::{reference, unused};
 use super::project::Deployed;
 use super::session::{Session, annotation, kind_named, kind_of};
+use super::state::pod_of;
 use super::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};

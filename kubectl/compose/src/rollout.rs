@@ -5,7 +5,7 @@
 
 use super::args::{ImageFlags, WaitFlags};
 use super::data::{self, SUPERSEDED};
-use super::decide::{self, Action, Recreate, Step, config_hash, pod_of, reference};
+use super::decide::{self, Action, Recreate, Step, config_hash, reference};
 use super::down::{anonymous_volumes, delete_volumes, retire_volumes, warn_about_orphans};
 use super::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
@@ -121,8 +121,7 @@ impl Planned {
             return Ok(());
         }
         let runnables = self.runnables();
-        let specs =
-            Vec::from_iter(runnables.iter().map(|workload| &pod_of(workload.value())["spec"]));
+        let specs = Vec::from_iter(runnables.iter().map(Workload::pod_spec));
         binds::upload(session.ctx, &session.namespace, &self.uploads, &specs).await
     }
 
@@ -417,7 +416,7 @@ impl<'a> Rollout<'a> {
     }
 }
 
-/// Tells the planner about the project's claims, and about workloads that can stay on their nodes.
+/// Adds the project's claims, and the workloads that can stay on their nodes, to the planner's inputs.
 fn add_existing<'a>(
     inputs: &mut Inputs,
     objects: &[Value],
@@ -431,7 +430,8 @@ fn add_existing<'a>(
     }
     let Binds::Nodes(nodes) = &inputs.binds else { return };
     for workload in workloads.filter(|workload| !workload.is_global()) {
-        if nodes.iter().any(|node| data::pinned_nodes(workload).contains(node.as_str())) {
+        let pinned = data::pinned_nodes(workload);
+        if nodes.iter().any(|node| pinned.contains(node.as_str())) {
             let hash = config_hash(workload.value()).unwrap_or_default().into();
             inputs
                 .pinned

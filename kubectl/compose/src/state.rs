@@ -53,6 +53,10 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
         name(self.value())
     }
 
+    pub fn pod_spec(&self) -> &Value {
+        &pod_of(self.value())["spec"]
+    }
+
     pub fn is_job(&self) -> bool {
         self.value()["kind"] == "Job"
     }
@@ -303,6 +307,11 @@ impl<'a> Snapshot<'a> {
         let events = events.filter(|event| event["involvedObject"]["uid"] == uid(object));
         events.max_by_key(|event| text(&event["lastTimestamp"]))
     }
+}
+
+/// A pod, or the pod template of a workload.
+pub fn pod_of(object: &Value) -> &Value {
+    if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
 }
 
 /// The name of a pod's workload.

@@ -25,7 +25,7 @@ const CONTROLLER_ANNOTATIONS: [&str; 8] = [
     BOUND_BY_CONTROLLER,
     "rkube.dev/scheduling-verdict.",
     "volume.beta.kubernetes.io/storage-provisioner",
-    "volume.kubernetes.io/selected-node",
+    rkube_api::claims::SELECTED_NODE,
     "volume.kubernetes.io/storage-provisioner",
 ];
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";

@@ -70,9 +70,8 @@ impl Job {
 fn max_limit(name: &str) -> Option<u64> {
     const CAP_SYS_RESOURCE: u32 = 24;
     let read = |path: &str| std::fs::read_to_string(path).ok();
-    let status = read("/proc/self/status")?;
-    let capabilities = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
-    let may_raise = u64::from_str_radix(capabilities.trim(), 16).ok()? >> CAP_SYS_RESOURCE & 1 == 1;
+    let capabilities = rkube_process::host::effective_capabilities(&read("/proc/self/status")?)?;
+    let may_raise = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
     if may_raise && !rkube_process::host::in_user_namespace() {
         return read("/proc/sys/fs/nr_open").filter(|_| name == "nofile")?.trim().parse().ok();
     }

@@ -7,7 +7,7 @@
 //! | `POST /exec?user=USER` | Like the subresource `exec` over SPDY, as another user. |
 
 use super::handler::{Body, Query, Shared, json, text};
-use super::stream::{find, running, runtime_error, streams, switching_to};
+use super::stream::{find, is_spdy, running, runtime_error, streams, switching_to};
 use crate::cgroup::names;
 use crate::pod::containers::find_any;
 use crate::pod::{accounts, security};
@@ -71,9 +71,7 @@ fn describe(pid: i32) -> Option<ContainerProcess> {
     let read = |name| fs::read(format!("/proc/{pid}/{name}")).ok();
     let read = |name| Some(String::from_utf8_lossy(&read(name)?).into_owned());
     let (stat, status) = (read("stat")?, read("status")?);
-    // The fields after the name, from the state on.
-    let fields = Vec::from_iter(stat.rsplit_once(") ")?.1.split(' '));
-    let field = |index: usize| fields.get(index)?.parse::<u64>().ok();
+    let field = |index| crate::processes::stat_field::<u64>(&stat, index);
     let uids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     Some(ContainerProcess {
         uid: uids.split_whitespace().nth(1)?.parse().ok()?,
@@ -123,8 +121,10 @@ async fn exec(
 ) -> Result<Response<Body>> {
     let (config, query) = (&shared.context.config, Query::of(&request));
     let (command, (tty, stdin, ..)) = (query.all("command"), streams(&query));
-    let is_spdy = request.headers().get(http::header::UPGRADE).is_some_and(|p| p == spdy::UPGRADE);
-    ensure!(is_spdy && !command.is_empty(), "a command and an upgrade to SPDY are required");
+    ensure!(
+        is_spdy(&request) && !command.is_empty(),
+        "a command and an upgrade to SPDY are required"
+    );
     let user = resolve(shared, pod, container, id, query.get("user").unwrap_or_default()).await?;
 
     let name = format!("exec-{}", jiff::Timestamp::now().as_nanosecond());

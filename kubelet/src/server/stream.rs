@@ -71,7 +71,7 @@ pub async fn attach(
     request: Request<Incoming>,
 ) -> Response<Body> {
     let (tty, stdin, stdout, stderr) = streams(&Query::of(&request));
-    let is_spdy = request.headers().get(UPGRADE).is_some_and(|protocol| protocol == spdy::UPGRADE);
+    let is_spdy = is_spdy(&request);
     let prepared = async {
         let id = running(shared, namespace, pod, container).await?.id;
         let found = find(shared, namespace, pod)?;
@@ -160,6 +160,10 @@ pub async fn dial(
         rkube_streaming::join(TokioIo::new(client), stream).await;
     });
     switching_to(RAW_PROTOCOL)
+}
+
+pub(super) fn is_spdy(request: &Request<Incoming>) -> bool {
+    request.headers().get(UPGRADE).is_some_and(|protocol| protocol == spdy::UPGRADE)
 }
 
 /// The response that accepts an upgrade.

@@ -17,6 +17,12 @@ pub fn in_user_namespace() -> bool {
     map.is_ok_and(|map| !map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
+/// The mask of effective capabilities in the text of `/proc/PID/status`.
+pub fn effective_capabilities(status: &str) -> Option<u64> {
+    let mask = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
+}
+
 /// The source address of the default route, preferring IPv4, or loopback if there is no default route. Sends no
 /// packets.
 pub fn address() -> IpAddr {

@@ -165,7 +165,7 @@ impl Workload {
         let stopped =
             controls.map(|(_, text)| Control::parse(text)?.stopped.then_some(Rest::Stopped));
         let is_idle = |c: &Condition| match c.r#type.as_str() {
-            kept::JOB_EXITED => c.is_idle(),
+            kept::JOB_EXITED => Rest::parse(&c.reason).is_some_and(Rest::is_idle),
             kind => kind == "Complete" && c.status == "True",
         };
         if Rest::of_all(stopped).is_some() || status.conditions.iter().any(is_idle) {
@@ -176,13 +176,6 @@ impl Workload {
             ready: status.ready_replicas + status.number_ready + status.ready,
             generation: metadata.generation,
         })
-    }
-}
-
-impl Condition {
-    /// Whether a condition of kept containers says that they are at rest without a failure.
-    fn is_idle(&self) -> bool {
-        Rest::parse(&self.reason).is_some_and(|rest| rest != Rest::Failed)
     }
 }
 
@@ -256,8 +249,7 @@ impl PodFields {
     }
 
     fn rest(&self) -> Option<Rest> {
-        let own = self.status.conditions.iter().filter(|c| c.r#type.starts_with(kept::PREFIX));
-        Rest::of_all(own.map(|condition| Rest::parse(&condition.reason)))
+        Rest::of_conditions(self.status.conditions.iter().map(|c| (&*c.r#type, &*c.reason)))
     }
 
     fn containers(&self) -> impl Iterator<Item = &ContainerStatus> {

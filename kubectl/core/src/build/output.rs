@@ -11,20 +11,21 @@ use tokio_util::io::{StreamReader, SyncIoBridge};
 
 pub async fn write(ctx: &Context, agent: &Agent<'_>, built: &Built, output: Output) -> Result<()> {
     let mut chunks = agent.export(built).await?;
-    let (Output::Directory(path) | Output::Archive(path)) = output.clone() else {
-        while let Some(chunk) = chunks.try_next().await.map_err(|e| agent.lost(e))? {
-            ctx.io.print_raw(chunk);
+    let (path, unpacks) = match output {
+        Output::Directory(path) => (path, true),
+        Output::Archive(path) => (path, false),
+        Output::Stdout => {
+            while let Some(chunk) = chunks.try_next().await.map_err(|e| agent.lost(e))? {
+                ctx.io.print_raw(chunk);
+            }
+            return Ok(());
         }
-        return Ok(());
     };
-    let mut archive = SyncIoBridge::new(StreamReader::new(chunks));
-    let written = tokio::task::spawn_blocking(move || match output {
+    let (mut archive, to) = (SyncIoBridge::new(StreamReader::new(chunks)), path.clone());
+    let written = tokio::task::spawn_blocking(move || match unpacks {
         // The crate writes nothing outside the directory, not even through a link.
-        Output::Directory(path) => tar::Archive::new(archive).unpack(path),
-        Output::Archive(path) => {
-            io::copy(&mut archive, &mut std::fs::File::create(path)?).map(drop)
-        }
-        Output::Stdout => Ok(()),
+        true => tar::Archive::new(archive).unpack(to),
+        false => io::copy(&mut archive, &mut std::fs::File::create(to)?).map(drop),
     });
     let failed = |e| Error::msg(format!("failed to write the files to {}: {e}", path.display()));
     written.await.map_err(io::Error::from)?.map_err(failed)

@@ -44,7 +44,7 @@ pub struct Container<'a> {
     pub status: &'a Value,
     /// Whether the container must finish before the others start. A sidecar does not.
     pub is_init: bool,
-    /// The number of the last run that a user has requested. Earlier runs of a kept container say nothing about it.
+    /// The number of the last run that a user has requested. Earlier runs of a kept container are ignored.
     first_run: i64,
 }
 

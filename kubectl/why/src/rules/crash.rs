@@ -175,7 +175,8 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let finding = known.unwrap_or_else(|| {
         let logs =
             if container.is_running() { "logs {} -c {} --previous" } else { "logs {} -c {}" };
-                let read = Remedy::new("correct the error that the application reports; read its whole log");
+        let read =
+            Remedy::new("correct the error that the application reports; read its whole log");
         let read = match workload.compose_service(Some(container.name())) {
             Some(service) => read.run(case.namespace(), "compose logs {}", &[&service]),
             None => read.run(case.namespace(), logs, &[name(case.pod), container.name()]),
@@ -184,10 +185,10 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         if code == 0 {
             let cause =
                 format!("{container} exits with code 0, and restartPolicy Always restarts it");
-            let action = match workload.is_compose() {
-true => "keep the command running in the foreground, or remove `restart` for a task that ends",
-false => "keep the command running in the foreground, or use a Job for a task that ends",
-};
+            let other = if workload.is_compose() { "remove `restart`" } else { "use a Job" };
+            let action = format!(
+                "keep the command running in the foreground, or {other} for a task that ends"
+            );
             Finding::error("ContainerExits", workload, cause).remedy(workload.edit(action))
         } else if is_serving(case, container) {
             let cause = format!("{container} is ready now, but keeps terminating with {code_text}");

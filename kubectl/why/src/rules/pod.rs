@@ -66,7 +66,7 @@ pub fn diagnose_all<'a>(cluster: &Cluster<'a>, pods: &[&'a Value]) -> Diagnosis 
 /// Examines one pod.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
     let mut diagnosis = Diagnosis::new(summary(pod));
-    let is_idle = Rest::of_pod(pod).is_some_and(|rest| rest != Rest::Failed);
+    let is_idle = Rest::of_pod(pod).is_some_and(Rest::is_idle);
     if (is_idle || pod["status"]["phase"] == "Succeeded") && !is_terminating(pod) {
         return diagnosis;
     }

@@ -197,9 +197,8 @@ impl<'a> Pending<'a, '_> {
                 let places = claims_of(self.pod).into_iter().filter_map(|name| {
                     let claim =
                         self.cluster.get(kinds::CLAIM, namespace(self.pod), &name).found()?;
-                    let node =
-                        claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"]
-                            .as_str()?;
+                    let node = claim["metadata"]["annotations"][rkube_api::claims::SELECTED_NODE]
+                        .as_str()?;
                     Some(format!("claim {name} is on node {node}"))
                 });
                 Finding::error("VolumeUnavailable", workload, self.cause(message))
