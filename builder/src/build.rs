@@ -117,7 +117,7 @@ impl Build {
         });
         join_all(Vec::from_iter(stages)).await;
         // The client expects a response to its upload, even if every step was cached.
-        self.wait_for_files().await?;
+        self.wait_for_upload().await?;
         let target = plan.stages.last().context("the Dockerfile has no stage")?;
         let layers = self.layers(&Root::Stage(plan.stages.len() - 1)).await?;
         self.store_image(&layers, target.image.clone()).await.context("failed to store the image")
@@ -170,9 +170,9 @@ impl Build {
             let name =
                 format!("[{} {}/{}] {}", stage.name, index + 1, stage.steps.len(), step.text);
             let remaining = &stage.steps[index..];
-            let record = self
-                .report(name, step.line, |number| self.step(&layers, remaining, no_cache, number));
-            layers.push(record.await?);
+            let applied = self
+                .report(name, step.line, |number| self.step(layers, remaining, no_cache, number));
+            layers = applied.await?;
         }
         Ok(layers)
     }

@@ -19,7 +19,7 @@ impl Hasher {
     }
 
     pub fn finish(self) -> String {
-        self.0.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        data_encoding::HEXLOWER.encode(self.0.finish().as_ref())
     }
 }
 

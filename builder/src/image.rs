@@ -19,7 +19,8 @@ pub struct Layers {
     pub chain_id: Option<String>,
     /// When the base image was created.
     created: Option<String>,
-    steps: Vec<Record>,
+    /// For each step, the result of each of its parts.
+    steps: Vec<Vec<Record>>,
 }
 
 /// The fields of a configuration file that the front end leaves out.
@@ -51,8 +52,8 @@ impl Layers {
         Ok(Self { digest, blobs, diff_ids, chain_id, created, steps: Vec::new() })
     }
 
-    /// Applies the result of a step.
-    pub fn push(&mut self, record: Record) {
+    /// Applies the result of a step, or that of a further part of the last step.
+    pub fn push(&mut self, record: Record, is_further_part: bool) {
         if let Some(layer) = &record.layer {
             self.blobs.push(layer.blob.clone());
             self.diff_ids.push(layer.blob.digest.clone());
@@ -60,15 +61,24 @@ impl Layers {
             self.chain_id = oci::chain_id(&Vec::from_iter(chain));
         }
         self.digest.clone_from(&record.digest);
-        self.steps.push(record);
+        match self.steps.last_mut().filter(|_| is_further_part) {
+            Some(parts) => parts.push(record),
+            None => self.steps.push(vec![record]),
+        }
     }
 
     /// Completes the configuration of a stage. Its times come from the cache, which keeps the digest stable.
     pub fn config(&self, mut image: Image) -> Result<serde_json::Value> {
-        let with_layer = image.history.iter_mut().rev().filter(|entry| !entry.empty_layer);
-        for (entry, step) in with_layer.zip(self.steps.iter().rev()) {
-            entry.created = Some(step.created.clone());
-            entry.empty_layer = step.layer.is_none();
+        let history = image.history.iter().enumerate().rev();
+        let with_layer = history.filter_map(|(at, entry)| (!entry.empty_layer).then_some(at));
+        for (at, parts) in Vec::from_iter(with_layer.zip(self.steps.iter().rev())) {
+            let entry = image.history[at].clone();
+            let of_part = |part: &Record| History {
+                created: Some(part.created.clone()),
+                empty_layer: part.layer.is_none(),
+                ..entry.clone()
+            };
+            image.history.splice(at..=at, parts.iter().map(of_part));
         }
         let mut created = self.created.clone();
         for entry in &mut image.history {
@@ -105,21 +115,27 @@ mod tests {
         let base =
             PlatformImage { descriptor: blob(""), manifest, config: config.to_string().into() };
         let mut layers = Layers::of_image(&base).unwrap();
-        for (created, blob) in [("1", Some(blob("step"))), ("2", None)] {
+        for (created, blob, is_further_part) in
+            [("0", Some(blob("step")), false), ("1", Some(blob("part")), true), ("2", None, false)]
+        {
             let layer = blob.map(|blob| Layer { blob, lease: String::new(), bytes: 0 });
-            layers.push(Record { digest: String::new(), created: created.into(), layer });
+            layers.push(
+                Record { digest: String::new(), created: created.into(), layer },
+                is_further_part,
+            );
         }
         let history = json!([{"created_by": "COPY"}, {"created_by": "ENV", "empty_layer": true}, {"created_by": "RUN"}]);
         let config =
             layers.config(serde_json::from_value(json!({"history": history})).unwrap()).unwrap();
         let history = json!([
             {},
+            {"created": "0", "created_by": "COPY"},
             {"created": "1", "created_by": "COPY"},
             {"created": "1", "created_by": "ENV", "empty_layer": true},
             {"created": "2", "created_by": "RUN", "empty_layer": true},
         ]);
         assert_eq!((&config["history"], &config["created"]), (&history, &json!("2")));
-        let diff_ids = [blob("base").digest, blob("step").digest];
+        let diff_ids = ["base", "step", "part"].map(|text| blob(text).digest);
         assert_eq!(config["rootfs"], json!({"type": "layers", "diff_ids": diff_ids}));
         assert_eq!(layers.chain_id, oci::chain_id(&diff_ids));
     }

@@ -25,8 +25,8 @@ pub type Selections = Arc<[Selection]>;
 /// One source of a step.
 pub enum Input<'a> {
     Files(&'a Root, Query),
-    /// A download or a here-document.
-    File(Selections),
+    /// A download, a here-document, or a part of a large directory.
+    Selected(Selections),
 }
 
 /// The contexts of a build, and what it has selected and mounted.
@@ -123,7 +123,17 @@ impl Build {
         Ok(())
     }
 
-    pub async fn wait_for_files(&self) -> Result<()> {
+    /// Waits for the files of one input, while the upload of others may continue.
+    pub async fn wait_for(&self, input: &Input<'_>) -> Result<()> {
+        if matches!(input, Input::Files(Root::Image(_) | Root::Stage(_), _)) {
+            return Ok(());
+        }
+        let selections = self.selections(input).await?;
+        let digests = Vec::from_iter(selections.iter().flat_map(Selection::cached_files).cloned());
+        self.progress.until_cancelled(self.shared.cache.wait_for_files(&digests)).await
+    }
+
+    pub async fn wait_for_upload(&self) -> Result<()> {
         let missing = self.inputs.missing.get().map_or(&[][..], Vec::as_slice);
         self.progress.until_cancelled(self.shared.cache.wait_for_files(missing)).await
     }
@@ -136,7 +146,7 @@ impl Build {
         };
         let file = |name: &str, content, mode, mtime| {
             let item = Item { kind: Kind::File(content), attributes: Attributes::new(mode, mtime) };
-            Some(Input::File(Arc::new([Selection::file(name, item)])))
+            Some(Input::Selected(Arc::new([Selection::file(name, item)])))
         };
         let mut inputs = Vec::new();
         for source in &copy.sources {
@@ -152,7 +162,8 @@ impl Build {
                     let downloaded = self.download(url, checksum.as_deref()).await;
                     let failed = || format!("failed to download {}", download::redacted(url));
                     let (digest, mtime) = downloaded.with_context(failed)?;
-                    file(name, Content::Cached(digest), 0o600, mtime)
+                    let size = self.shared.cache.files().join(&digest).metadata()?.len();
+                    file(name, Content::Cached { digest, size }, 0o600, mtime)
                 }
             });
         }
@@ -199,19 +210,14 @@ impl Build {
             return Ok(record.digest);
         }
         let digest = compute.await?;
-        let record = Record {
-            digest: digest.clone(),
-            created: jiff::Timestamp::now().to_string(),
-            layer: None,
-        };
-        cache.insert_record(&key, record, &self.pins).await?;
+        cache.insert_record(&key, Record::new(digest.clone(), None), &self.pins).await?;
         Ok(digest)
     }
 
     pub async fn selections(&self, input: &Input<'_>) -> Result<Selections> {
         match input {
             Input::Files(root, query) => self.select(root, query.clone()).await,
-            Input::File(file) => Ok(file.clone()),
+            Input::Selected(selections) => Ok(selections.clone()),
         }
     }
 

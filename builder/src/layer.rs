@@ -1,7 +1,8 @@
 //! Converts the upper directory of an overlay to a layer. Unlike a comparison of two trees, this takes time only for
 //! the files that changed.
 
-use crate::tree::{Content, Directory, Item, Kind, Tree};
+use crate::digest::Hasher;
+use crate::tree::{Attributes, Content, Directory, Item, Kind, Tree};
 use anyhow::{Result, ensure};
 use nix::libc::{S_IFBLK, S_IFCHR, S_IFIFO};
 use nix::sys::stat::{major, minor};
@@ -84,6 +85,20 @@ impl Upper {
 impl Changes {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// A digest of the names and attributes, without the times of directories, which creating a file changes.
+    pub fn digest(&self) -> String {
+        let mut hasher = Hasher::new();
+        for (path, change) in &self.0 {
+            hasher.field(path.as_os_str().as_bytes());
+            if let Change::Item(item) = change {
+                let mtime = if item.is_directory() { 0 } else { item.attributes.mtime };
+                let attributes = Attributes { mtime, ..item.attributes.clone() };
+                hasher.field(format!("{attributes:?}").as_bytes());
+            }
+        }
+        hasher.finish()
     }
 
     /// Writes the layer as an uncompressed tar archive.
@@ -213,6 +228,25 @@ mod tests {
             format!("Regular {long} +SCHILY.xattr.user.note"),
         ];
         assert_eq!(entries(upper.path()), expected);
+    }
+
+    #[test]
+    fn digest_covers_markers_and_the_times_of_files_but_not_those_of_directories() {
+        let upper = root(&["a/b"]);
+        let digest = || changes(upper.path()).unwrap().unwrap().digest();
+        let touch = |name| {
+            File::open(upper.path().join(name))
+                .unwrap()
+                .set_modified(std::time::UNIX_EPOCH)
+                .unwrap()
+        };
+        let first = digest();
+        touch("a");
+        assert_eq!(digest(), first);
+        touch("a/b");
+        let second = digest();
+        xattr::set(upper.path().join("a"), "user.overlay.opaque", b"y").unwrap();
+        assert!(first != second && second != digest());
     }
 
     #[test]

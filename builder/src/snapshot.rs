@@ -69,15 +69,14 @@ impl<'a> Snapshot<'a> {
         Some(Upper { path: path.into(), namespace })
     }
 
-    /// Stores the changes of the unmounted snapshot as a layer, and commits the snapshot under the chain ID that
-    /// unpacking the layer would give it. Returns the layer and the disk usage of both, or `None` without changes.
-    pub async fn commit(self, cancel: &CancellationToken) -> Result<Option<(Descriptor, u64)>> {
+    /// The changes of the unmounted snapshot; `None` if only [`Snapshot::compare`] can find them.
+    pub async fn changes(&self) -> Result<Option<Changes>> {
         let upper = self.upper();
-        let layer = match blocking(move || upper.map_or(Ok(None), |upper| upper.changes())).await? {
-            Some(changes) if changes.is_empty() => return Ok(None),
-            Some(changes) => self.store_layer(changes, cancel.clone()).await?,
-            None => self.compare().await?,
-        };
+        blocking(move || upper.map_or(Ok(None), |upper| upper.changes())).await
+    }
+
+    /// Commits the snapshot under the chain ID that unpacking its layer would give it. Returns the disk usage of both.
+    pub async fn commit(self, layer: &Descriptor) -> Result<u64> {
         let Self { shared: Shared { snapshotter, .. }, store, parent, key, lease, .. } = self;
         let chain = Vec::from_iter(parent.into_iter().chain([layer.digest.clone()]));
         let chain = oci::chain_id(&chain).unwrap_or_default();
@@ -88,11 +87,21 @@ impl<'a> Snapshot<'a> {
             }
             committed => committed?,
         }
-        let bytes = layer.size + store.snapshot_size(snapshotter, &chain).await?;
-        Ok(Some((layer, bytes)))
+        Ok(layer.size + store.snapshot_size(snapshotter, &chain).await?)
     }
 
-    async fn store_layer(&self, changes: Changes, cancel: CancellationToken) -> Result<Descriptor> {
+    /// Adds a layer to the snapshot's lease; `None` if the node no longer has it.
+    pub async fn hold_layer(&self, digest: &str) -> Result<Option<Descriptor>> {
+        self.store.add_to_lease(self.lease, &Resource::blob(digest)).await?;
+        let blob = self.store.blob(digest).await?;
+        Ok(blob.map(|blob| Descriptor::new(oci::LAYER, blob.digest, blob.size)))
+    }
+
+    pub async fn store_layer(
+        &self,
+        changes: Changes,
+        cancel: CancellationToken,
+    ) -> Result<Descriptor> {
         let (chunks, receiver) = mpsc::channel(2);
         let write = send(changes, chunks, cancel);
         let store = self.store.write_blob(ReceiverStream::new(receiver), None, Map::new());
@@ -102,7 +111,7 @@ impl<'a> Snapshot<'a> {
     }
 
     /// Has containerd compare the snapshot with its parent, which works with every snapshotter.
-    async fn compare(&self) -> Result<Descriptor> {
+    pub async fn compare(&self) -> Result<Descriptor> {
         let lower = Snapshot::prepare(self.shared, self.lease, self.parent.clone()).await?;
         let layer = self.store.compare_snapshots(lower.view, self.view.clone()).await?;
         self.store.remove_snapshot(&self.shared.snapshotter, &lower.key).await?;

@@ -37,8 +37,11 @@ pub enum Kind {
 /// Where the content of a regular file is.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Content {
-    /// In the cache, under this digest.
-    Cached(String),
+    /// In the cache, under its digest.
+    Cached {
+        digest: String,
+        size: u64,
+    },
     /// At a path of the node. `inode` is set if the file has several names.
     Mounted {
         path: PathBuf,
@@ -203,9 +206,9 @@ impl Context {
             let kind = match kind {
                 protocol::Kind::Directory => Kind::Directory,
                 protocol::Kind::Symlink { target } => Kind::Symlink(target.into()),
-                protocol::Kind::File { digest, .. } => {
+                protocol::Kind::File { digest, size } => {
                     ensure!(protocol::is_file_digest(&digest), "{path:?} has an invalid digest");
-                    Kind::File(Content::Cached(digest))
+                    Kind::File(Content::Cached { digest, size })
                 }
             };
             let attributes = Attributes::new(mode & 0o7777, mtime.try_into().unwrap_or(0));

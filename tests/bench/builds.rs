@@ -1,5 +1,5 @@
 //! Benchmark of `rkubectl build`, compared with buildah on the same Dockerfile and context, and of how a build scales
-//! with its context. Each time is the wall-clock time of the whole command.
+//! with its context and its nodes. Each time is the wall-clock time of the whole command.
 
 use crate::process::{median, memory_mb, rkubectl_path};
 use crate::up::Up;
@@ -15,6 +15,7 @@ const ROUNDS: usize = 3;
 const FILES: usize = 2200;
 /// 20 MB in all.
 const FILE_BYTES: usize = 9100;
+const IMAGE_MB: usize = 500;
 const BASE_IMAGE: &str = "registry.rkube.local/web:1";
 
 /// Uses nothing that buildah 1.28 rejects.
@@ -57,22 +58,14 @@ struct Times {
 }
 
 pub fn all() -> Vec<Measurement> {
-    let up = Up::start();
+    let up = Up::start(1);
     let dir = tempfile::tempdir().expect("a directory");
     let (small, large) = (dir.path().join("small"), dir.path().join("large"));
     write_context(&small, FILES);
     write_context(&large, 10 * FILES);
 
-    let digests = dir.path().join("cache");
-    let rkubectl = |args: &[&str]| {
-        let mut command = Command::new(rkubectl_path());
-        command.env("KUBECONFIG", up.kubeconfig()).env("XDG_CACHE_HOME", &digests).args(args);
-        command
-    };
-    let prune = || {
-        run(&mut rkubectl(&["builder", "prune"]));
-        let _ = fs::remove_dir_all(&digests);
-    };
+    let rkubectl = |args: &[&str]| rkubectl(&up, args);
+    let prune = || prune(&up);
     let build = |context: &Path| run(rkubectl(&["build", "-t", "bench"]).arg(context));
     // Pulls the base image.
     build(&small);
@@ -125,6 +118,91 @@ pub fn all() -> Vec<Measurement> {
             note: "two services, one of them built".into(),
         },
     ]
+}
+
+/// Compares a `COPY` of 22,000 files and 200 MB on two nodes with reading and hashing them once.
+pub fn on_two_nodes() -> Vec<Measurement> {
+    let (up, dir) = (Up::start(2), tempfile::tempdir().expect("a directory"));
+    let (context, files) = (dir.path(), 10 * FILES);
+    write_context(context, files);
+    let write =
+        |name: &str, content: &[u8]| fs::write(context.join(name), content).expect("a file");
+    let build = |source: &str| {
+        write("Dockerfile", format!("FROM {BASE_IMAGE}\nCOPY {source} /app\n").as_bytes());
+        // Otherwise the build would wait for the writes of the previous one.
+        nix::unistd::sync();
+        let mut build =
+            rkubectl(&up, &["build", "--progress=plain", "--node=node-1", "-t", "bench"]);
+        build.arg(context);
+        build
+    };
+    let edit = |index| {
+        fs::write(source_file(context, index), text(&mut SmallRng::from_os_rng())).expect("a file");
+    };
+    let ms = |mut command: Command| run(&mut command).milliseconds;
+    ms(build("dependencies.txt"));
+    let [mut floor, mut cold, mut edited, mut copy, mut tls] = [const { Vec::new() }; 5];
+    for _ in 0..ROUNDS {
+        floor.push(
+            run(Command::new("sh").args(["-c", "tar -c source | sha256sum"]).current_dir(context))
+                .milliseconds,
+        );
+        // The second node keeps layers, so all of them must change.
+        (0..files).step_by(FILES / 10).for_each(edit);
+        prune(&up);
+        cold.push(ms(build("source")));
+        for index in (0..files).step_by(files / 5 + 50) {
+            edit(index);
+            edited.push(ms(build("source")));
+        }
+    }
+    let mut content = vec![0; IMAGE_MB * 1_000_000];
+    for _ in 0..ROUNDS {
+        SmallRng::from_os_rng().fill(&mut content[..]);
+        write("large", &content);
+        let progress =
+            String::from_utf8(build("large").output().expect("a build").stderr).expect("text");
+        let sharing = progress.split_once("share the image").and_then(|(_, rest)| {
+            rest.split_once("DONE ")?.1.split_once('s')?.0.parse::<f64>().ok()
+        });
+        copy.push(1000.0 * sharing.filter(|_| !progress.contains("only node-1")).expect(&progress));
+        tls.push(crate::requests::tls_transfer_ms(IMAGE_MB));
+    }
+    up.stop();
+    let row = |name, factor, times: Vec<f64>, (of, floor): (&str, &[f64])| {
+        let (worst, floor) = (times.iter().copied().fold(0.0, f64::max), median(floor.to_vec()));
+        let ours = median(times);
+        let note = format!("{ours:.0} ms, at worst {worst:.0} ms; {of}: {floor:.0} ms");
+        Measurement {
+            name,
+            value: ours / floor,
+            unit: "times",
+            target: Target::Below(factor),
+            note,
+        }
+    };
+    vec![
+        row("two nodes: cold COPY", 3.0, cold, ("tar | sha256sum", &floor)),
+        row("two nodes: one changed file", 1.5, edited, ("tar | sha256sum", &floor)),
+        row("copy of a 500 MB image to another node", 2.0, copy, ("over TLS", &tls)),
+    ]
+}
+
+fn rkubectl(up: &Up, args: &[&str]) -> Command {
+    let mut command = Command::new(rkubectl_path());
+    command.env("KUBECONFIG", up.kubeconfig()).env("XDG_CACHE_HOME", digests(up)).args(args);
+    command
+}
+
+/// Where rkubectl remembers the digests of files.
+fn digests(up: &Up) -> PathBuf {
+    up.kubeconfig().with_file_name("client-cache")
+}
+
+/// Empties the caches of the nodes and of rkubectl.
+fn prune(up: &Up) {
+    run(&mut rkubectl(up, &["builder", "prune"]));
+    let _ = fs::remove_dir_all(digests(up));
 }
 
 /// Measures the buildah on PATH with a store of its own. Also returns its name and version.

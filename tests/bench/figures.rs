@@ -128,6 +128,7 @@ const GROUPS: &[Group] = &[
     group("pods", true, || show(node::pods())),
     group("ingress", true, || show(ingress::requests())),
     group("builds", true, || show(builds::all())),
+    group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("idle", true, || show(node::idle())),
 ];
 

@@ -34,7 +34,7 @@ struct Run {
 }
 
 pub fn requests() -> Vec<Measurement> {
-    let up = Up::start();
+    let up = Up::start(1);
     let dir = tempfile::tempdir().expect("a directory");
     let (node, own) = block_on(addresses(&up));
     let text = "x".repeat(100);

@@ -25,7 +25,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 /// Starts and stops pods, singly and twenty at once. Each round follows the same round by plain CRI calls, so that
 /// noise affects both equally.
 pub fn pods() -> Vec<Measurement> {
-    let up = Up::start();
+    let up = Up::start(1);
     let results = block_on(async {
         let plain = Plain::new(&up.containerd(), up.cgroup()).await;
         let mut user = User::new(&up).await;
@@ -184,7 +184,7 @@ fn is_running(kind: &str, pod: &Value) -> bool {
 
 /// Measures the memory and CPU of an idle control plane and agent.
 pub fn idle() -> Vec<Measurement> {
-    let up = Up::start();
+    let up = Up::start(1);
     let mut results = quiet(&up, ["memory of an idle cluster", "its CPU"], 60.0);
     load(&up.kubeconfig(), &["pods", "1000"]);
     results.extend(quiet(&up, ["the same with 1,000 pod objects", "its CPU then"], 120.0));

@@ -213,6 +213,22 @@ impl Constant {
     }
 }
 
+/// The milliseconds in which one TLS connection carries this many megabytes from another process.
+pub fn tls_transfer_ms(megabytes: usize) -> f64 {
+    let server = Constant::start(1_000_000);
+    let credentials =
+        crate::connection::Credentials::read(&server.kubeconfig()).expect("credentials");
+    let elapsed = crate::process::block_on(async {
+        let (mut connection, began) = (credentials.connect().await, std::time::Instant::now());
+        for _ in 0..megabytes {
+            connection.get("/large").await.expect("a response");
+        }
+        began.elapsed()
+    });
+    server.stop();
+    elapsed.as_secs_f64() * 1000.0
+}
+
 /// `constant-server DIR BYTES`: prints its port, then serves until it is killed.
 pub fn serve(args: &[String]) {
     let _ = rustls::crypto::ring::default_provider().install_default();

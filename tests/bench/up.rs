@@ -1,4 +1,4 @@
-//! A one-node `rkube up` in separate Linux namespaces.
+//! `rkube up` in separate Linux namespaces.
 
 use crate::connection::Credentials;
 use crate::ports::free_port;
@@ -36,14 +36,14 @@ pub struct Up {
 }
 
 impl Up {
-    /// Starts `rkube up` and waits until its node is Ready.
-    pub fn start() -> Self {
+    /// Starts `rkube up` and waits until its nodes are Ready.
+    pub fn start(nodes: usize) -> Self {
         let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
         assert!(status.expect("ip").success(), "no loopback");
         let dir = tempfile::Builder::new().prefix("rkube-bench-").tempdir().expect("a directory");
         let log = std::fs::File::create(dir.path().join("up.log")).expect("a log");
         let child = Command::new(rkube())
-            .args(["up", "--nodes", "1", "--secure-port", &free_port().to_string()])
+            .args(["up", "--nodes", &nodes.to_string(), "--secure-port", &free_port().to_string()])
             .arg("--data-dir")
             .arg(dir.path().join("data"))
             .arg("--registry-images")

@@ -17,6 +17,7 @@ pub const TESTS: &[Test] = &[
     ("image_has_the_expected_files_on_another_node", files),
     ("buildah_gives_the_expected_files (make test-buildah)", buildah),
     ("only_changed_steps_and_files_are_repeated", cache),
+    ("edit_of_a_large_context_replaces_one_layer", large_context),
     ("secrets_reach_no_disk_and_no_output", secrets),
     ("steps_use_the_requested_network", networks),
     ("independent_stages_and_builds_run_concurrently", concurrency),
@@ -154,8 +155,26 @@ fn ctr(cluster: &Cluster, args: &[&str]) -> String {
     run("ctr", &[&["--address", &socket, "--namespace", "k8s.io"], args].concat()).ok()
 }
 
+/// Runs a script in an image on the node that built it, and on one that has only the layers and none of the snapshots.
+fn assert_output_on_two_nodes(cluster: &Cluster, reference: &str, script: &str, expected: &str) {
+    let namespace = cluster.namespace(&format!("builds-{}", &reference[reference.len() - 8..]));
+    let place = InNamespace { cluster, ns: &namespace.name };
+    for node in [NODE, "node-3"] {
+        let container =
+            json!({"name": "c", "image": reference, "securityContext": {"runAsUser": 0}});
+        let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]});
+        place.apply(&[
+            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": spec}),
+        ]);
+    }
+    for pod in [NODE, "node-3"] {
+        place.runs(pod);
+        assert_eq!(place.k(&["exec", pod, "--", "sh", "-c", script]), expected, "{pod}");
+    }
+}
+
 fn files(cluster: &Cluster) {
-    let (namespace, project) = (cluster.namespace("builds"), Project::with_every_feature());
+    let project = Project::with_every_feature();
     let (reference, _) = project.build(cluster, &[]);
     let image = project.image(cluster);
     assert_eq!(image["config"], expected_config());
@@ -168,20 +187,7 @@ fn files(cluster: &Cluster) {
         assert_eq!(names.lines().find(is_mount_point), None, "{names}");
     }
 
-    // The other node has only the layers, and none of the build's snapshots.
-    let place = InNamespace { cluster, ns: &namespace.name };
-    for node in [NODE, "node-3"] {
-        let container =
-            json!({"name": "c", "image": reference, "securityContext": {"runAsUser": 0}});
-        let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]});
-        place.apply(&[
-            json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": node}, "spec": spec}),
-        ]);
-    }
-    for pod in [NODE, "node-3"] {
-        place.runs(pod);
-        assert_eq!(place.k(&["exec", pod, "--", "sh", "-c", LIST]), EXPECTED_FILES, "{pod}");
-    }
+    assert_output_on_two_nodes(cluster, &reference, LIST, EXPECTED_FILES);
 
     let (again, progress) = project.build(cluster, &[]);
     assert_eq!((again, executed(&progress)), (reference, vec![]), "{progress}");
@@ -257,6 +263,29 @@ fn cache(cluster: &Cluster) {
         (!ctr(cluster, &["leases", "list"]).contains("rkube-build-")).then_some(())
     });
     build(&[], &all, " run 1\n");
+}
+
+fn large_context(cluster: &Cluster) {
+    let script = "mkdir -p source/a source/b; chmod 750 source/a
+        for n in $(seq 10 49); do for d in a b; do echo $n >source/$d/$n; truncate -s 1M source/$d/$n; done; done
+        echo retracted >source/a/00; touch -d @1000 source/b";
+    let project = Project::new("FROM web\nCOPY --chown=7:8 source /new/app", script);
+    project.build(cluster, &[]);
+    let before = layers(cluster, &project.image(cluster));
+    project.sh("echo edited >source/a/00");
+    let (reference, _) = project.build(cluster, &[]);
+    let after = layers(cluster, &project.image(cluster));
+    assert!(
+        after.len() == 8 && after[0] != before[0] && after[1..] == before[1..],
+        "{before:?} {after:?}"
+    );
+    assert_eq!(finish(Command::new("grep").arg("retracted").args(&after), "grep").code, 1);
+    assert!(executed(&project.build(cluster, &[]).1).is_empty());
+
+    let list = "md5sum */* | md5sum; stat -c %a a; stat -c %Y b";
+    let on_host = format!("cd {}; {list}; echo 7:8", project.path("context/source"));
+    let in_pod = format!("cd /new/app; {list}; stat -c %u:%g . * */* | uniq");
+    assert_output_on_two_nodes(cluster, &reference, &in_pod, &run("sh", &["-c", &on_host]).ok());
 }
 
 fn secrets(cluster: &Cluster) {

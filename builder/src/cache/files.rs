@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 const UPLOAD_BUFFER_BYTES: usize = 256 << 10;
+/// Steps that wait for an upload are woken after this many files.
+const FILES_PER_NOTIFICATION: usize = 256;
 
 impl Cache {
     /// The directory in which each file has its digest as its name.
@@ -50,9 +52,13 @@ impl Cache {
     }
 
     /// Waits until these pinned files are present.
-    pub async fn wait_for_files(&self, digests: &[String]) {
-        self.wait_for(|index| digests.iter().all(|digest| has_file(index, digest)).then_some(()))
-            .await
+    pub async fn wait_for_files(&self, mut digests: &[String]) {
+        self.wait_for(|index| {
+            let missing = digests.iter().position(|digest| !has_file(index, digest));
+            digests = &digests[missing.unwrap_or(digests.len())..];
+            digests.is_empty().then_some(())
+        })
+        .await
     }
 
     /// Stores the files of an upload, and skips those that no build waits for.
@@ -63,7 +69,12 @@ impl Cache {
     }
 
     fn receive_files(&self, mut upload: impl BufRead) -> Result<()> {
+        let mut count = 0;
         while !upload.fill_buf()?.is_empty() {
+            count += 1;
+            if count % FILES_PER_NOTIFICATION == 0 {
+                self.changed.notify_waiters();
+            }
             let mut header = [0; FILE_HEADER_BYTES];
             upload.read_exact(&mut header).context("the upload is truncated")?;
             let (digest, size) =

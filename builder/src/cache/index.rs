@@ -51,7 +51,7 @@ pub struct MountState {
     pub is_measured: bool,
 }
 
-/// The result of a step, or of hashing files of a snapshot.
+/// The result of a step, or the digest of files of a snapshot, or that of a layer.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Record {
     /// What the keys of dependent steps include.
@@ -76,6 +76,12 @@ pub struct Index {
     pub entries: BTreeMap<Key, Entry>,
     /// Steps that were executed again. A build may still use their layers.
     pub replaced: Vec<Entry>,
+}
+
+impl Record {
+    pub fn new(digest: String, layer: Option<Layer>) -> Self {
+        Self { digest, created: jiff::Timestamp::now().to_string(), layer }
+    }
 }
 
 impl Class {

@@ -36,7 +36,7 @@ pub struct Cache {
     workspace: Workspace,
     store: Store,
     index: Mutex<Index>,
-    /// Notified when an upload has ended or a cache mount was released.
+    /// Notified when an upload has progressed or a cache mount was released.
     changed: Notify,
     /// A lock for each step that a build executes or waits for.
     executing: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,

@@ -2,11 +2,13 @@
 
 mod archive;
 mod select;
+mod split;
 mod target;
 #[cfg(test)]
 mod tests;
 
 pub use select::{Query, Selection, digest_of};
+pub use split::split;
 pub use target::{Target, set_attributes};
 
 use crate::tree::{Attributes, Content, Item, Kind};
@@ -71,7 +73,7 @@ impl Copier {
                     self.copy_item(&path.join(name), item).with_context(|| format!("{name:?}"))
                 });
             }
-            Kind::File(Content::Cached(digest)) if unpack => {
+            Kind::File(Content::Cached { digest, .. }) if unpack => {
                 archive::open(&self.cached_files.join(digest))?
             }
             Kind::File(Content::Mounted { path, .. }) if unpack => archive::open(path)?,
@@ -94,7 +96,7 @@ impl Copier {
             Kind::Symlink(link) => target.symlink(path, attributes, link),
             Kind::Special { format, device } => target.special(path, attributes, *format, *device),
             Kind::File(Content::Inline(text)) => target.file(path, attributes, text.as_bytes()),
-            Kind::File(Content::Cached(digest)) => {
+            Kind::File(Content::Cached { digest, .. }) => {
                 target.file(path, attributes, File::open(self.cached_files.join(digest))?)
             }
             Kind::File(Content::Mounted { path: source, inode }) => {

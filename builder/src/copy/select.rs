@@ -184,7 +184,7 @@ impl Selection {
     /// The digests of the files that must be in the cache.
     pub fn cached_files(&self) -> impl Iterator<Item = &String> {
         self.items().filter_map(|(_, item)| match &item.kind {
-            Kind::File(Content::Cached(digest)) => Some(digest),
+            Kind::File(Content::Cached { digest, .. }) => Some(digest),
             _ => None,
         })
     }
@@ -199,7 +199,7 @@ pub fn digest_of(selections: &[Selection]) -> Result<String> {
             let text;
             let (tag, content): (u32, &[u8]) = match kind {
                 Kind::Directory => (0, &[]),
-                Kind::File(Content::Cached(digest)) => (1, digest.as_bytes()),
+                Kind::File(Content::Cached { digest, .. }) => (1, digest.as_bytes()),
                 Kind::File(Content::Mounted { path, .. }) => {
                     text = digest::copy(File::open(path)?, std::io::sink())?.0;
                     (1, text.as_bytes())

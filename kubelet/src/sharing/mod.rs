@@ -28,7 +28,7 @@ const CRI_TIMEOUT: Duration = Duration::from_secs(30);
 const CRI_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How long moving a name waits for running imports.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Downloads use the connection of the node's heartbeats. More could fill its flow-control window.
+/// How many blobs are downloaded at once. More could fill the flow-control window of the connection to the API server.
 const MAX_DOWNLOADS: usize = 2;
 
 /// Why an operation on an image failed, as a message for the user.

@@ -67,7 +67,6 @@ impl Sharing {
     ) -> bool {
         nodes.remove(&self.node);
         while let Some(node) = self.first_holder(target, &mut nodes, failures).await {
-            let _permit = self.downloads.acquire().await;
             let source = Source { sharing: self, node: &node, image: &target.digest };
             match source.copy_image(store, target).await {
                 Ok(()) => {
@@ -151,9 +150,8 @@ impl Source<'_> {
         self.copy_blob(store, document).await?;
         if !document.is_index() {
             let manifest: Manifest = store.parse(document).await?;
-            for blob in Vec::from_iter(manifest.blobs()) {
-                self.copy_blob(store, blob).await?;
-            }
+            let copies = Vec::from_iter(manifest.blobs().map(|blob| self.copy_blob(store, blob)));
+            futures::future::try_join_all(copies).await?;
             return Ok(store
                 .label_blob(&document.digest, oci::gc_labels(manifest.blobs()))
                 .await?);
@@ -175,6 +173,7 @@ impl Source<'_> {
         if !is_digest(&blob.digest) {
             return Err(Error(format!("{:?} is not a SHA-256 digest", blob.digest)));
         }
+        let _permit = self.sharing.downloads.acquire().await;
         let content = stream::once(self.get(&blob.digest)).map_ok(parts).try_flatten().boxed();
         store.write_blob(content, Some(blob), Map::new()).await?;
         Ok(())

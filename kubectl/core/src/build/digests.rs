@@ -106,8 +106,8 @@ fn hash_all(root: &Path, files: Vec<&mut File>) -> Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while let Some(file) = next() {
             let path = root.join(file.path);
-            *file.digest = read(&path, file.stamp.0, &mut buffer, |_| Ok(()))
-                .map_err(|e| unreadable(&path, &e))?;
+            *file.digest =
+                hash(&path, file.stamp.0, &mut buffer).map_err(|e| unreadable(&path, &e))?;
         }
         Ok(())
     };
@@ -119,25 +119,33 @@ fn hash_all(root: &Path, files: Vec<&mut File>) -> Result<()> {
     })
 }
 
-/// Passes the first `size` bytes of a file to `consume`, and returns their digest. A file may grow meanwhile, as a log
-/// does, but not shrink.
+/// The digest of the first `size` bytes of a file.
+pub fn hash(path: &Path, size: u64, buffer: &mut [u8]) -> io::Result<String> {
+    let mut hasher = Context::new(&SHA256);
+    read(path, size, buffer, |bytes| {
+        hasher.update(bytes);
+        Ok(())
+    })?;
+    Ok(data_encoding::HEXLOWER.encode(hasher.finish().as_ref()))
+}
+
+/// Passes the first `size` bytes of a file to `consume`. A file may grow meanwhile, as a log does, but not shrink.
 pub fn read(
     path: &Path,
     size: u64,
     buffer: &mut [u8],
     mut consume: impl FnMut(&[u8]) -> io::Result<()>,
-) -> io::Result<String> {
+) -> io::Result<()> {
     let mut file = fs::File::open(path)?.take(size);
-    let mut hasher = Context::new(&SHA256);
     while file.limit() > 0 {
         let length = file.read(buffer)?;
         if length == 0 {
             return Err(changed());
         }
-        hasher.update(&buffer[..length]);
+
         consume(&buffer[..length])?;
     }
-    Ok(hasher.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(())
 }
 
 pub fn changed() -> io::Error {

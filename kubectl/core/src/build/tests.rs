@@ -131,6 +131,8 @@ async fn upload_sends_each_requested_content_once_and_detects_changes() {
     assert_eq!(protocol::parse_file_header(header), Some((digest.as_str(), 3 << 20)));
     assert!(content == large.as_bytes());
 
+    let (ctx, _) = server(400, "the content has another digest".into());
+    let agent = Agent::new(&ctx, "n1").await.unwrap();
     for changed in ["y".repeat(3 << 20), "short".into()] {
         fs::write(root.path().join("a"), changed).unwrap();
         let error = upload::send(&agent, locate(&digest).unwrap()).await.unwrap_err();

@@ -10,6 +10,7 @@ use rkube_dockerfile::protocol::{BuildRequest, Kind, file_header};
 use std::collections::HashSet;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Small files are combined into chunks of about this size.
@@ -50,14 +51,34 @@ pub fn locate(
     }
 }
 
+/// The node verifies the digests, so the files are hashed again only to explain a failure.
 pub async fn send(agent: &Agent<'_>, files: Vec<File>) -> Result<()> {
-    let (sender, mut chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
-    let reading = tokio::task::spawn_blocking(move || read_all(&files, &sender));
-    let sending = agent.upload(futures::stream::poll_fn(move |context| chunks.poll_recv(context)));
-    let reading = async {
-        reading.await.map_err(|e| Error::msg(format!("failed to read the context: {e}")))?
+    let (files, (sender, mut chunks)) = (Arc::new(files), mpsc::channel(MAX_QUEUED_CHUNKS));
+    let read = files.clone();
+    let reading = blocking(move || read_all(&read, &sender));
+    let sending = async {
+        let sent = agent.upload(futures::stream::poll_fn(move |cx| chunks.poll_recv(cx))).await;
+        if sent.is_err() {
+            blocking(move || check_unchanged(&files)).await?;
+        }
+        sent
     };
     futures::try_join!(reading, sending).map(drop)
+}
+
+async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|e| Error::msg(format!("failed to read the context: {e}")))?
+}
+
+fn check_unchanged(files: &[File]) -> Result<()> {
+    let mut buffer = vec![0; CHUNK_BYTES];
+    for File { path, digest, size } in files {
+        if digests::hash(path, *size, &mut buffer).map_err(|e| unreadable(path, &e))? != *digest {
+            return Err(unreadable(path, &digests::changed()));
+        }
+    }
+    Ok(())
 }
 
 /// Stops without an error if the request has ended.
@@ -76,9 +97,7 @@ fn read_all(files: &[File], sender: &mpsc::Sender<Bytes>) -> Result<()> {
             .and_then(|()| digests::read(path, *size, &mut buffer, |bytes| append(bytes, false)));
         match sent {
             _ if sender.is_closed() => return Ok(()),
-            Ok(actual) if actual == *digest => {}
-            Ok(_) => return Err(unreadable(path, &digests::changed())),
-            Err(error) => return Err(unreadable(path, &error)),
+            sent => sent.map_err(|error| unreadable(path, &error))?,
         }
     }
     let _ = append(&[], true);

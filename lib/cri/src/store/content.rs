@@ -18,6 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 /// The size of one read or write. Reads are separate calls, so that a slow consumer cannot exhaust the flow-control
 /// window that all calls share.
 const CHUNK_BYTES: usize = 1 << 20;
+/// How many writes may lack their response, so that containerd hashes one chunk while the next is produced.
+const MAX_PENDING_WRITES: usize = 2;
 /// The maximum size of a manifest or a configuration.
 const MAX_DOCUMENT_BYTES: u64 = 4 << 20;
 
@@ -160,11 +162,13 @@ impl Store {
             if pending.len() as u64 > limit - offset {
                 return Err(failed(format!("the content is larger than {limit} bytes")));
             }
-            // Each write waits for its response, so small parts, such as the frames of a download, are combined.
+            // Each write has a response, so small parts, such as the frames of a download, are combined.
             while pending.len() >= if has_ended { 1 } else { CHUNK_BYTES } {
                 let data = pending.split_to(pending.len().min(CHUNK_BYTES)).freeze();
                 let next = offset + data.len() as u64;
-                writer.send(WriteContentRequest { data, ..at(WriteAction::Write, offset) }).await?;
+                writer
+                    .start(WriteContentRequest { data, ..at(WriteAction::Write, offset) })
+                    .await?;
                 offset = next;
             }
         }
@@ -192,6 +196,8 @@ struct Writer<'a> {
     subject: &'a str,
     requests: mpsc::Sender<WriteContentRequest>,
     responses: tonic::Streaming<WriteContentResponse>,
+    /// The number of requests whose response was not read.
+    pending: usize,
 }
 
 impl<'a> Writer<'a> {
@@ -206,18 +212,32 @@ impl<'a> Writer<'a> {
             store.request(stream::iter([first]).chain(ReceiverStream::new(rest)), STREAM_TIMEOUT);
         let mut client = ContentClient::new(store.channel());
         let responses = call("WriteBlob", expected, client.write(request)).await?.into_inner();
-        let mut writer = Self { subject: expected, requests, responses };
+        let mut writer = Self { subject: expected, requests, responses, pending: 1 };
         writer.receive().await.map(|_| writer)
+    }
+
+    /// Sends a request without waiting for its response.
+    async fn start(&mut self, request: WriteContentRequest) -> Result<()> {
+        if self.pending == MAX_PENDING_WRITES {
+            self.receive().await?;
+        }
+        // If the stream has ended, a response has the cause.
+        let _ = self.requests.send(request).await;
+        self.pending += 1;
+        Ok(())
     }
 
     /// Sends a request and returns the digest in its response.
     async fn send(&mut self, request: WriteContentRequest) -> Result<String> {
-        // If the stream has ended, the response has the cause.
-        let _ = self.requests.send(request).await;
+        self.start(request).await?;
+        while self.pending > 1 {
+            self.receive().await?;
+        }
         self.receive().await
     }
 
     async fn receive(&mut self) -> Result<String> {
+        self.pending -= 1;
         let response = call("WriteBlob", self.subject, self.responses.message()).await?;
         let closed =
             || CriError::new("WriteBlob", self.subject, Code::Unavailable, "the stream was closed");
