@@ -22,6 +22,7 @@ use crate::queue::{Backoff, Queue};
 use crate::reason::ClusterEvents;
 use crate::resize;
 use crate::snapshot::Snapshot;
+use crate::vacancies::Vacancies;
 use crate::verdict::{Unschedulable, Verdicts};
 use crate::volumes::feed::{self, Feed};
 use claiming::{Claiming, WriteResult};
@@ -130,6 +131,7 @@ impl Scheduler {
             reserving: JoinSet::new(),
             snapshot: Snapshot::default(),
             planner: Planner::new(self.config.tuning),
+            vacancies: Vacancies::default(),
             verdicts: Verdicts::new(Instant::now()),
             queue: Queue::new(self.config.backoff),
             requests: JoinSet::new(),
@@ -169,6 +171,7 @@ struct Runner {
     reserving: JoinSet<Outcome>,
     snapshot: Snapshot,
     planner: Planner,
+    vacancies: Vacancies,
     verdicts: Verdicts,
     queue: Queue,
     requests: JoinSet<Outcome>,
@@ -368,6 +371,7 @@ impl Runner {
         let mut events = ClusterEvents::default();
         if let Some(old) = old.filter(|old| Some(old) != new.as_ref()) {
             events = self.gone(&old);
+            delta.old.iter().for_each(|deleted| self.vacancies.add(deleted));
         }
         match &delta.new {
             Some(pod) => events.or(self.present(pod, delta.old.as_deref(), now)),
@@ -397,7 +401,9 @@ impl Runner {
             return events;
         }
         let Some(profile) = self.profile_of(pod) else { return ClusterEvents::default() };
-        let info = Arc::new(PodInfo::under(profile, pod));
+        let mut info = PodInfo::under(profile, pod);
+        info.preferred_nodes.extend(self.vacancies.preference(pod));
+        let info = Arc::new(info);
         if info.terminating {
             // A terminating pod is never bound, so drop its assumed state too.
             return self.gone(&info.uid);

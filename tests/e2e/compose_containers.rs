@@ -17,13 +17,11 @@ pub const TESTS: &[Test] = &[
 const IDENTITY: &str = "hostname; hostname -i; cat /mark";
 
 fn identity(cluster: &Cluster) {
-    // An address belongs to a node, and the scheduler may otherwise choose another one for a new pod.
     let file = |greeting: &str| {
         format!(
-            "x-pinned: &pinned {{<<: *server, deploy: {{placement: {{constraints: [node.hostname == node-2]}}}}}}
-services:
-  job: {{<<: *pinned, environment: {{GREETING: {greeting}}}}}
-  always: {{<<: *pinned, restart: always, environment: {{GREETING: {greeting}}}}}"
+            "services:
+  job: {{<<: *server, environment: {{GREETING: {greeting}}}}}
+  always: {{<<: *server, restart: always, environment: {{GREETING: {greeting}}}}}"
         )
     };
     let project = Project::new(cluster, "identity", &file("one"));

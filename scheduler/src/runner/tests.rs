@@ -481,6 +481,23 @@ async fn deleted_pod_frees_resources() {
 }
 
 #[tokio::test]
+async fn one_successor_of_a_pod_with_kept_containers_gets_its_node() {
+    let r = start(&[]);
+    let add = async |name: &str| {
+        let mut kept = pod(name, "1");
+        kept["metadata"]["annotations"] = serde_json::json!({"container.rkube.dev/c": "{}"});
+        r.add_pod(kept);
+        r.bound_to(name).await
+    };
+    r.add_node("small", "3");
+    assert_eq!(add("old").await, "small");
+    r.add_node("large", "64");
+    r.fake.pods.delete(&r.fake.pods.named("default", "old").unwrap());
+    assert_eq!([add("new").await, add("further").await], ["small", "large"]);
+    r.end().await;
+}
+
+#[tokio::test]
 async fn completed_downsize_frees_resources() {
     let mut r = start(&[]);
     r.add_node("n", "2");
