@@ -216,6 +216,17 @@ mod tests {
     }
 
     #[test]
+    fn job_of_kept_containers_has_their_state() {
+        for (rest, label, desired) in
+            [("Completed", "Completed", 0), ("Stopped", "Stopped", 1), ("Failed", "Failed", 1)]
+        {
+            let conditions = json!([{"type": "rkube.dev/Exited", "reason": rest}]);
+            let health = health(Job, json!({}), json!({"conditions": conditions}));
+            assert_eq!((&*health.label, health.desired), (label, desired));
+        }
+    }
+
+    #[test]
     fn completed_service_does_not_degrade_its_project() {
         let done = json!({"conditions": [{"type": "Complete", "status": "True"}]});
         let migration = health(Job, json!({}), done);

@@ -11,6 +11,8 @@ use serde_json::Value;
 
 /// The label with the name of a service's first workload.
 const COMPOSE_SERVICE: &str = "compose.rkube.dev/service";
+/// The label of a pod with the name of its workload, if that is not the first.
+const COMPOSE_REPLICA: &str = "compose.rkube.dev/replica";
 const WORKLOADS: [Kind; 3] = [kinds::DEPLOYMENT, kinds::JOB, kinds::DAEMON_SET];
 
 /// The name of the service to which a workload, a pod or a Service belongs.
@@ -21,12 +23,13 @@ pub fn service(object: &Value) -> Option<&str> {
 /// The diagnosis of a workload, pod or Service that belongs to an idle service.
 pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
     let (service, within) = (service(object)?, namespace(object));
+    let own = object["metadata"]["labels"][COMPOSE_REPLICA].as_str().unwrap_or(service);
     let workload = match Kind::of(object)? {
         _ if is_terminating(object) => return None,
         kind if WORKLOADS.contains(&kind) => object,
         kinds::POD | kinds::SERVICE => WORKLOADS
             .into_iter()
-            .find_map(|kind| cluster.quietly(|| cluster.get(kind, within, service)).found())?,
+            .find_map(|kind| cluster.quietly(|| cluster.get(kind, within, own)).found())?,
         _ => return None,
     };
     // Release 85ef82b7 paused or suspended the workload.

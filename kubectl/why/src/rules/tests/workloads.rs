@@ -65,6 +65,21 @@ fn stopped_compose_service_is_not_a_fault() {
 }
 
 #[test]
+fn failed_replica_is_a_fault_although_the_first_has_completed() {
+    let job = |name: &str, rest: &str| {
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
+            "status": {"conditions": [{"type": "rkube.dev/Exited", "reason": rest}]}})
+    };
+    let labels = json!({"compose.rkube.dev/service": "web", "compose.rkube.dev/replica": "second"});
+    let pod = json!({"kind": "Pod", "metadata": {"name": "p", "labels": labels}, "spec": spec(json!({})),
+        "status": {"phase": "Failed", "reason": "Evicted"}});
+    for (rest, is_fault) in [("Completed", false), ("Failed", true)] {
+        let report = why(&Fake::new([pod.clone(), job("web", "Completed"), job("second", rest)]));
+        assert_eq!(report.has_faults(), is_fault, "{}", report.text());
+    }
+}
+
+#[test]
 fn compose_job_is_explained_as_a_service() {
     let examine = |rest: &str, state: Value| {
         let labels =
