@@ -298,15 +298,16 @@ vms-image: images package
 	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client
 	tests/vms/build.sh target/vms/image
 
-## Test a rolling upgrade of three members and a node from commit FROM to the current tree
-FROM ?= ec86cc0
+## Test a rolling upgrade of three members and a node from commit FROM to the current tree, and a Compose project of FROM
+FROM ?= 85ef82b7
 test-upgrade: packages images target/earlier/$(FROM)/rkube
-	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored upgrade
+	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored upgrade \
+		$$(git cat-file -e $(FROM):compose 2>/dev/null || echo --skip compose_project)
 
 target/earlier/%/rkube:
 	mkdir -p $(@D)/tree && git archive $* | tar --extract -C $(@D)/tree
-	cd $(@D)/tree && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin rkube
-	mv $(@D)/tree/target/debug/rkube $@ && rm -r $(@D)/tree
+	cd $(@D)/tree && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin rkube --bin rkubectl
+	mv $(@D)/tree/target/debug/rkubectl $(@D)/tree/target/debug/rkube $(@D) && rm -r $(@D)/tree
 
 UPSTREAM_DIR ?= target/upstream
 

@@ -13,6 +13,7 @@ pub const TESTS: &[Test] = &[
     ("node_changes_address_and_is_revoked", moved_and_revoked),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
+    ("compose_project_is_taken_over (make test-upgrade)", compose_project),
 ];
 
 const SERVER: &str = "rkube server --no-agent --advertise-address=10.9.0.1";
@@ -338,4 +339,52 @@ fn upgraded(_: &Cluster) {
         assert_eq!(machine.container_after(""), container, "after {name}");
     }
     machine.cleanup();
+}
+
+/// A project that the earlier release has started and partly stopped keeps its data under every command of this one.
+fn compose_project(_: &Cluster) {
+    let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
+    let machine = Machine::start();
+    let file = "name: old
+x-app: &app {image: 'registry.rkube.local/web:1', user: root, entrypoint: [sleep, '600'], stop_grace_period: 0s}
+volumes: {named: {}}
+services:
+  db: {<<: *app, restart: always, volumes: ['named:/data']}
+  job: {<<: *app, volumes: [/data]}
+  stopped: {<<: *app, restart: always, volumes: [/data]}";
+    std::fs::write(machine.data().with_file_name("compose.yaml"), file).unwrap();
+    let start = |program: &str| {
+        let images = demo_images().display().to_string();
+        machine
+            .shell(&format!(
+                "setsid -f {program} up --nodes=1 --registry-images={images} >log 2>&1"
+            ))
+            .ok();
+        until(&machine, "grep ^ready: log");
+    };
+    let stop = || {
+        machine.shell("pkill -INT -o -f '^[^ ]*rkube up'").ok();
+        until(&machine, "! pgrep -f '^[^ ]*rkube up'");
+    };
+    let each =
+        |script: &str| machine.shell(&format!("for s in db job stopped; do {script}; done")).ok();
+    start(&earlier);
+    machine.shell(&format!("{earlier}ctl compose up --wait")).ok();
+    each(&format!("{earlier}ctl compose exec $s touch /data/$s"));
+    machine.shell(&format!("{earlier}ctl compose stop stopped")).ok();
+    stop();
+    start("rkube");
+    let commands = [
+        "start",
+        "restart",
+        "stop; rkubectl compose start",
+        "up --wait",
+        "up --wait --force-recreate",
+    ];
+    for command in commands {
+        machine.shell(&format!("rkubectl compose {command}")).ok();
+        assert_eq!(each("rkubectl compose exec $s ls /data"), "db\njob\nstopped\n", "{command}");
+    }
+    assert_eq!(machine.shell("rkubectl compose down -v; rkubectl get pvc -n old -o name").ok(), "");
+    stop();
 }
