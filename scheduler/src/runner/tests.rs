@@ -483,14 +483,21 @@ async fn deleted_pod_frees_resources() {
 #[tokio::test]
 async fn one_successor_of_a_pod_with_kept_containers_gets_its_node() {
     let r = start(&[]);
-    let add = async |name: &str| {
+    let kept = |name: &str| {
         let mut kept = pod(name, "1");
         kept["metadata"]["annotations"] = serde_json::json!({"container.rkube.dev/c": "{}"});
-        r.add_pod(kept);
+        kept
+    };
+    let add = async |name: &str| {
+        r.add_pod(kept(name));
         r.bound_to(name).await
     };
-    r.add_node("small", "3");
-    assert_eq!(add("old").await, "small");
+    r.add_node("small", "4");
+    let mut old = kept("old");
+    old["spec"]["nodeName"] = "small".into();
+    r.add_pod(old);
+    // Once this pod is bound, the scheduler has seen the previous one.
+    add("other").await;
     r.add_node("large", "64");
     r.fake.pods.delete(&r.fake.pods.named("default", "old").unwrap());
     assert_eq!([add("new").await, add("further").await], ["small", "large"]);
