@@ -74,8 +74,9 @@ fn failed_replica_is_a_fault_although_the_first_has_completed() {
     let pod = json!({"kind": "Pod", "metadata": {"name": "p", "labels": labels}, "spec": spec(json!({})),
         "status": {"phase": "Failed", "reason": "Evicted"}});
     for (rest, is_fault) in [("Completed", false), ("Failed", true)] {
-        let report = why(&Fake::new([pod.clone(), job("web", "Completed"), job("second", rest)]));
-        assert_eq!(report.has_faults(), is_fault, "{}", report.text());
+        let fake = Fake::new([pod.clone(), job("web", "Completed"), job("second", rest)]);
+        let report = fake.explain("Pod", "p");
+        assert_eq!(!report.findings.is_empty(), is_fault, "{}", report.text());
     }
 }
 
