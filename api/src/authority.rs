@@ -19,7 +19,7 @@ pub const NODE_KEY: &str = "rkube.dev/public-key";
 
 /// The hex SHA-256 of a certificate's DER encoding. Join tokens pin this hash.
 pub fn ca_hash(der: &[u8]) -> String {
-    Sha256::digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
+    crate::hex(&Sha256::digest(der))
 }
 
 /// The value of [`CA_HASHES`] for a PEM bundle.

@@ -24,7 +24,7 @@ pub fn inline_handle(pod_uid: &str, volume: &str) -> String {
 pub fn hash(parts: &[&str]) -> String {
     let mut digest = Sha256::new();
     parts.iter().for_each(|part| digest.update(part));
-    digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    crate::hex(&digest.finalize())
 }
 
 #[cfg(test)]

@@ -76,6 +76,13 @@ pub fn controls(pod: &ObjectMeta) -> BTreeMap<String, Control> {
     annotations(pod).map(|(key, text)| (key[PREFIX.len()..].to_owned(), parse(text))).collect()
 }
 
+/// `NAMESPACE/CONTAINER`, which a pod with kept containers has in common with its predecessors. The scheduler gives it
+/// their node, and the agent their address.
+pub fn lineage(pod: &ObjectMeta, first_container: &str) -> Option<String> {
+    annotations(pod).next()?;
+    Some(format!("{}/{first_container}", pod.namespace.as_ref()?))
+}
+
 /// The annotations of a new pod: those of its template, and the controls of its owner. They are not in the template,
 /// because a stop must not start a rollout.
 pub fn inherit(mut of_template: Option<Annotations>, owner: &ObjectMeta) -> Option<Annotations> {

@@ -11,6 +11,7 @@ pub mod authority;
 pub mod balancer;
 pub mod cel;
 pub mod claims;
+pub mod compose;
 pub mod coredns;
 pub mod cron;
 pub mod csi;
@@ -47,4 +48,4 @@ pub mod yaml_text;
 
 pub use error::{ApiError, Cause, FieldError, Reason};
 pub use meta::{GroupVersionKind, GroupVersionResource};
-pub use rkube_primitives::{duration, json_scan, quantity, regexp};
+pub use rkube_primitives::{duration, hex, json_scan, quantity, regexp};

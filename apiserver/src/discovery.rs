@@ -91,8 +91,7 @@ struct Document {
 impl Document {
     fn new(value: &Value) -> Self {
         let text = json_text::to_string(value);
-        let digest: String =
-            Sha256::digest(&text).iter().take(16).map(|b| format!("{b:02X}")).collect();
+        let digest = rkube_api::hex(&Sha256::digest(&text)[..16]).to_uppercase();
         let etag = HeaderValue::from_str(&format!("\"{digest}\""))
             .unwrap_or(HeaderValue::from_static("\"0\""));
         Document { body: text.into(), etag }

@@ -19,7 +19,7 @@ impl Hasher {
     }
 
     pub fn finish(self) -> String {
-        data_encoding::HEXLOWER.encode(self.0.finish().as_ref())
+        rkube_api::hex(self.0.finish().as_ref())
     }
 }
 

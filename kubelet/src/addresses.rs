@@ -49,8 +49,7 @@ pub struct Addresses {
 /// `None` for a pod whose address does not matter.
 fn name_of(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref().filter(|spec| spec.host_network != Some(true))?;
-    rkube_api::kept::controls(&pod.metadata).first_key_value()?;
-    Some(format!("{}/{}", pod.namespace()?, spec.containers.first()?.name))
+    rkube_api::kept::lineage(&pod.metadata, &spec.containers.first()?.name)
 }
 
 fn previous(ip: IpAddr) -> IpAddr {

@@ -40,8 +40,8 @@ mod runner;
 pub mod scoring;
 pub mod snapshot;
 pub mod topology;
-pub mod vacancies;
-mod verdict;
+mod vacancies;
+pub mod verdict;
 pub mod volumes;
 
 pub use configuration::Configuration;

@@ -1,7 +1,7 @@
 //! Makes a pod with [kept containers](rkube_api::kept) prefer the node of a deleted pod that it replaces, where the
 //! agent gives it the same address. Each deleted pod attracts one new pod, so further replicas spread as usual.
 
-use rkube_api::affinity::NodeTerm;
+use rkube_api::affinity::{NODE_NAME, NodeTerm};
 use rkube_api::selector::{Operator, Requirement};
 use rkube_runtime::Pod;
 use std::collections::VecDeque;
@@ -16,16 +16,14 @@ const WEIGHT: i64 = 100;
 pub struct Vacancies(VecDeque<Vacancy>);
 
 struct Vacancy {
-    service: (String, String),
+    service: String,
     node: String,
     /// The UID of the pod that replaces it.
     successor: Option<String>,
 }
 
-/// The namespace and the name of the first container, by which the agent also finds a predecessor.
-fn service_of(pod: &Pod) -> Option<(String, String)> {
-    rkube_api::kept::controls(&pod.metadata).first_key_value()?;
-    Some((pod.metadata.namespace.clone()?, pod.spec.as_ref()?.containers.first()?.name.clone()))
+fn service_of(pod: &Pod) -> Option<String> {
+    rkube_api::kept::lineage(&pod.metadata, &pod.spec.as_ref()?.containers.first()?.name)
 }
 
 impl Vacancies {
@@ -47,7 +45,7 @@ impl Vacancies {
         let vacancy = &mut self.0[position];
         vacancy.successor.clone_from(uid);
         let values = vec![vacancy.node.clone()];
-        let name = Requirement { key: "metadata.name".into(), operator: Operator::In, values };
+        let name = Requirement { key: NODE_NAME.into(), operator: Operator::In, values };
         Some((WEIGHT, NodeTerm { labels: Vec::new(), name: vec![name] }))
     }
 }

@@ -136,9 +136,7 @@ pub fn on_two_nodes() -> Vec<Measurement> {
         build.arg(context);
         build
     };
-    let edit = |index| {
-        fs::write(source_file(context, index), text(&mut SmallRng::from_os_rng())).expect("a file");
-    };
+
     let ms = |mut command: Command| run(&mut command).milliseconds;
     ms(build("dependencies.txt"));
     let [mut floor, mut cold, mut edited, mut copy, mut tls] = [const { Vec::new() }; 5];
@@ -148,11 +146,11 @@ pub fn on_two_nodes() -> Vec<Measurement> {
                 .milliseconds,
         );
         // The second node keeps layers, so all of them must change.
-        (0..files).step_by(FILES / 10).for_each(edit);
+        (0..files).step_by(FILES / 10).for_each(|index| edit(context, index));
         prune(&up);
         cold.push(ms(build("source")));
         for index in (0..files).step_by(files / 5 + 50) {
-            edit(index);
+            edit(context, index);
             edited.push(ms(build("source")));
         }
     }
@@ -241,7 +239,7 @@ fn measure(context: &Path, reset: impl Fn(), build: impl Fn(&Path) -> Run) -> Ti
         reset();
         runs[0].push(build(context));
         runs[1].push(build(context));
-        fs::write(source_file(context, 0), text(&mut SmallRng::from_os_rng())).expect("a file");
+        edit(context, 0);
         runs[2].push(build(context));
     }
     let [cold, unchanged, one_file] = runs.map(median_run);
@@ -291,6 +289,10 @@ fn write_context(context: &Path, files: usize) {
     ] {
         fs::write(context.join(name), text).expect("a file");
     }
+}
+
+fn edit(context: &Path, index: usize) {
+    fs::write(source_file(context, index), text(&mut SmallRng::from_os_rng())).expect("a file");
 }
 
 fn source_file(context: &Path, index: usize) -> PathBuf {

@@ -26,7 +26,7 @@ pub struct Names {
 impl Names {
     pub fn new(data_dir: &Path, subnet: Dual<IpNet>) -> Self {
         let hash = Sha256::digest(data_dir.as_os_str().as_encoded_bytes());
-        let id = hash.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
+        let id = rkube_api::hex(&hash[..4]);
         Names { id, data_dir: data_dir.to_owned(), is_default: false, subnet }
     }
 

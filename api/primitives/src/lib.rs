@@ -5,3 +5,8 @@ pub mod duration;
 pub mod json_scan;
 pub mod quantity;
 pub mod regexp;
+
+/// Encodes bytes as lowercase hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
+    data_encoding::HEXLOWER.encode(bytes)
+}

@@ -286,7 +286,7 @@ fn summary(body: &[u8]) -> String {
             format!("{} ...", text.chars().take(MAX_SHOWN).collect::<String>())
         }
         Ok(text) => text.into(),
-        Err(_) => body.iter().take(MAX_SHOWN / 2).fold("0x".into(), |s, b| format!("{s}{b:02x}")),
+        Err(_) => format!("0x{}", crate::hex(&body[..body.len().min(MAX_SHOWN / 2)])),
     }
 }
 

@@ -55,7 +55,7 @@ pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option
 
 fn document(headers: &HeaderMap, content_type: String, value: &Value) -> Response<Body> {
     let body = rkube_api::json_text::to_string(value);
-    let etag = format!("\"{}\"", hex(&Sha256::digest(&body)));
+    let etag = format!("\"{:X}\"", Sha256::digest(&body));
     let tags = headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or("");
     let mut response = if tags.contains(&etag) {
         let mut response = Response::new(Body::Empty);
@@ -75,10 +75,6 @@ fn document(headers: &HeaderMap, content_type: String, value: &Value) -> Respons
         }
     }
     response
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02X}")).collect()
 }
 
 fn version_of(remote: &Remote) -> Value {

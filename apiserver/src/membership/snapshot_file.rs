@@ -10,6 +10,7 @@
 //! so only its owner may read it. It contains none of the cluster's keys.
 
 use crate::ids::HexId;
+use rkube_api::hex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::io::{BufRead, BufReader, Read as _, Write};
@@ -61,11 +62,6 @@ pub struct Summary {
     pub version: String,
     /// The creation time, in RFC 3339 format.
     pub created: String,
-}
-
-/// Encodes bytes as lowercase hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 impl Summary {

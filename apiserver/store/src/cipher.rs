@@ -92,7 +92,7 @@ impl KeySource {
     }
 
     fn write(&self, disk: &dyn Disk, dir: &Path, ciphers: &[&Cipher]) -> Result<(), StoreError> {
-        let line = |cipher: &&Cipher| cipher.key.map(|byte| format!("{byte:02x}")).concat() + "\n";
+        let line = |cipher: &&Cipher| rkube_api::hex(&cipher.key) + "\n";
         let text: String = ciphers.iter().map(line).collect();
         disk::replace(disk, &self.path(dir), text.as_bytes())?;
         disk::sync_dir(disk, dir)

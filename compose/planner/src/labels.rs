@@ -7,14 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// On every object: the project's name, as [`names::label_value`] writes it.
-pub const PROJECT: &str = "compose.rkube.dev/project";
-
-/// On a service's objects and pods: the name of its first workload. One-off pods do not have it.
-pub const SERVICE: &str = "compose.rkube.dev/service";
-
-/// On the pods of a further workload of a service, which holds one replica: the name of that workload.
-pub const REPLICA: &str = "compose.rkube.dev/replica";
+pub use rkube_api::compose::{PROJECT, RECORD, REPLICA, SERVICE};
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
 pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
@@ -49,9 +42,6 @@ pub const NAME: &str = "compose.rkube.dev/name";
 
 /// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
 pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
-
-/// An annotation on a workload and on a one-off pod: its [`Record`].
-pub const RECORD: &str = "compose.rkube.dev/record";
 
 /// The version of the [`Record`] that this crate writes and reads.
 const RECORD_VERSION: u32 = 1;

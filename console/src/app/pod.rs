@@ -4,6 +4,7 @@ use super::{AppType, Owner};
 use crate::ui::Tone;
 use crate::usage::Amount;
 use jiff::Timestamp;
+use rkube_api::compose::workload_of;
 use rkube_api::kept::Rest;
 use rkube_api::object::{
     claims_of, condition, controller, is_finished, is_ready, is_sidecar, is_terminating, list,
@@ -90,8 +91,7 @@ impl Pod {
         let rest = Rest::of_pod(pod).filter(|_| !is_terminating(pod));
         let (metadata, status) = (&pod["metadata"], text(&cells[2]));
         let status = if rest == Some(Rest::Stopped) { "Stopped" } else { status };
-        let service =
-            [labels::REPLICA, labels::SERVICE, labels::ONE_OFF].map(|key| &metadata["labels"][key]);
+        let service = workload_of(pod).or(metadata["labels"][labels::ONE_OFF].as_str());
         let groups = [
             (Role::Init, "initContainers", "initContainerStatuses"),
             (Role::Main, "containers", "containerStatuses"),
@@ -115,7 +115,7 @@ impl Pod {
             is_finished: is_finished(pod) || rest.is_some(),
             is_terminating: is_terminating(pod),
             created: time(&metadata["creationTimestamp"]),
-            service: service.into_iter().find_map(Value::as_str).map(Into::into),
+            service: service.map(Into::into),
             controller: controller(pod).map_or("", |owner| text(&owner["name"])).into(),
             owner: Owner::of(pod).map(|owner| (owner.ty, owner.name.into())),
             containers,

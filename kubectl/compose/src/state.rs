@@ -2,6 +2,7 @@
 
 use super::session::{annotation, label};
 use jiff::Timestamp;
+use rkube_api::compose::workload_of;
 use rkube_api::kept::{self, Control, Rest};
 use rkube_api::object::{condition, is_finished, is_terminating, list, name, number, text, uid};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
@@ -312,11 +313,6 @@ impl<'a> Snapshot<'a> {
 /// A pod, or the pod template of a workload.
 pub fn pod_of(object: &Value) -> &Value {
     if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
-}
-
-/// The name of a pod's workload.
-pub fn workload_of(pod: &Value) -> Option<&str> {
-    label(pod, labels::REPLICA).or(label(pod, labels::SERVICE))
 }
 
 pub fn is_scheduled(pod: &Value) -> bool {

@@ -7,9 +7,6 @@ use rkube_api::object::{controller, list, name, namespace, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// The label of every object of a Compose project.
-pub(crate) const COMPOSE_PROJECT: &str = "compose.rkube.dev/project";
-
 /// A part of a patch of a pod spec, and the key of a Compose service that sets it. The first match counts.
 const COMPOSE_KEYS: [(&str, &str); 15] = [
     (r#""limits":{"memory""#, "mem_limit"),
@@ -164,12 +161,12 @@ impl<'a> Workload<'a> {
 
     /// Whether a Compose file defines the workload. A direct change would not last.
     pub fn is_compose(&self) -> bool {
-        self.object["metadata"]["labels"][COMPOSE_PROJECT].is_string()
+        self.object["metadata"]["labels"][rkube_api::compose::PROJECT].is_string()
     }
 
     /// The Compose service that a container runs, or else the one that owns the pod.
     pub fn compose_service(&self, container: Option<&str>) -> Option<String> {
-        let record = self.object["metadata"]["annotations"]["compose.rkube.dev/record"].as_str()?;
+        let record = self.object["metadata"]["annotations"][rkube_api::compose::RECORD].as_str()?;
         let record: Value =
             serde_json::from_str(record).ok().filter(|_| self.reference.kind != "Pod")?;
         let mut services = list(&record["services"]).iter();

@@ -117,7 +117,7 @@ pub fn oci_archive() -> Vec<u8> {
 }
 
 fn digest(content: &[u8]) -> String {
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
+    rkube_api::hex(&Sha256::digest(content))
 }
 
 /// A ustar archive of these files (name, mode, content).

@@ -142,7 +142,7 @@ fn digest(mut reader: impl Read) -> io::Result<String> {
     while let count @ 1.. = reader.read(&mut buffer)? {
         hasher.update(&buffer[..count]);
     }
-    Ok(hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(rkube_api::hex(&hasher.finalize()))
 }
 
 /// Adds the path of a change to its error.

@@ -110,7 +110,7 @@ fn resources(container: &Container) -> String {
 pub fn hash(container: &Container) -> String {
     let image = container.image.as_deref().unwrap_or_default();
     let digest = Sha256::digest(format!("{}\n{image}", container.name));
-    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    rkube_api::hex(&digest[..8])
 }
 
 /// A container's log path, relative to the pod's log directory.

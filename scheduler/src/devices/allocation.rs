@@ -62,7 +62,7 @@ fn reach(picks: &[Pick<'_>], node: &NodeState) -> Option<NodeSelectorTerm> {
     for (_, device) in picks {
         if matches!(*device.reach, Reach::Node(_)) || device.spec.binds_to_node == Some(true) {
             let name = NodeSelectorRequirement {
-                key: "metadata.name".into(),
+                key: rkube_api::affinity::NODE_NAME.into(),
                 operator: "In".into(),
                 values: Some(vec![node.name.to_string()]),
             };

@@ -119,7 +119,7 @@ fn scientific(text: &str) -> String {
 }
 
 fn hex(value: &Value) -> Option<String> {
-    let bytes = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+    let bytes = rkube_primitives::hex;
     match value {
         Value::Int(i) if *i < 0 => Some(format!("-{:x}", i.unsigned_abs())),
         Value::Int(i) => Some(format!("{i:x}")),

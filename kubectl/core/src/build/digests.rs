@@ -126,7 +126,7 @@ pub fn hash(path: &Path, size: u64, buffer: &mut [u8]) -> io::Result<String> {
         hasher.update(bytes);
         Ok(())
     })?;
-    Ok(data_encoding::HEXLOWER.encode(hasher.finish().as_ref()))
+    Ok(rkube_api::hex(hasher.finish().as_ref()))
 }
 
 /// Passes the first `size` bytes of a file to `consume`. A file may grow meanwhile, as a log does, but not shrink.
@@ -142,7 +142,6 @@ pub fn read(
         if length == 0 {
             return Err(changed());
         }
-
         consume(&buffer[..length])?;
     }
     Ok(())

@@ -147,3 +147,12 @@ pub fn directories(options: &BuildOptions, build: &Build) -> Result<Vec<Director
     };
     main.into_iter().chain(named).map(directory).collect()
 }
+
+/// Lists or reads a context on a blocking thread.
+pub(super) async fn blocking<T: Send + 'static>(
+    verb: &str,
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|e| Error::msg(format!("failed to {verb} the context: {e}")))?
+}

@@ -102,12 +102,8 @@ async fn list_files(
 ) -> Result<()> {
     for directory in directories {
         let name = directory.name.clone();
-        let scanning = tokio::task::spawn_blocking(move || {
-            directory.scan(digests::cache_directory().as_deref())
-        });
-        let listing = scanning
-            .await
-            .map_err(|e| Error::msg(format!("failed to list the context: {e}")))??;
+        let scan = move || directory.scan(digests::cache_directory().as_deref());
+        let listing = inputs::blocking("list", scan).await?;
         listing.warnings.iter().for_each(|warning| ctx.io.warn(warning));
         match name {
             None => request.context = listing.entries,

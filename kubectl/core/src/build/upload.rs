@@ -2,7 +2,7 @@
 
 use super::agent::Agent;
 use super::digests;
-use super::inputs::unreadable;
+use super::inputs::{blocking, unreadable};
 use super::scan::Directory;
 use crate::error::{Error, Result};
 use bytes::Bytes;
@@ -55,20 +55,15 @@ pub fn locate(
 pub async fn send(agent: &Agent<'_>, files: Vec<File>) -> Result<()> {
     let (files, (sender, mut chunks)) = (Arc::new(files), mpsc::channel(MAX_QUEUED_CHUNKS));
     let read = files.clone();
-    let reading = blocking(move || read_all(&read, &sender));
+    let reading = blocking("read", move || read_all(&read, &sender));
     let sending = async {
         let sent = agent.upload(futures::stream::poll_fn(move |cx| chunks.poll_recv(cx))).await;
         if sent.is_err() {
-            blocking(move || check_unchanged(&files)).await?;
+            blocking("read", move || check_unchanged(&files)).await?;
         }
         sent
     };
     futures::try_join!(reading, sending).map(drop)
-}
-
-async fn blocking(work: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|e| Error::msg(format!("failed to read the context: {e}")))?
 }
 
 fn check_unchanged(files: &[File]) -> Result<()> {

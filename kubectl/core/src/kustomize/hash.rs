@@ -27,7 +27,7 @@ fn hash(object: &Value, name: &Value) -> String {
         content
     };
     let digest = Sha256::digest(crate::printers::json::compact(&text).as_bytes());
-    let hex: String = digest.iter().take(5).map(|b| format!("{b:02x}")).collect();
+    let hex = rkube_api::hex(&digest[..5]);
     // Replace vowels and look-alike digits, so that the hash cannot spell a word.
     hex.chars()
         .map(|c| match c {

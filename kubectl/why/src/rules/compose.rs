@@ -4,26 +4,22 @@
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::remedy::Remedy;
+use rkube_api::compose;
 use rkube_api::kept::Rest;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, namespace};
 use serde_json::Value;
 
-/// The label with the name of a service's first workload.
-const COMPOSE_SERVICE: &str = "compose.rkube.dev/service";
-/// The label of a pod with the name of its workload, if that is not the first.
-const COMPOSE_REPLICA: &str = "compose.rkube.dev/replica";
 const WORKLOADS: [Kind; 3] = [kinds::DEPLOYMENT, kinds::JOB, kinds::DAEMON_SET];
 
 /// The name of the service to which a workload, a pod or a Service belongs.
 pub fn service(object: &Value) -> Option<&str> {
-    object["metadata"]["labels"][COMPOSE_SERVICE].as_str()
+    object["metadata"]["labels"][compose::SERVICE].as_str()
 }
 
 /// The diagnosis of a workload, pod or Service that belongs to an idle service.
 pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
-    let (service, within) = (service(object)?, namespace(object));
-    let own = object["metadata"]["labels"][COMPOSE_REPLICA].as_str().unwrap_or(service);
+    let (own, within) = (compose::workload_of(object)?, namespace(object));
     let workload = match Kind::of(object)? {
         _ if is_terminating(object) => return None,
         kind if WORKLOADS.contains(&kind) => object,

@@ -76,7 +76,7 @@ fn failed_replica_is_a_fault_although_the_first_has_completed() {
     for (rest, is_fault) in [("Completed", false), ("Failed", true)] {
         let fake = Fake::new([pod.clone(), job("web", "Completed"), job("second", rest)]);
         let report = fake.explain("Pod", "p");
-        assert_eq!(!report.findings.is_empty(), is_fault, "{}", report.text());
+        assert_eq!(report.has_faults(), is_fault, "{}", report.text());
     }
 }
 
