@@ -148,9 +148,11 @@ fn api_config(args: &ServerArgs, advertise_address: IpAddr) -> ApiServerConfig {
     config.history_max_bytes = args.history.history_max_size;
     config.default_not_ready_toleration_seconds =
         args.node_failure.default_not_ready_toleration_seconds;
-    config.default_unreachable_toleration_seconds =
-        args.node_failure.default_unreachable_toleration_seconds;
-    config.node_grace = Duration::from_secs(args.node_failure.node_monitor_grace_period);
+    config.default_unreachable_toleration_seconds = args
+        .node_failure
+        .default_unreachable_toleration_seconds
+        .unwrap_or(rkube_api::toleration::DEFAULT_SECONDS);
+    config.node_grace = args.node_failure.grace_period();
     config.cluster_cidr = args.network.cluster_cidr;
     config.service_cidr = args.network.service_cidr;
     args.access.apply(&mut config);
@@ -183,13 +185,15 @@ fn start_components(
     let metrics = Metrics::register(&mut registry);
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
     server.diagnostics().add_metrics(registry);
+    let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
     let components = Components {
         server: Arc::clone(server),
         controllers: ControllersConfig {
             controllers: controllers(args.load_balancer),
-            node_monitor_grace_period: Duration::from_secs(
-                args.node_failure.node_monitor_grace_period,
-            ),
+            node_monitor_grace_period: failures.grace_period(),
+            marks_nodes_early: uses_probes && failures.node_monitor_grace_period.is_none(),
+            replaces_pods_early: uses_probes
+                && failures.default_unreachable_toleration_seconds.is_none(),
             cluster_cidr: args.network.cluster_cidr.to_string(),
             ..ControllersConfig::default()
         },

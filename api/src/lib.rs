@@ -32,6 +32,7 @@ pub mod object;
 pub mod patch;
 pub mod percent;
 pub mod quota;
+pub mod reachability;
 pub mod registry;
 pub mod schema;
 pub mod selector;

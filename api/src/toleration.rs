@@ -2,6 +2,9 @@
 
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 
+/// For how long a pod tolerates a failed node, unless it or the administrator chooses another time.
+pub const DEFAULT_SECONDS: i64 = 300;
+
 /// Whether a toleration matches a taint. An empty effect matches all effects; `Exists` without a key matches all keys.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let set = |s: &'_ Option<String>| s.as_deref().is_some_and(|s| !s.is_empty());

@@ -9,6 +9,10 @@ pub struct ControllersConfig {
     pub controllers: Vec<String>,
     /// A node that has not posted its status or renewed its lease for this long is NotReady.
     pub node_monitor_grace_period: Duration,
+    /// Whether a node that most other nodes cannot reach is NotReady before the grace period ends.
+    pub marks_nodes_early: bool,
+    /// Whether such a node's pods are evicted before their default tolerations end, if they may run twice.
+    pub replaces_pods_early: bool,
     /// How often nodes are checked when nothing changes; deadlines trigger additional checks.
     pub node_monitor_period: Duration,
     /// The pod CIDRs, one per IP family; each node gets a subnet. Empty disables pod CIDR allocation.
@@ -26,6 +30,8 @@ impl Default for ControllersConfig {
         ControllersConfig {
             controllers: vec!["*".into()],
             node_monitor_grace_period: Duration::from_secs(50),
+            marks_nodes_early: true,
+            replaces_pods_early: true,
             node_monitor_period: Duration::from_secs(5),
             cluster_cidr: "10.42.0.0/16".into(),
             node_cidr_mask_size: 24,

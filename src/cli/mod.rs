@@ -173,20 +173,29 @@ pub enum Purpose {
 /// Timeouts for detecting a failed node and evicting its pods.
 #[derive(Clone, Debug, Args)]
 pub struct NodeFailureArgs {
-    /// Time in seconds without a lease renewal after which a node is marked not ready
-    #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD", default_value_t = 50)]
+    /// Time in seconds without a lease renewal after which a node is marked not ready; by default
+    /// 50, or 11 if the other nodes cannot reach its machine
+    #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD")]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
-    pub node_monitor_grace_period: u64,
+    pub node_monitor_grace_period: Option<u64>,
     /// Time in seconds before pods are evicted from a node that is not ready, unless they set their
     /// own toleration
     #[arg(long, env = "RKUBE_DEFAULT_NOT_READY_TOLERATION_SECONDS", default_value_t = 300)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_not_ready_toleration_seconds: i64,
     /// Time in seconds before pods are evicted from an unreachable node, unless they set their own
-    /// toleration
-    #[arg(long, env = "RKUBE_DEFAULT_UNREACHABLE_TOLERATION_SECONDS", default_value_t = 300)]
+    /// toleration; by default 300, or 3 for replicas without data if the other nodes cannot reach
+    /// the machine
+    #[arg(long, env = "RKUBE_DEFAULT_UNREACHABLE_TOLERATION_SECONDS")]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
-    pub default_unreachable_toleration_seconds: i64,
+    pub default_unreachable_toleration_seconds: Option<i64>,
+}
+
+impl NodeFailureArgs {
+    /// The grace period without evidence from other nodes.
+    pub fn grace_period(&self) -> Duration {
+        Duration::from_secs(self.node_monitor_grace_period.unwrap_or(50))
+    }
 }
 
 /// `rkube server`

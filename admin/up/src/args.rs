@@ -53,10 +53,11 @@ pub struct UpArgs {
     /// otherwise runc
     #[arg(long, env = "RKUBE_OCI_RUNTIME", default_value_t, value_name = "RUNTIME")]
     pub oci_runtime: OciRuntime,
-    /// Time in seconds without a lease renewal after which a node is marked not ready
-    #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD", default_value_t = 50)]
+    /// Time in seconds without a lease renewal after which a node is marked not ready; by default
+    /// 50, or 11 if the other nodes cannot reach it
+    #[arg(long, env = "RKUBE_NODE_MONITOR_GRACE_PERIOD")]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
-    pub node_monitor_grace_period: u64,
+    pub node_monitor_grace_period: Option<u64>,
     #[command(flatten)]
     pub scheduler: SchedulerFile,
     #[command(flatten)]

@@ -224,14 +224,17 @@ impl Cluster {
             },
             kill: self.names.command(&format!("node kill node-{count}")),
         };
+        // The probes of two other nodes shorten the default.
+        let default = if count > 2 && !self.args.simulate { "11 to 50" } else { "50" };
+        let grace_period =
+            self.args.node_monitor_grace_period.map_or(default.into(), |s| s.to_string());
         println!(
             "{}
-A node that sends no heartbeat for {} s becomes NotReady; its pods are replaced {} s later
+A node that sends no heartbeat for {grace_period} s becomes NotReady; its pods are replaced {} s later
 (Kubernetes waits 300 s). Logs: {}
 
 ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the cluster.",
             welcome.text(),
-            self.args.node_monitor_grace_period,
             self.args.default_toleration_seconds,
             self.names.log("*").display(),
             if self.args.simulate { "simulated " } else { "" },

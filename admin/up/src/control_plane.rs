@@ -34,10 +34,13 @@ impl ControlPlane {
             ("--advertise-address", address.to_string()),
             ("--cluster-cidr", args.network.cluster_cidr.to_string()),
             ("--service-cidr", args.network.service_cidr.to_string()),
-            ("--node-monitor-grace-period", args.node_monitor_grace_period.to_string()),
             ("--default-not-ready-toleration-seconds", toleration.to_string()),
             ("--default-unreachable-toleration-seconds", toleration.to_string()),
         ];
+        let grace_period = args.node_monitor_grace_period;
+        flags.extend(
+            grace_period.map(|seconds| ("--node-monitor-grace-period", seconds.to_string())),
+        );
         if args.simulate {
             // Several simulated clusters may run at once, and only this machine needs to reach them.
             flags.push(("--peer-port", crate::localhost::free_port()?.to_string()));

@@ -1,22 +1,25 @@
 //! The node lifecycle controller: builds the reconciler's view from the caches and executes its actions.
 
 use super::{
+    evidence::{Evidence, MAX_WITNESS_LEASE_AGE, is_replaceable},
     lifecycle::{Action, Reconciler, View},
     taint::{condition, no_execute_taints},
 };
 use crate::{
     claim::ignore_not_found,
-    common::{name, seconds},
+    common::{after, name, namespace, seconds},
     context::Context,
 };
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::{
+    apps::v1::{Deployment, ReplicaSet},
     coordination::v1::Lease,
     core::v1::{Node, Taint},
 };
 use kube::api::Patch;
 use parking_lot::Mutex;
+use rkube_api::{object::typed::controller_of, reachability::reported_by};
 use rkube_runtime::{
     ActError, Change, ClientError, Clock, Controller, EventType, Index, ObjectKey, Pod, Recorder,
     Store, WorkQueue, evict,
@@ -61,6 +64,9 @@ pub(crate) async fn start(ctx: Context) {
     leases.wait_synced().await;
     let all = nodes.clone();
     queue.feed(&nodes, move |change: &Change<Node>| affected(&all, change));
+    queue.feed(&nodes, |change: &Change<Node>| {
+        change.new.iter().flat_map(|node| reported_by(node)).map(Into::into).collect()
+    });
     let all = nodes.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
         let node = |pod: &Option<Arc<Pod>>| pod.as_ref()?.spec.as_ref()?.node_name.clone();
@@ -83,6 +89,7 @@ pub(crate) async fn start(ctx: Context) {
     });
     let reconciler = Reconciler {
         grace_period: ctx.config.node_monitor_grace_period,
+        marks_early: ctx.config.marks_nodes_early,
         period: ctx.config.node_monitor_period,
     };
     let events = ctx.recorder("node-controller");
@@ -145,6 +152,29 @@ impl Nodes {
         known.clone()
     }
 
+    fn evidence(&self, node: &str) -> Option<Evidence> {
+        let now = self.ctx.clock.now();
+        Evidence::about(node, &self.nodes.list(), |witness| {
+            now < after(self.heartbeats.last_observed(witness), MAX_WITNESS_LEASE_AGE)
+        })
+    }
+
+    /// False unless the pod's owners are cached.
+    fn is_replaceable(&self, pod: &Pod) -> bool {
+        let (caches, namespace) = (&self.ctx.caches, namespace(&pod.metadata));
+        let owner = controller_of(&pod.metadata).and_then(|owner| {
+            let found = caches.store::<ReplicaSet>().named(namespace, &owner.name);
+            found.filter(|found| found.metadata.uid.as_ref() == Some(&owner.uid))
+        });
+        owner.is_some_and(|owner| match controller_of(&owner.metadata) {
+            None => is_replaceable(pod, &owner, None),
+            // Another controller may have rules of its own.
+            Some(other) if other.kind != "Deployment" => false,
+            Some(deployment) => (caches.store::<Deployment>().named(namespace, &deployment.name))
+                .is_some_and(|deployment| is_replaceable(pod, &owner, Some(&deployment))),
+        })
+    }
+
     async fn mark_not_ready(&self, pod: &Pod) -> Result<(), ClientError> {
         let patch = Patch::Strategic(json!({
             "metadata": { "uid": pod.metadata.uid },
@@ -193,11 +223,26 @@ impl Controller for Nodes {
         let pods = self.pods.by_index(Index::Node, key);
         let (last_heartbeat, no_execute) =
             (self.heartbeats.last_observed(&node), self.no_execute(&node));
-        Some(View { node, last_heartbeat, pods, no_execute, any_ready })
+        let is_reported = !self.nodes.by_index(Index::Node, key).is_empty();
+        let evidence = is_reported.then(|| self.evidence(key)).flatten();
+        let may_replace = evidence.is_some() && self.ctx.config.replaces_pods_early;
+        let replaceable =
+            pods.iter().filter(|pod| may_replace && self.is_replaceable(pod)).cloned().collect();
+        Some(View {
+            node,
+            last_heartbeat,
+            pods,
+            no_execute,
+            any_ready,
+            is_reported,
+            evidence,
+            replaceable,
+        })
     }
 
     async fn act(&self, key: &String, view: &View, action: Action) -> Result<(), ActError> {
         let (client, node) = (&self.ctx.client, ObjectKey::cluster(key));
+        let evidence = || view.evidence.as_ref().map(Evidence::text);
         match action {
             Action::PatchConditions(conditions) => {
                 let patch = json!({
@@ -218,10 +263,27 @@ impl Controller for Nodes {
             }
             Action::MarkNotReady(pod) => self.mark_not_ready(&pod).await?,
             Action::Evict(pod) => self.evict(&pod).await?,
+            Action::Replace(pod) => {
+                self.evict(&pod).await?;
+                let message = format!(
+                    "Replacing the pod before its default toleration ends: the lease of node {key} is late, and {}",
+                    evidence().unwrap_or_default()
+                );
+                self.events.event(pod.as_ref(), EventType::Warning, "NodeUnreachable", &message);
+            }
             Action::RecordNotReady => {
                 let message = format!("Node {key} status is now: NodeNotReady");
                 let events = &self.events;
                 events.event(view.node.as_ref(), EventType::Normal, "NodeNotReady", &message);
+                if let Some(evidence) = evidence() {
+                    let message = format!("The lease of node {key} is late, and {evidence}");
+                    events.event(
+                        view.node.as_ref(),
+                        EventType::Warning,
+                        "NodeUnreachable",
+                        &message,
+                    );
+                }
             }
         }
         Ok(())

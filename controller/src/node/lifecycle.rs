@@ -1,5 +1,6 @@
 //! Plans the actions that follow from a node's health.
 
+use super::evidence::{Evidence, LATE_LEASE_AGE};
 use super::taint::{condition, eviction, wanted};
 use crate::common::{is_ready, is_terminal, pod_condition, seconds};
 use jiff::Timestamp;
@@ -19,6 +20,12 @@ pub struct View {
     /// Whether any node of the cluster is Ready. If none is, the problem is likely in the control plane, and evicting
     /// pods would not help.
     pub any_ready: bool,
+    /// Whether any node reports that it cannot reach this one.
+    pub is_reported: bool,
+    /// Set if those reports are conclusive.
+    pub evidence: Option<Evidence>,
+    /// The pods that may be replaced early.
+    pub replaceable: Vec<Arc<Pod>>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +38,8 @@ pub enum Action {
     MarkNotReady(Arc<Pod>),
     /// Evict the pod because of the node's taints.
     Evict(Arc<Pod>),
+    /// Evict the pod because of the evidence.
+    Replace(Arc<Pod>),
     /// Record a `NodeNotReady` event.
     RecordNotReady,
 }
@@ -39,6 +48,8 @@ pub enum Action {
 pub struct Reconciler {
     /// A node without a heartbeat for this long is NotReady.
     pub grace_period: Duration,
+    /// Whether evidence shortens the grace period.
+    pub marks_early: bool,
     /// The requeue interval for a node that is not ready.
     pub period: Duration,
 }
@@ -49,15 +60,18 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
-        let silent_at =
-            view.last_heartbeat.saturating_add(self.grace_period).unwrap_or(Timestamp::MAX);
+        let grace_period = match view.evidence.is_some() && self.marks_early {
+            true => self.grace_period.min(LATE_LEASE_AGE),
+            false => self.grace_period,
+        };
+        let silent_at = view.last_heartbeat.saturating_add(grace_period).unwrap_or(Timestamp::MAX);
         let silent = silent_at <= now;
         if !silent {
             plan.recheck_at(silent_at, now);
         }
         let posted = condition(&view.node, "Ready");
         if silent && posted != "Unknown" {
-            plan.push(Action::PatchConditions(unknown(&view.node, now)));
+            plan.push(Action::PatchConditions(unknown(view, now)));
             plan.push(Action::RecordNotReady);
         }
         let ready = if silent { "Unknown" } else { posted };
@@ -67,11 +81,12 @@ impl Reconcile for Reconciler {
             let stale = view.pods.iter().filter(|pod| is_stale(pod, &view.node));
             plan.actions.extend(stale.cloned().map(Action::MarkNotReady));
         }
-        if ready != "True" {
+        // A witness whose lease was late may count again.
+        if ready != "True" || view.is_reported {
             plan.recheck(self.period);
         }
         if view.any_ready {
-            evict(&mut plan, view, now);
+            evict(&mut plan, view, silent, now);
         }
         plan
     }
@@ -82,7 +97,7 @@ const STATUS_NEVER_UPDATED: (&str, &str) =
 const STATUS_UNKNOWN: (&str, &str) = ("NodeStatusUnknown", "Kubelet stopped posting node status.");
 
 /// The kubelet's conditions, set to `Unknown`.
-fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
+fn unknown(View { node, evidence, .. }: &View, now: Timestamp) -> Vec<NodeCondition> {
     let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
     let kinds = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
     let changed = |kind: &&str| condition(node, kind) != "Unknown";
@@ -93,12 +108,16 @@ fn unknown(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
             let old = conditions.iter().find(|c| c.type_ == kind);
             let (reason, message) =
                 if old.is_some() { STATUS_UNKNOWN } else { STATUS_NEVER_UPDATED };
+            let message = match evidence.as_ref().filter(|_| kind == "Ready") {
+                Some(evidence) => format!("{message} Also, {}.", evidence.text()),
+                None => message.into(),
+            };
             let heartbeat = old.and_then(|c| c.last_heartbeat_time.clone());
             NodeCondition {
                 type_: kind.into(),
                 status: "Unknown".into(),
                 reason: Some(reason.into()),
-                message: Some(message.into()),
+                message: Some(message),
                 last_heartbeat_time: heartbeat.or_else(|| node.metadata.creation_timestamp.clone()),
                 last_transition_time: Some(seconds(now)),
             }
@@ -125,14 +144,23 @@ fn unready_since(node: &Node) -> Option<Timestamp> {
     ready.last_transition_time.as_ref().map(|t| t.0)
 }
 
-/// Evicts the pods whose toleration has expired.
-fn evict(plan: &mut Plan<Action>, view: &View, now: Timestamp) {
+/// Evicts the pods whose toleration has expired, and those that may be replaced early.
+fn evict(plan: &mut Plan<Action>, view: &View, is_silent: bool, now: Timestamp) {
+    let replace_at = view.evidence.as_ref().and_then(|e| e.replace_at).filter(|_| is_silent);
+    if let Some(at) = replace_at.filter(|at| *at > now) {
+        plan.recheck_at(at, now);
+    }
+    let is_replaced = |pod| {
+        replace_at.is_some_and(|at| at <= now)
+            && view.replaceable.iter().any(|other| Arc::ptr_eq(other, pod))
+    };
     for pod in &view.pods {
         if pod.metadata.deletion_timestamp.is_some() || is_terminal(pod) {
             continue;
         }
         match eviction(pod, &view.no_execute, placed(pod)) {
             Some(at) if at <= now => plan.push(Action::Evict(pod.clone())),
+            Some(_) if is_replaced(pod) => plan.push(Action::Replace(pod.clone())),
             Some(at) => plan.recheck_at(at, now),
             None => {}
         }
@@ -152,8 +180,11 @@ mod tests {
     use crate::testing::at;
     use serde_json::json;
 
-    const RECONCILER: Reconciler =
-        Reconciler { grace_period: Duration::from_secs(50), period: Duration::from_secs(5) };
+    const RECONCILER: Reconciler = Reconciler {
+        grace_period: Duration::from_secs(50),
+        marks_early: true,
+        period: Duration::from_secs(5),
+    };
 
     fn node(ready: &str, taints: serde_json::Value) -> Arc<Node> {
         let node = json!({
@@ -182,7 +213,16 @@ mod tests {
     fn view(node: Arc<Node>, last_heartbeat: i64) -> View {
         let no_execute = super::super::taint::no_execute_taints(&node, &[], at(last_heartbeat));
         let pods = vec![pod("1970-01-01T00:00:30Z")];
-        View { node, last_heartbeat: at(last_heartbeat), pods, no_execute, any_ready: true }
+        View {
+            node,
+            last_heartbeat: at(last_heartbeat),
+            pods,
+            no_execute,
+            any_ready: true,
+            is_reported: false,
+            evidence: None,
+            replaceable: Vec::new(),
+        }
     }
 
     fn secs(seconds: u64) -> Option<Duration> {
@@ -231,6 +271,37 @@ mod tests {
         assert_eq!(RECONCILER.reconcile(&view, at(1400)).actions, [marked.clone(), evict]);
         view.any_ready = false;
         assert_eq!(RECONCILER.reconcile(&view, at(1400)).actions, [marked]);
+    }
+
+    fn with_evidence(view: View, replace_at: Option<Timestamp>) -> View {
+        let evidence = Some(Evidence { witnesses: vec!["a".into(), "b".into()], replace_at });
+        View { evidence, replaceable: view.pods.clone(), ..view }
+    }
+
+    #[test]
+    fn evidence_marks_a_node_once_its_lease_is_late_unless_the_grace_period_is_explicit() {
+        let view = with_evidence(view(node("True", json!([])), 1000), None);
+        let waiting = |seconds| Plan { actions: vec![], recheck_after: secs(seconds) };
+        assert_eq!(RECONCILER.reconcile(&view, at(1010)), waiting(1));
+        let plan = RECONCILER.reconcile(&view, at(1011));
+        let Action::PatchConditions(conditions) = &plan.actions[0] else { panic!("{plan:?}") };
+        assert!(conditions[0].message.as_ref().unwrap().ends_with("to the probes of a, b."));
+        let explicit = Reconciler { marks_early: false, ..RECONCILER };
+        assert_eq!(explicit.reconcile(&view, at(1011)), waiting(39));
+    }
+
+    #[test]
+    fn pods_are_replaced_only_while_the_evidence_holds_and_the_lease_is_late() {
+        let taint = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": at(1011)}]);
+        let view = with_evidence(view(node("Unknown", taint), 1000), Some(at(1014)));
+        let replaces = |view: &View, now| {
+            let actions = RECONCILER.reconcile(view, at(now)).actions;
+            actions.contains(&Action::Replace(view.pods[0].clone()))
+        };
+        assert_eq!([1013, 1014].map(|now| replaces(&view, now)), [false, true]);
+        assert!(!replaces(&View { last_heartbeat: at(1012), ..view.clone() }, 1014));
+        assert!(!replaces(&View { evidence: None, ..view.clone() }, 1100));
+        assert!(!replaces(&View { replaceable: Vec::new(), ..view.clone() }, 1100));
     }
 
     #[test]

@@ -2,9 +2,11 @@
 //!
 //! A node is healthy as long as its lease is renewed or its status posted. The last heartbeat is timed with this
 //! process's clock, so node clocks do not matter, and a restarted controller gives every node the full grace period.
+//! The probes of other nodes can shorten that period and the default tolerations ([`evidence`]).
 
 mod addresses;
 mod controller;
+mod evidence;
 pub mod ipam;
 mod lifecycle;
 mod taint;

@@ -99,17 +99,30 @@ pub async fn forward(
             pool.share(place, &sender);
         }
         let copy = copy(&request);
-        let (again, error) = match sender.send(request).await {
-            Ok(response) => {
-                match to_response(response, pool.lease(place, sender), copy.is_some()).await {
-                    Ok(reply) => {
-                        delivery.endpoint = Some(endpoint);
-                        return Ok(reply);
-                    }
-                    Err(error) => (copy, error.to_string()),
-                }
+        let may_repeat = copy.is_some();
+        let exchange = async {
+            match sender.send(request).await {
+                Ok(response) => to_response(response, pool.lease(place, sender), may_repeat)
+                    .await
+                    .map_err(|error| (None, error.to_string())),
+                Err(mut error) => Err((error.take_message(), error.error().to_string())),
             }
-            Err(mut error) => (error.take_message().or(copy), error.error().to_string()),
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = exchange => outcome,
+            () = pool.until_withdrawn(endpoint), if may_repeat => {
+                pool.avoid(endpoint);
+                failed.push(endpoint);
+                Err((None, "its node is unreachable".into()))
+            }
+        };
+        let (again, error) = match outcome {
+            Ok(reply) => {
+                delivery.endpoint = Some(endpoint);
+                return Ok(reply);
+            }
+            Err((unsent, error)) => (unsent.or(copy), error),
         };
         let text = format!("{endpoint}: {error}");
         let Some(again) = again else { return Err(ForwardError::Broken(text)) };

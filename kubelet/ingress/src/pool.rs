@@ -2,6 +2,7 @@
 
 use crate::body::Upload;
 use crate::connect::Sender;
+use crate::routing::Shared;
 use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
 use rkube_net::services::AppProtocol;
@@ -17,6 +18,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_IDLE: usize = 256;
 /// How long an endpoint is avoided after a failed connection attempt.
 const AVOID_PERIOD: Duration = Duration::from_secs(10);
+/// How often a request that waits for its response checks whether the endpoint has been withdrawn. A notification would
+/// make all threads contend for its list of waiters in every request.
+const WITHDRAWAL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The properties of a connection. Requests share a connection only if all are equal.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,6 +43,7 @@ pub struct Pool {
     avoided: Mutex<HashMap<SocketAddr, Instant>>,
     /// The configuration for TLS endpoints.
     pub tls: Arc<ClientConfig>,
+    routing: Shared,
 }
 
 /// A connection in use.
@@ -60,8 +65,9 @@ impl Lease {
 }
 
 impl Pool {
-    pub fn new(tls: Arc<ClientConfig>) -> Self {
-        Pool { idle: Mutex::default(), shared: Mutex::default(), avoided: Mutex::default(), tls }
+    pub fn new(tls: Arc<ClientConfig>, routing: Shared) -> Self {
+        let (idle, shared, avoided) = Default::default();
+        Pool { idle, shared, avoided, tls, routing }
     }
 
     /// Takes a free connection, if there is one.
@@ -107,6 +113,18 @@ impl Pool {
         let avoided = self.avoided.lock();
         !avoided.is_empty()
             && avoided.get(endpoint).is_some_and(|since| since.elapsed() < AVOID_PERIOD)
+    }
+
+    /// Returns once the endpoint's node is unreachable, and its Service has other endpoints.
+    pub async fn until_withdrawn(&self, endpoint: SocketAddr) {
+        loop {
+            tokio::time::sleep(WITHDRAWAL_CHECK_INTERVAL).await;
+            let routing = self.routing.read().clone();
+            if routing.running.iter().any(|running| running.upstream.withdrawn.contains(&endpoint))
+            {
+                return;
+            }
+        }
     }
 
     /// Drops closed and expired connections.

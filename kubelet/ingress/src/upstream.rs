@@ -11,6 +11,8 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upstream {
     pub endpoints: Vec<SocketAddr>,
+    /// The endpoints that are omitted because their node is unreachable.
+    pub withdrawn: Vec<SocketAddr>,
     /// The endpoints' protocol.
     pub app_protocol: AppProtocol,
     /// Whether a client always gets the same endpoint.
@@ -43,31 +45,31 @@ impl Upstream {
         if matches!(service.target, Target::External(_)) {
             return none;
         }
-        let (mut ready, mut ending, mut from_slice) =
-            (BTreeSet::new(), BTreeSet::new(), none.app_protocol);
+        let (mut all, mut from_slice) = (Vec::new(), none.app_protocol);
         for slice in services.primary_slices(name) {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
             from_slice = at.app_protocol;
-            for endpoint in slice.endpoints.iter().filter(|e| is_allowed_target(e.ip)) {
-                let address = SocketAddr::new(endpoint.ip, at.port);
-                match (endpoint.ready, endpoint.serving) {
-                    (true, _) => ready.insert(address),
-                    (false, true) => ending.insert(address),
-                    (false, false) => false,
-                };
-            }
+            let usable = slice
+                .endpoints
+                .iter()
+                .filter(|e| (e.ready || e.serving) && is_allowed_target(e.ip));
+            all.extend(usable.map(|e| (SocketAddr::new(e.ip, at.port), e.ready)));
         }
+        let withdrawn = services.withdraw(&mut all, |(address, _)| address.ip());
         let app_protocol = match backend {
             Backend::Grpc(..) if from_slice == AppProtocol::Plain => AppProtocol::Http2,
             Backend::Https(..) => AppProtocol::TlsHttp1,
             Backend::Grpcs(..) => AppProtocol::Tls,
             _ => from_slice,
         };
-        let endpoints = if ready.is_empty() { ending } else { ready };
+        let has_ready = all.iter().any(|(_, is_ready)| *is_ready);
+        all.retain(|(_, is_ready)| *is_ready == has_ready);
+        let endpoints = BTreeSet::from_iter(all.into_iter().map(|(address, _)| address));
         let is_sticky = service.affinity.is_some();
         Upstream {
             endpoints: endpoints.into_iter().collect(),
+            withdrawn: withdrawn.into_iter().map(|(address, _)| address).collect(),
             app_protocol,
             is_sticky,
             exists: true,
@@ -156,7 +158,7 @@ mod tests {
                 app_protocol: AppProtocol::Http2,
                 is_sticky: true,
                 exists: true,
-                sources: Vec::new(),
+                ..Upstream::default()
             };
             let sticky = spec(json!({"sessionAffinity": "ClientIP", "clusterIP": "None"}));
             assert_eq!(upstream(&sticky, port, &endpoints), wanted);

@@ -50,7 +50,7 @@ impl Workers {
         let end = CancellationToken::new();
         let (mut all, limiter) = (Vec::new(), Arc::new(Limiter::default()));
         for index in 0..cores {
-            let pool = Arc::new(Pool::new(tls.clone()));
+            let pool = Arc::new(Pool::new(tls.clone(), routing.clone()));
             let (mirrors, routing) = (Mirrors::new(pool.clone()), routing.clone());
             let (limiter, settings) = (limiter.clone(), settings.clone());
             let swept = (index == 0).then(|| limiter.clone());

@@ -1,10 +1,10 @@
-//! Deletes UDP conntrack entries through netlink.
+//! Deletes TCP and UDP conntrack entries through netlink.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_netfilter::conntrack::{
-    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple,
+    ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Status, Tuple,
 };
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
@@ -21,11 +21,22 @@ pub struct Flow {
     pub original: SocketAddr,
     /// The source of replies, that is, the destination after NAT.
     pub translated: SocketAddr,
+    pub kind: FlowKind,
 }
 
-/// Deletes the UDP entries for which `is_stale` holds, so that the next datagram goes through NAT again. Returns how
+/// The protocol and state of a conntrack entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FlowKind {
+    Udp,
+    /// A TCP connection whose destination has not replied yet.
+    Connecting,
+    /// Any other TCP connection.
+    Connected,
+}
+
+/// Deletes the entries for which `is_stale` holds, so that the next packet goes through NAT again. Returns how
 /// many there were. Blocks.
-pub fn delete_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
+pub fn delete(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
@@ -33,7 +44,15 @@ pub fn delete_udp(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<us
     transact(&socket, family, ConntrackMessage::Get(Vec::new()), NLM_F_DUMP, |attributes| {
         let side = |original: bool| attributes.iter().find_map(|a| side(a, original));
         if let (Some((client, tuple)), Some((reply, _))) = (side(true), side(false)) {
-            let flow = Flow { original: client.to, translated: reply.from };
+            let has_reply = attributes.iter().any(
+                |a| matches!(a, ConntrackAttribute::CtaStatus(s) if s.contains(Status::SeenReply)),
+            );
+            let kind = match (client.is_udp, has_reply) {
+                (true, _) => FlowKind::Udp,
+                (false, false) => FlowKind::Connecting,
+                (false, true) => FlowKind::Connected,
+            };
+            let flow = Flow { original: client.to, translated: reply.from, kind };
             if is_stale(&flow) {
                 stale.push(tuple.to_vec());
             }
@@ -101,9 +120,10 @@ fn transact(
 struct AddressPair {
     from: SocketAddr,
     to: SocketAddr,
+    is_udp: bool,
 }
 
-/// Parses the original or the reply tuple, if the attribute is that tuple and its protocol is UDP.
+/// Parses the original or the reply tuple, if the attribute is that tuple and its protocol is TCP or UDP.
 fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(AddressPair, &[Tuple])> {
     let tuple = match attribute {
         ConntrackAttribute::CtaTupleOrig(tuple) if original => tuple,
@@ -131,6 +151,7 @@ fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(AddressPair, 
     let side = AddressPair {
         from: SocketAddr::new(from?, from_port?),
         to: SocketAddr::new(to?, to_port?),
+        is_udp: protocol == Some(Protocol::Udp),
     };
-    (protocol == Some(Protocol::Udp)).then_some((side, tuple))
+    (side.is_udp || protocol == Some(Protocol::Tcp)).then_some((side, tuple))
 }

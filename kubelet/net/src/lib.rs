@@ -15,6 +15,7 @@ pub mod command;
 pub mod conntrack;
 pub mod devices;
 pub mod dns;
+pub mod echo;
 mod elements;
 pub mod family;
 pub mod firewall;

@@ -56,6 +56,10 @@ pub struct NodeArgs {
     #[arg(long, env = "RKUBE_NO_LOG_MOUNTS")]
     #[arg(help_heading = "Container logs")]
     pub no_log_mounts: bool,
+    /// Use the timings of Kubernetes: only leases detect a failed node, and a terminating pod gets
+    /// its stop signal at once
+    #[arg(long, env = "RKUBE_UPSTREAM_TIMINGS", help_heading = "Node failures")]
+    pub upstream_timings: bool,
     #[command(flatten)]
     pub pod_network: PodNetworkArgs,
     #[command(flatten)]
@@ -257,6 +261,7 @@ impl Node {
         let pods = Arc::new(pod_network::Pods::new(
             dns.clone(),
             self.args.container_runtime_endpoint.is_none(),
+            !self.args.upstream_timings,
         ));
         let external_conf_dir =
             self.args.container_runtime_endpoint.as_ref().map(|_| cni::DEFAULT_CONF_DIR.into());
@@ -272,13 +277,16 @@ impl Node {
             here: watch::Sender::default(),
             proxies: watch::Sender::default(),
             paths: watch::Sender::default(),
+            neighbors: watch::Sender::default(),
         };
+        let unreachable = watch::Sender::default();
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
         let around = services::NodeState {
             name: self.name.clone(),
             ips: joined.ips,
             here: network.here.subscribe(),
             host_ports: pods.host_ports(),
+            unreachable: unreachable.subscribe(),
         };
         let kubelet = || {
             let (client, runtime, pods) = (client.clone(), runtime.clone(), pods.clone());
@@ -302,6 +310,11 @@ impl Node {
             let chosen = self.args.pod_network.pod_network;
             network::check(&client, &self.name, paths, chosen, kubelets).await;
             std::future::pending::<()>().await;
+        };
+        let probe_nodes = || async {
+            let neighbors = network.neighbors.subscribe();
+            let output = (!self.args.upstream_timings).then_some(&unreachable);
+            match network::probes::follow(client.clone(), &self.name, neighbors, output).await {}
         };
         let follow_servers = || async {
             let other = OtherCluster::new(membership, token);
@@ -330,6 +343,7 @@ impl Node {
                 }),
                 tasks.supervise("pod-network", keep_network),
                 tasks.supervise("pod-network-check", check_network),
+                tasks.supervise("node-probes", probe_nodes),
                 tasks.supervise("policies", keep_policies),
                 tasks.supervise("firewall", keep_firewall),
                 services::follow(

@@ -11,6 +11,7 @@ use rkube_kubelet::PodNetwork;
 use rkube_net::dns::embedded::{self, ClusterDns};
 use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
+use rkube_net::services::departure::Departure;
 use rkube_net::{HostPorts, NetError, PortMapping};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -23,6 +24,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long a new pod waits for the policies. After that its sandbox is recreated.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for other nodes to apply an EndpointSlice that this node has received, and for the last requests to arrive.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 /// The network state of the pods started on this node.
 pub struct Pods {
@@ -37,6 +40,8 @@ pub struct Pods {
     /// Why the network could not be set up since the agent started.
     pub setup_error: Mutex<Option<String>>,
     ranges: Mutex<Ranges>,
+    /// Whether a pod leaves its Services before it is stopped.
+    delays_stops: bool,
 }
 
 /// The node's pod CIDRs.
@@ -70,7 +75,7 @@ struct Enforced {
 }
 
 impl Pods {
-    pub fn new(dns: ClusterDns, is_runtime_managed: bool) -> Self {
+    pub fn new(dns: ClusterDns, is_runtime_managed: bool, delays_stops: bool) -> Self {
         Pods {
             dns,
             dns_servers: Mutex::default(),
@@ -80,6 +85,7 @@ impl Pods {
             enforced: watch::Sender::default(),
             setup_error: Mutex::default(),
             ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
+            delays_stops,
         }
     }
 
@@ -163,6 +169,17 @@ impl PodNetwork for Pods {
             message => message.to_owned(),
         };
         Err(anyhow!("the NetworkPolicies of this node are not enforced: {why}"))
+    }
+
+    async fn leave_services(&self, namespace: &str, pod_uid: &str) {
+        if !self.delays_stops {
+            return;
+        }
+        let (services, mut changes) = (self.dns.resolver.services(), self.dns.changes.subscribe());
+        let departure = || services.read().departure(namespace, pod_uid);
+        let _ = changes.wait_for(|()| departure() != Departure::Pending).await;
+        let unneeded = changes.wait_for(|()| departure() == Departure::Unneeded);
+        let _ = tokio::time::timeout(PROPAGATION_DELAY, unneeded).await;
     }
 
     async fn clear(&self, pod_uid: &str) -> Result<()> {

@@ -17,6 +17,7 @@ use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
 use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::nft::HostPortList;
+use rkube_net::services::unreachable::Unreachable;
 use rkube_net::services::{NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
@@ -38,6 +39,8 @@ pub struct NodeState {
     pub here: watch::Receiver<NodeInfo>,
     /// The host ports of the node's pods.
     pub host_ports: watch::Receiver<HostPortList>,
+    /// The nodes whose endpoints are avoided.
+    pub unreachable: watch::Receiver<Unreachable>,
 }
 
 impl NodeState {
@@ -47,6 +50,7 @@ impl NodeState {
         tokio::select! {
             Ok(()) = here => {}
             Ok(()) = ports => {}
+            Ok(()) = self.unreachable.changed() => {}
             else => std::future::pending().await,
         }
     }
@@ -166,6 +170,7 @@ async fn keep_rules(
             take(event, &state.name, &mut services.write());
             next = source.next().now_or_never();
         }
+        services.write().set_unreachable(&state.unreachable.borrow_and_update());
         let here = state.here.borrow_and_update().clone();
         // Rules built from Services without their endpoints would break connections that must survive a restart.
         if !services.read().are_complete() {

@@ -15,6 +15,7 @@ use rkube_net::route_notices::RouteNotices;
 use rkube_net::services::frontends::Frontends;
 use rkube_net::services::node_ports::{balanced, forwards};
 use rkube_net::services::proxy::{self, Proxy, Ranges};
+use rkube_net::services::unreachable::Withdrawn;
 use rkube_net::services::{NodeInfo, Services};
 use rkube_net::{NetError, conntrack, routes};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,7 @@ pub struct Serving {
     /// One for each IP family.
     proxies: Vec<Proxy>,
     fronts: Frontends,
+    withdrawn: Withdrawn,
     loopback: Loopback,
     health: HealthPorts,
     conflicts: PortConflicts,
@@ -54,6 +56,7 @@ impl Serving {
             routed: None,
             proxies: service_cidrs.zip(membership.cluster_cidr).map(proxy).collect(),
             fronts: Frontends::default(),
+            withdrawn: Withdrawn::default(),
             loopback: Loopback::except(dns),
             health: HealthPorts::default(),
             conflicts: PortConflicts::new(client, node),
@@ -92,7 +95,8 @@ impl Serving {
             let ways = joined(to_pods(host_ports), forwards(&services, here));
             (fronts, ways, balanced(&services, here), health(&services))
         };
-        self.clear_stale_conntrack(fronts, here).await;
+        let withdrawn = services.read().withdrawn();
+        self.clear_stale_conntrack(fronts, withdrawn, here).await;
         self.health.set(health);
         if let Err(error) = self.loopback.set(ways).await {
             tracing::warn!(%error, "failed to serve host ports and Service ports on this node's 127.0.0.1");
@@ -109,26 +113,30 @@ impl Serving {
         }
     }
 
-    /// Deletes the UDP conntrack entries that point to removed endpoints, or that were created while there was no
-    /// endpoint.
-    async fn clear_stale_conntrack(&mut self, fronts: Frontends, here: &NodeInfo) {
-        if fronts == self.fronts {
+    /// Deletes the conntrack entries that point to withdrawn endpoints, and the UDP entries that point to removed
+    /// endpoints or were created while there was no endpoint.
+    async fn clear_stale_conntrack(
+        &mut self,
+        fronts: Frontends,
+        withdrawn: Withdrawn,
+        here: &NodeInfo,
+    ) {
+        let before = std::mem::replace(&mut self.withdrawn, withdrawn.clone());
+        if fronts == self.fronts && !withdrawn.exceeds(&before) {
             return;
         }
         let (changed, here) = (fronts.since(&self.fronts), here.clone());
         self.fronts = fronts;
         let families = self.service_cidrs.families();
         let forget = move || -> std::io::Result<usize> {
-            families
-                .iter()
-                .map(|family| conntrack::delete_udp(family, |flow| changed.is_stale(flow, &here)))
-                .sum()
+            let is_stale = |flow: &_| changed.is_stale(flow, &here) || withdrawn.is_stale(flow);
+            families.iter().map(|family| conntrack::delete(family, is_stale)).sum()
         };
         match tokio::task::spawn_blocking(forget).await {
             Ok(Ok(0)) | Err(_) => {}
-            Ok(Ok(count)) => tracing::debug!(count, "deleted stale UDP conntrack entries"),
+            Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "failed to delete stale UDP conntrack entries; clients may keep sending to removed \
+                tracing::warn!(%error, "failed to delete stale conntrack entries; clients may keep sending to removed \
                      endpoints");
             }
         }

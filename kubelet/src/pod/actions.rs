@@ -36,6 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The minimum time between SIGTERM and SIGKILL after a hook that failed or used up the grace period.
 const GRACE_AFTER_HOOK_SECONDS: i64 = 2;
+/// How long the stop signal may wait for the pod to leave its Services.
+const MAX_STOP_DELAY: Duration = Duration::from_secs(3);
 
 /// The result of an action.
 #[derive(Debug)]
@@ -589,7 +591,7 @@ impl Job {
         self,
         name: &str,
         id: &str,
-        mut deadline: Timestamp,
+        deadline: Timestamp,
         hook: bool,
         message: &str,
     ) -> Outcome {
@@ -597,19 +599,35 @@ impl Job {
         if hook {
             self.container_event(&spec, EventType::Normal, "Killing", message);
         }
-        if let Some(handler) = lifecycle::pre_stop(&spec).filter(|_| has_time) {
-            let place = self.place();
-            let ip = place.pod_ips.first().cloned().unwrap_or_default();
-            let limit = left(deadline);
+        let limit = left(deadline);
+        let pre_stop = async {
+            let handler = lifecycle::pre_stop(&spec).filter(|_| has_time)?;
+            let ip = self.place().pod_ips.first().cloned().unwrap_or_default();
             let ran = lifecycle::run(&self.context.prober, handler, &spec, id, &ip, limit).await;
             if let Err(error) = ran {
                 let message = format!("PreStopHook failed: {error:#}");
                 self.container_event(&spec, EventType::Warning, "FailedPreStopHook", &message);
             }
-            deadline = deadline.max(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS));
-        }
+            Some(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS))
+        };
+        // The container keeps at least half of its grace period.
+        let leave = tokio::time::timeout(MAX_STOP_DELAY.min(limit / 2), self.leave_services(name));
+        let (earliest_kill, _) = tokio::join!(pre_stop, leave);
+        let deadline = earliest_kill.map_or(deadline, |earliest| earliest.max(deadline));
         let found = self.stop_until_exited(id, &spec, deadline).await;
         Outcome::Inspected { id: id.to_owned(), found }
+    }
+
+    /// Waits until a terminating pod gets no new connections. Sidecars stop after the main containers, which have waited.
+    async fn leave_services(&self, container: &str) {
+        let mut conditions =
+            self.known.iter().flat_map(|status| status.conditions.iter().flatten());
+        let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
+        let is_main = find_any(&self.pod, container).is_some_and(|(_, role)| role == Role::Main);
+        if is_ready && is_main && self.terminating.is_cancelled() {
+            let namespace = self.pod.namespace().unwrap_or_default();
+            self.context.network.leave_services(&namespace, &self.uid()).await;
+        }
     }
 
     /// Stops a container, retrying until the runtime reports it exited. Returns `None` if it is gone.

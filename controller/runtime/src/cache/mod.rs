@@ -43,7 +43,7 @@ pub enum Index {
     Owner,
     /// The namespace of an object that has no controller reference.
     Uncontrolled,
-    /// The `spec.nodeName` of a pod or VolumeAttachment.
+    /// The `spec.nodeName` of a pod or VolumeAttachment, or the nodes that a Node reports as unreachable.
     Node,
     /// A volume's claim (`namespace/name`, empty if unclaimed), or the claims that a pod uses.
     Claim,

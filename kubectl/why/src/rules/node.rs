@@ -50,6 +50,9 @@ pub fn condition_faults(node: &Value) -> Vec<Finding> {
                     .as_str()
                     .map(|time| format!("its last status is from {time}")),
             )
+            .all_evidence(
+                text(&ready["message"]).split_once(" Also, ").map(|(_, probes)| probes.trim_end_matches('.').to_owned()),
+            )
             .since(time(&ready["lastTransitionTime"]))
             .remedy(Remedy::new(
                 "check that the machine and its agent run, and that they can reach the servers. If a server has a new address, restart the agent with it in --server",

@@ -113,7 +113,7 @@ fn frame(from: HostAddresses, to: HostAddresses, [kind, flags]: [u8; 2], body: &
 }
 
 /// The Internet checksum (RFC 1071) of an even number of bytes.
-fn checksum(bytes: &[u8]) -> u16 {
+pub(crate) fn checksum(bytes: &[u8]) -> u16 {
     let add = |sum: u16, word: &[u8; 2]| {
         let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
         sum + u16::from(carry)

@@ -36,21 +36,26 @@ impl Member<'_> {
 }
 
 impl Client {
-    /// The addresses of an alias, ready or not; `None` if no Service on the client's networks has that name.
+    /// The addresses of an alias; `None` if no Service on the client's networks has that name.
     pub(super) fn addresses(&self, services: &Services, name: &str) -> Option<BTreeSet<IpAddr>> {
         let mut named: Vec<_> = self.members(services).filter(|m| m.is_named(name)).collect();
         // Another namespace cannot take over a name, even while the Service has no endpoints.
         if named.iter().any(|member| member.key.0 == self.namespace) {
             named.retain(|member| member.key.0 == self.namespace);
         }
-        let addresses = named.iter().flat_map(|member| self.endpoints(services, member));
+        let addresses = named.iter().flat_map(|member| {
+            let mut all = Vec::from_iter(self.endpoints(services, member));
+            services.withdraw(&mut all, |(ip, _)| *ip);
+            let has_ready = all.iter().any(|(_, is_ready)| *is_ready);
+            all.into_iter().filter(move |(_, is_ready)| *is_ready || !has_ready).map(|(ip, _)| ip)
+        });
         (!named.is_empty()).then(|| addresses.collect())
     }
 
     /// The name of an address on the client's networks, as `ALIAS.NETWORK`.
     pub(super) fn name_of(&self, services: &Services, ip: IpAddr) -> Option<String> {
         self.members(services)
-            .filter(|member| self.endpoints(services, member).any(|endpoint| endpoint == ip))
+            .filter(|member| self.endpoints(services, member).any(|(endpoint, _)| endpoint == ip))
             .filter_map(|member| Some(format!("{}.{}", member.aliases.first()?, member.network)))
             .find(|name| is_host_name(name))
     }
@@ -68,20 +73,21 @@ impl Client {
         })
     }
 
-    /// A Service's endpoints. They include the client if the Service selects it, because a container starts before its
-    /// pod is in an EndpointSlice.
+    /// A Service's endpoints, and whether each counts as ready. They include the client if the Service selects it,
+    /// because a container starts before its pod is in an EndpointSlice.
     fn endpoints<'a>(
         &'a self,
         services: &'a Services,
         &Member { key, service, .. }: &Member<'a>,
-    ) -> impl Iterator<Item = IpAddr> + use<'a> {
+    ) -> impl Iterator<Item = (IpAddr, bool)> + use<'a> {
         let is_selected = key.0 == self.namespace
             && service.aliases.as_deref().is_some_and(|Aliases { selector, .. }| {
                 !selector.is_empty() && selector.iter().all(|(k, v)| self.labels.get(k) == Some(v))
             });
         let own = self.ips.iter().copied();
         let own = own.filter(move |ip| is_selected && Family::of(*ip) == service.family);
-        services.slices(key).flat_map(|slice| &slice.endpoints).map(|e| e.ip).chain(own)
+        let listed = services.slices(key).flat_map(|slice| &slice.endpoints);
+        listed.map(|e| (e.ip, e.ready)).chain(own.map(|ip| (ip, service.publishes_unready)))
     }
 }
 

@@ -9,7 +9,7 @@ pub mod aliases;
 mod cache;
 pub mod embedded;
 pub(crate) mod message;
-mod names;
+pub(crate) mod names;
 pub mod resolver;
 pub mod server;
 #[cfg(test)]

@@ -151,8 +151,8 @@ impl Lookup<'_> {
                 Some(ips.iter().map(|ip| (name.into(), Data::Address(ip))).collect())
             }
             (Target::Headless, []) => {
-                let addresses =
-                    self.endpoints().map(|(_, e)| (name.to_owned(), Data::Address(e.ip)));
+                let all = self.reachable().into_iter();
+                let addresses = all.map(|(_, e)| (name.to_owned(), Data::Address(e.ip)));
                 Some(unique(addresses.collect()))
             }
             (_, [host]) if !host.starts_with('_') => {
@@ -174,10 +174,23 @@ impl Lookup<'_> {
         slices.flat_map(|s| s.endpoints.iter().filter(|e| e.ready).map(|e| (&s.ports[..], e)))
     }
 
+    /// The endpoints that clients should choose from. A Service that publishes all of them serves peer discovery, which
+    /// must see the same members on every node.
+    fn reachable(&self) -> Vec<(&[EndpointPort], &Endpoint)> {
+        let mut all = self.endpoints().collect();
+        if !self.service.publishes_unready {
+            self.services.withdraw(&mut all, |(_, e): &(_, &Endpoint)| e.ip);
+        }
+        all
+    }
+
     /// SRV records for the ports that `fits` selects by name and protocol.
     fn ports(&self, name: &str, own: &str, fits: impl Fn(&str, &str) -> bool) -> Vec<Record> {
         if self.service.target == Target::Headless {
-            let all = self.endpoints().flat_map(|(ports, e)| ports.iter().map(move |p| (p, e)));
+            let all = self
+                .reachable()
+                .into_iter()
+                .flat_map(|(ports, e)| ports.iter().map(move |p| (p, e)));
             let fit = all.filter(|(p, _)| fits(&p.name, p.protocol.name()));
             let at = fit.map(|(p, e)| Data::Srv(p.port, format!("{}.{own}", host_of(e))));
             return unique(at.map(|data| (name.to_owned(), data)).collect());

@@ -3,7 +3,7 @@
 //! be deleted.
 
 use super::{EndpointPort, Name, NodeInfo, Port, Service, Services, Target};
-use crate::conntrack::Flow;
+use crate::conntrack::{Flow, FlowKind};
 use crate::nft::{HostPortList, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -51,12 +51,13 @@ impl Frontends {
         all
     }
 
-    /// Whether a flow goes to a destination that is not an endpoint of its frontend.
+    /// Whether a UDP flow goes to a destination that is not an endpoint of its frontend.
     pub fn is_stale(&self, flow: &Flow, here: &NodeInfo) -> bool {
         let is_here = here.addresses.contains(&flow.original.ip());
         let node = is_here.then_some(Frontend::Node(flow.original.port()));
         let behind = self.0.get(&Frontend::At(flow.original)).or_else(|| self.0.get(&node?));
-        behind.is_some_and(|behind| !behind.contains(&flow.translated))
+        flow.kind == FlowKind::Udp
+            && behind.is_some_and(|behind| !behind.contains(&flow.translated))
     }
 }
 
@@ -118,6 +119,7 @@ mod tests {
             let flow = Flow {
                 original: original.parse().unwrap(),
                 translated: translated.parse().unwrap(),
+                kind: FlowKind::Udp,
             };
             fronts.is_stale(&flow, &here())
         };

@@ -4,6 +4,7 @@
 //! Services and EndpointSlices are reduced to the fields that these need.
 
 mod chains;
+pub mod departure;
 pub mod frontends;
 pub mod node_ports;
 mod object;
@@ -12,6 +13,7 @@ pub mod ruleset;
 mod selection;
 mod slots;
 mod table;
+pub mod unreachable;
 
 use crate::nft::Protocol;
 use ipnet::IpNet;
@@ -23,6 +25,7 @@ use rkube_api::docker::NetworkAliases;
 use rkube_api::family::{Dual, Family};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use unreachable::Unreachable;
 
 /// The label that names a slice's Service.
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -91,6 +94,8 @@ pub struct Service {
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`
     pub external_local: bool,
+    /// `publishNotReadyAddresses`
+    pub publishes_unready: bool,
     /// Another service proxy implements this Service.
     pub foreign_proxy: bool,
     /// The names that a headless Service has on Docker networks.
@@ -120,10 +125,13 @@ pub struct Endpoint {
     pub hostname: Option<String>,
     /// Whether the endpoint is on this node.
     pub is_local: bool,
+    /// The UID of the endpoint's pod, if that is on this node.
+    pub local_pod: Option<Box<str>>,
     /// Whether the endpoint accepts new connections.
     pub ready: bool,
     /// Whether the endpoint can serve, even while it is terminating.
     pub serving: bool,
+    pub terminating: bool,
     /// The node hints; empty if there are none.
     pub for_nodes: Vec<String>,
     /// The zone hints; empty if there are none.
@@ -189,6 +197,7 @@ pub struct Services {
     listed: (bool, bool),
     /// The Services that were written, or whose slices were, since [`Services::take_changed`].
     changed: BTreeSet<Name>,
+    unreachable: Unreachable,
 }
 
 impl Services {
@@ -322,7 +331,7 @@ pub(crate) mod testing {
     use super::*;
     use serde_json::{Value, json};
 
-    /// Name and spec of a Service, and its endpoints: `ready`, `ending` or `local`, and an address.
+    /// Name and spec of a Service, and its endpoints: `ready`, `ending`, `local` or `local-ending`, and an address.
     type Fixture<'a> = (&'a str, Value, &'a [(&'a str, &'a str)]);
 
     /// These Services in the namespace `shop`, each with a slice of its endpoints.
@@ -335,8 +344,9 @@ pub(crate) mod testing {
             let service = json!({"metadata": metadata, "spec": spec});
             services.apply_service(&serde_json::from_value(service).unwrap());
             let endpoint = |(how, ip): &(&str, &str)| {
-                let ready = *how != "ending";
-                json!({"addresses": [ip], "nodeName": if *how == "local" { "n1" } else { "n2" },
+                let ready = !how.ends_with("ending");
+                json!({"addresses": [ip], "nodeName": if how.starts_with("local") { "n1" } else { "n2" },
+                    "targetRef": {"uid": ip},
                     "conditions": {"ready": ready, "serving": true, "terminating": !ready}})
             };
             for family in Family::ALL {

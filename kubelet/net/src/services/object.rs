@@ -65,6 +65,7 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
         affinity,
         internal_local: spec.internal_traffic_policy.as_deref() == Some("Local"),
         external_local: spec.external_traffic_policy.as_deref() == Some("Local"),
+        publishes_unready: spec.publish_not_ready_addresses == Some(true),
         foreign_proxy: labels.is_some_and(|l| l.contains_key(PROXY_NAME_LABEL)),
         aliases: aliases(object),
     })
@@ -102,12 +103,16 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
         let hints = endpoint.hints.as_ref();
         let nodes = hints.and_then(|h| h.for_nodes.as_ref()).into_iter().flatten();
         let zones = hints.and_then(|h| h.for_zones.as_ref()).into_iter().flatten();
+        let is_local = endpoint.node_name.as_deref() == Some(node);
+        let pod = endpoint.target_ref.as_ref().and_then(|pod| pod.uid.as_deref());
         Some(Endpoint {
             ip: endpoint.addresses.first()?.parse().ok()?,
             hostname: endpoint.hostname.clone(),
-            is_local: endpoint.node_name.as_deref() == Some(node),
+            is_local,
+            local_pod: pod.filter(|_| is_local).map(Into::into),
             ready,
             serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
+            terminating: conditions.and_then(|c| c.terminating) == Some(true),
             for_nodes: nodes.map(|node| node.name.clone()).collect(),
             for_zones: zones.map(|zone| zone.name.clone()).collect(),
         })

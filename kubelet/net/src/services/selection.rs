@@ -26,7 +26,9 @@ pub(super) fn select_endpoints(
             let port = slice.ports.iter().find(fits).map(|p| p.port);
             port.into_iter().flat_map(move |port| slice.endpoints.iter().map(move |e| (e, port)))
         });
-    let of_port: Vec<(&Endpoint, u16)> = of_port.filter(|(e, _)| !local || e.is_local).collect();
+    let mut of_port: Vec<(&Endpoint, u16)> =
+        of_port.filter(|(e, _)| (e.ready || e.serving) && (!local || e.is_local)).collect();
+    services.withdraw(&mut of_port, |(e, _)| e.ip);
     let mut ready: Vec<_> = of_port.iter().filter(|(e, _)| e.ready).collect();
     if !local {
         keep_near(&mut ready, here);

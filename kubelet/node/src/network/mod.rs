@@ -3,6 +3,7 @@
 
 mod check;
 pub mod node_status;
+pub mod probes;
 
 pub use check::check;
 
@@ -12,8 +13,10 @@ use clap::Args;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt};
+use probes::{Neighbor, Neighbors};
 use rkube_api::family::{Dual, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
+use rkube_api::reachability;
 use rkube_net::firewall::{self, Allow};
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
@@ -79,6 +82,8 @@ pub struct NodeNetwork {
     pub proxies: watch::Sender<Vec<IpAddr>>,
     /// Publishes how other nodes' pods are reached.
     pub paths: watch::Sender<Paths>,
+    /// Publishes the nodes to probe.
+    pub neighbors: watch::Sender<Neighbors>,
 }
 
 /// The network paths to other nodes' pods.
@@ -110,6 +115,8 @@ struct State {
     peers: BTreeMap<String, Peer>,
     /// The nodes that can be probed.
     probeable: BTreeSet<String>,
+    /// The nodes that probe each other, and whether the control plane has marked each as unreachable.
+    ring: BTreeMap<String, bool>,
     /// The mode in this Node's annotation.
     announced: Option<String>,
     are_blocked: bool,
@@ -145,10 +152,15 @@ impl NodeNetwork {
                 Some(Event::Listed { items, skipped, .. }) => {
                     state.peers.retain(|name, _| skipped.contains("", name));
                     state.probeable.retain(|name| skipped.contains("", name));
+                    state.ring.retain(|name, _| skipped.contains("", name));
                     items.iter().for_each(|node| self.learn(node, &mut state));
                 }
                 Some(Event::Applied(node)) => self.learn(&node, &mut state),
-                Some(Event::Deleted(node)) => drop(state.peers.remove(&node.name_any())),
+                Some(Event::Deleted(node)) => {
+                    state.peers.remove(&node.name_any());
+                    state.probeable.remove(&node.name_any());
+                    state.ring.remove(&node.name_any());
+                }
                 Some(Event::Undecodable(_)) => continue,
                 Some(Event::Failed(error)) => {
                     tracing::warn!(%error, "failed to watch Nodes for pod routes");
@@ -177,6 +189,10 @@ impl NodeNetwork {
         match node_status::is_probeable(node) {
             true => state.probeable.insert(name.clone()),
             false => state.probeable.remove(&name),
+        };
+        match reachability::is_in_ring(node) {
+            true => state.ring.insert(name.clone(), node_status::is_unknown(node)),
+            false => state.ring.remove(&name),
         };
         if name == self.name {
             state.announced = node_status::announced(node);
@@ -227,6 +243,8 @@ impl NodeNetwork {
             .sync(&local, &others)
             .await
             .context("failed to sync routes to other nodes' pods")?;
+        let neighbors = neighbors(&self.name, &local, state);
+        self.neighbors.send_if_modified(|old| std::mem::replace(old, neighbors) != *old);
         self.announce(client, state).await?;
         let paths = paths(&local, state);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
@@ -318,6 +336,24 @@ fn paths(local: &Local, state: &State) -> Paths {
         are_blocked: state.are_blocked,
         encryption_error: wireguard_error,
     }
+}
+
+fn neighbors(own: &str, local: &Local, state: &State) -> Neighbors {
+    let ring = Vec::from_iter(state.ring.keys().map(String::as_str));
+    let targets = reachability::targets(&ring, own);
+    let neighbor = |(name, &is_unknown): (&String, &bool)| {
+        let is_target = targets.contains(&name.as_str());
+        let peer = state
+            .peers
+            .get(name)
+            .filter(|peer| (is_target || is_unknown) && local.is_other(peer))?;
+        let path = [local.pod_cidrs, peer.pod_cidrs].map(|all| links::own_address(all.primary()));
+        // Pods on the host's network. Another machine may get the address of one that is gone.
+        let hosts = peer.node_ips.iter().map(IpNet::from).filter(|_| !is_unknown);
+        let networks = peer.pod_cidrs.iter().chain(hosts).collect();
+        Some((name.clone(), Neighbor { path: is_target.then_some(path), networks, is_unknown }))
+    };
+    state.ring.iter().filter_map(neighbor).collect()
 }
 
 /// Extracts the properties of this Node that Services depend on.

@@ -4,14 +4,12 @@ use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt};
+use rkube_api::reachability::POD_NETWORK;
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
 use serde_json::json;
 
-/// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
-/// CIDR; agents of earlier versions have none.
-const ANNOTATION: &str = "rkube.dev/pod-network";
-/// The annotation's value after an automatic fallback to VXLAN.
+/// The value of [`POD_NETWORK`] after an automatic fallback to VXLAN.
 const FALLBACK: &str = "auto/vxlan";
 /// The Node annotation for the node's WireGuard key and endpoint.
 const WIREGUARD_ANNOTATION: &str = "rkube.dev/wireguard";
@@ -20,7 +18,7 @@ const BLOCKED_CONDITION: &str = "PodNetworkBlocked";
 
 /// The mode in a Node's annotation.
 pub fn announced(node: &Node) -> Option<String> {
-    node.annotations().get(ANNOTATION).cloned()
+    node.annotations().get(POD_NETWORK).cloned()
 }
 
 /// A Node's WireGuard key and endpoint, if it has them.
@@ -47,10 +45,19 @@ pub fn are_blocked(node: &Node) -> bool {
     has_condition(node, BLOCKED_CONDITION)
 }
 
+/// Whether the control plane has marked the node as unreachable.
+pub fn is_unknown(node: &Node) -> bool {
+    has_status(node, "Ready", "Unknown")
+}
+
 pub fn has_condition(node: &Node, kind: &str) -> bool {
+    has_status(node, kind, "True")
+}
+
+fn has_status(node: &Node, kind: &str, wanted: &str) -> bool {
     let status = node.status.as_ref();
     let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+    conditions.any(|condition| condition.type_ == kind && condition.status == wanted)
 }
 
 /// Publishes this node's configured mode, unless the annotation is up to date.
@@ -86,7 +93,7 @@ pub async fn announce_wireguard(
 }
 
 async fn set_mode(client: &Client, node: &str, word: &str) -> kube::Result<()> {
-    annotate(client, node, ANNOTATION, Some(word)).await
+    annotate(client, node, POD_NETWORK, Some(word)).await
 }
 
 /// Sets the `PodNetworkBlocked` condition with the reason, or clears it if `why` is `None`.

@@ -1,0 +1,206 @@
+//! Probes other nodes over the path of pod traffic, so that this node avoids a failed machine within two seconds, and
+//! the control plane can distinguish one from a stopped or busy agent.
+
+use crate::annotate::Annotation;
+use ipnet::IpNet;
+use kube::Client;
+use rkube_api::reachability::UNREACHABLE_NODES;
+use rkube_net::echo::Echo;
+use rkube_net::services::unreachable::Unreachable;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::time::Duration;
+use tokio::sync::watch;
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval after a missed reply. Eight probes in a row must be lost before a node is avoided.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a node is silent before it gets no new connections.
+const AVOID_DELAY: Duration = Duration::from_millis(1200);
+/// How long a node is silent before its connections are reset, and it is reported to the control plane.
+const REPORT_DELAY: Duration = Duration::from_secs(8);
+const REPORT_RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Another node that this node probes, or that the control plane has marked as unreachable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Neighbor {
+    /// The source and the destination of probes; `None` if other nodes probe it.
+    pub path: Option<[IpAddr; 2]>,
+    /// The addresses of its endpoints.
+    pub networks: Vec<IpNet>,
+    /// Whether the control plane has marked it as unreachable.
+    pub is_unknown: bool,
+}
+
+/// Neighbors by node name.
+pub type Neighbors = BTreeMap<String, Neighbor>;
+
+/// For how long a node's probes have had no reply; `None` until its first reply, because a firewall may drop them all.
+///
+/// This is the sum of the intended intervals rather than the elapsed time, so a delay of this process is never taken
+/// for a failure of another machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Silence(Option<Duration>);
+
+impl Silence {
+    fn record(&mut self, has_reply: bool, interval: Duration) {
+        self.0 = if has_reply { Some(Duration::ZERO) } else { self.0.map(|sum| sum + interval) };
+    }
+
+    fn has_lasted(self, limit: Duration) -> bool {
+        self.0.is_some_and(|sum| sum >= limit)
+    }
+
+    fn next_interval(self) -> Duration {
+        let is_doubtful = self.0.is_some_and(|sum| !sum.is_zero() && sum < AVOID_DELAY);
+        if is_doubtful { CONFIRMATION_INTERVAL } else { PROBE_INTERVAL }
+    }
+}
+
+/// The addresses to avoid, and the names to report.
+fn judge(neighbors: &Neighbors, silence: impl Fn(&Neighbor) -> Silence) -> (Unreachable, String) {
+    let (mut unreachable, mut names) = (Unreachable::default(), Vec::new());
+    for (name, neighbor) in neighbors {
+        let silence = silence(neighbor);
+        // The control plane's verdict applies unless this node has evidence of its own.
+        if silence.has_lasted(AVOID_DELAY) || neighbor.is_unknown && silence.0.is_none() {
+            unreachable.all.extend(&neighbor.networks);
+        }
+        if silence.has_lasted(REPORT_DELAY) {
+            unreachable.lost.extend(&neighbor.networks);
+            names.push(name.as_str());
+        }
+    }
+    (unreachable, names.join(","))
+}
+
+/// Probes the neighbors forever. The results go to `unreachable` and to this Node's annotation. Without
+/// `unreachable`, this only removes an earlier report.
+pub async fn follow(
+    client: Client,
+    node: &str,
+    neighbors: watch::Receiver<Neighbors>,
+    unreachable: Option<&watch::Sender<Unreachable>>,
+) -> Infallible {
+    let names = watch::Sender::new(String::new());
+    let report = async {
+        let mut annotation = Annotation::new(client, node, UNREACHABLE_NODES);
+        let mut names = names.subscribe();
+        // The Node exists once it has neighbors.
+        let _ = neighbors.clone().wait_for(|neighbors| !neighbors.is_empty()).await;
+        loop {
+            let value = names.borrow_and_update().clone();
+            match annotation.set(&value).await {
+                true => drop(names.changed().await),
+                false => tokio::time::sleep(REPORT_RETRY_DELAY).await,
+            }
+        }
+    };
+    let Some(unreachable) = unreachable else { return report.await };
+    tokio::select! {
+        never = probe(neighbors.clone(), unreachable, &names) => never,
+        never = report => never,
+    }
+}
+
+async fn probe(
+    mut neighbors: watch::Receiver<Neighbors>,
+    unreachable: &watch::Sender<Unreachable>,
+    names: &watch::Sender<String>,
+) -> Infallible {
+    let mut probed = BTreeMap::<[IpAddr; 2], (Echo, Silence)>::new();
+    let (mut known, mut has_warned) = (neighbors.borrow_and_update().clone(), false);
+    loop {
+        let paths = || known.values().filter_map(|neighbor| neighbor.path);
+        probed.retain(|path, _| paths().any(|wanted| wanted == *path));
+        for path @ [from, to] in paths() {
+            match (!probed.contains_key(&path)).then(|| Echo::open(from, to)) {
+                Some(Ok(echo)) => drop(probed.insert(path, (echo, Silence::default()))),
+                Some(Err(error)) if error.kind() == ErrorKind::PermissionDenied && !has_warned => {
+                    tracing::warn!(%error, "failed to probe other nodes, so their failure is detected late");
+                    has_warned = true;
+                }
+                // A missing address or route is restored soon.
+                _ => {}
+            }
+        }
+        let silence = |neighbor: &Neighbor| Some(probed.get(&neighbor.path?)?.1);
+        let (networks, lost) = judge(&known, |neighbor| silence(neighbor).unwrap_or_default());
+        if *unreachable.borrow() != networks {
+            tracing::info!(avoided = ?networks.all, reported = lost, "the set of unreachable nodes has changed");
+            unreachable.send_replace(networks);
+        }
+        names.send_if_modified(|old| std::mem::replace(old, lost) != *old);
+
+        if known.is_empty() && neighbors.changed().await.is_ok() {
+            known = neighbors.borrow_and_update().clone();
+            continue;
+        }
+        let intervals = probed.values().map(|(_, silence)| silence.next_interval());
+        let interval = intervals.min().unwrap_or(PROBE_INTERVAL);
+        probed.values().for_each(|(echo, _)| echo.send());
+        // Replies wait in their sockets, so that a round wakes this process only once.
+        tokio::time::sleep(interval).await;
+        probed.values_mut().for_each(|(echo, silence)| silence.record(echo.take_reply(), interval));
+        if neighbors.has_changed().is_ok_and(|has_changed| has_changed) {
+            known = neighbors.borrow_and_update().clone();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
+
+    /// Whether a node is avoided, reset and reported.
+    fn verdict(silence: Silence, is_unknown: bool) -> [bool; 3] {
+        let networks = vec!["10.42.1.0/24".parse().unwrap()];
+        let neighbors = [("b".to_owned(), Neighbor { path: None, networks, is_unknown })].into();
+        let (unreachable, names) = judge(&neighbors, |_| silence);
+        [!unreachable.all.is_empty(), !unreachable.lost.is_empty(), names == "b"]
+    }
+
+    /// Probes for `total`, and returns when the node is first avoided and first reported.
+    fn simulate(total: Duration, mut replies: impl FnMut(Duration) -> bool) -> [Option<u128>; 2] {
+        let (mut now, mut silence, mut first) = (Duration::ZERO, Silence::default(), [None; 2]);
+        while now < total {
+            let interval = silence.next_interval();
+            silence.record(replies(now), interval);
+            now += interval;
+            for (first, limit) in first.iter_mut().zip([AVOID_DELAY, REPORT_DELAY]) {
+                *first = first.or(silence.has_lasted(limit).then_some(now.as_millis()));
+            }
+        }
+        first
+    }
+
+    #[test]
+    fn failure_is_avoided_at_once_and_reported_if_it_lasts() {
+        let minute = Duration::from_secs(60);
+        assert_eq!(simulate(minute, |now| now.is_zero()), [Some(1700), Some(8700)]);
+        let brief = |now: Duration| !(10..13).contains(&now.as_secs());
+        assert_eq!(simulate(minute, brief), [Some(11_200), None]);
+    }
+
+    #[test]
+    fn packet_loss_and_a_firewall_raise_no_alarm() {
+        let (day, mut random) = (Duration::from_secs(86_400), StdRng::seed_from_u64(1));
+        // 5 % are lost in each direction.
+        assert_eq!(simulate(day, |_| random.random_bool(0.95 * 0.95)), [None, None]);
+        assert_eq!(simulate(day, |_| false), [None, None]);
+    }
+
+    #[test]
+    fn own_probes_override_the_control_plane() {
+        let after = |seconds| Silence(Some(Duration::from_secs(seconds)));
+        assert_eq!(verdict(Silence(None), false), [false, false, false]);
+        assert_eq!(verdict(Silence(None), true), [true, false, false]);
+        assert_eq!(verdict(after(0), true), [false, false, false]);
+        assert_eq!(verdict(after(2), false), [true, false, false]);
+        assert_eq!(verdict(after(8), false), [true, true, true]);
+    }
+}
