@@ -106,7 +106,7 @@ impl Planner<'_> {
         }
         let hash = names::digest([name.as_bytes(), b"\0", content].concat(), CONTENT_DIGITS);
         // A restart reads a file again, so its object keeps its name and changes.
-        let is_file = source.file.is_some();
+        let is_file = source.file.is_some() && !pod.keeps_versions;
         let object_name = if is_file {
             names::hashed(&format!("{name} file"))
         } else {

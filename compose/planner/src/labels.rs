@@ -58,6 +58,7 @@ pub fn pod_selector(workload: &str) -> String {
 
 /// What a workload stands for.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Record {
     version: u32,
     /// The number of pods while the workload is not stopped.
@@ -67,6 +68,20 @@ pub struct Record {
     pub offset: u32,
     /// One for each container. The service that owns the pod comes first.
     pub services: Vec<ServiceRecord>,
+    /// Set if `up` waits for the outcome of an update.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_failure: Option<OnFailure>,
+}
+
+/// What `up` does if a new version does not become ready.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum OnFailure {
+    /// Restore the previous version. For a rolling update, these fields of the Deployment's spec apply meanwhile.
+    Rollback(serde_json::Map<String, serde_json::Value>),
+    Pause,
+    /// Replace the old containers anyway.
+    Continue,
 }
 
 /// A service as it was planned.
@@ -117,7 +132,7 @@ impl ServiceRecord {
 
 impl Record {
     pub(crate) fn new(replicas: u32, services: Vec<ServiceRecord>) -> Self {
-        Record { version: RECORD_VERSION, replicas, offset: 0, services }
+        Record { version: RECORD_VERSION, replicas, offset: 0, services, on_failure: None }
     }
 
     /// Parses the value of the annotation [`RECORD`].

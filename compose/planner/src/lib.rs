@@ -28,6 +28,7 @@ mod report;
 mod resources;
 mod security;
 mod storage;
+mod update;
 mod validate;
 mod workload;
 

@@ -29,6 +29,8 @@ pub(crate) struct Pod {
     volumes: BTreeMap<String, Value>,
     /// What is not in the pod's spec but requires a new pod when it changes, such as the digest of an image.
     pub hashed_facts: Vec<String>,
+    /// Whether pods of the previous version may still start, and so need the previous content of their files.
+    pub keeps_versions: bool,
     /// The objects that only this pod reads, and their metadata.
     pub objects: Vec<Value>,
     pub object_metadata: Metadata,

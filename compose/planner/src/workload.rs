@@ -9,6 +9,7 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::ports::Binding;
 use crate::storage::Needs;
+use crate::update::Update;
 use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, validate};
 use rkube_api::kept::{self, Control};
 use serde_json::{Value, json};
@@ -38,7 +39,10 @@ impl Restart {
                 )
             }
             None => {
-                let text = service.restart.as_deref().unwrap_or_default();
+                // As in Swarm, where this order comes from.
+                let default =
+                    if service.deploy.update_config.starts_first() { "always" } else { "" };
+                let text = service.restart.as_deref().unwrap_or(default);
                 let (policy, limit) = text.split_once(':').unwrap_or((text, "0"));
                 (member.key.at("restart"), policy, limit.parse())
             }
@@ -128,8 +132,15 @@ impl Planner<'_> {
         };
         let name = members[0].object_name;
         let metadata = self.metadata().label(labels::SERVICE, name);
+        let update = Update::of(&members, bindings, Restart::of(&members[0]) == Restart::Always);
         let mut objects = Vec::from_iter(self.headless_service(&members[0], &metadata));
         objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
+        // Docker sends traffic to a container whatever its health, but a rolling update must not.
+        for service in
+            objects.iter_mut().filter(|o| o["kind"] == "Service" && update.rolling.is_some())
+        {
+            service["spec"]["publishNotReadyAddresses"] = false.into();
+        }
         let mut planned = Vec::new();
         for part in parts {
             members.iter_mut().for_each(|member| member.replica = part.map(|(number, _)| number));
@@ -137,6 +148,7 @@ impl Planner<'_> {
                 &members,
                 part.map(|(_, count)| count),
                 bindings,
+                &update,
                 sharing,
                 needs,
             ));
@@ -166,12 +178,14 @@ impl Planner<'_> {
         members: &[Member],
         count: Option<u32>,
         bindings: &[Binding],
+        update: &Update,
         sharing: &Sharing,
         needs: &mut Needs,
     ) -> (Workload, Vec<Value>, Value) {
         let (first, number) = (&members[0], members[0].replica.unwrap_or(1));
         let metadata = self.metadata().label(labels::SERVICE, first.object_name);
         let mut pod = Pod::new(first.object_name, &metadata);
+        pod.keeps_versions = update.on_failure.is_some();
         let (mut name, mut selector) =
             (first.object_name.to_owned(), json!({labels::SERVICE: first.object_name}));
         if number > 1 {
@@ -188,6 +202,9 @@ impl Planner<'_> {
                 pod_spec["containers"][index]["restartPolicy"] = json!(policy);
             }
         }
+        if let Some(probe) = &update.port_probe {
+            pod_spec["containers"][0]["startupProbe"] = probe.clone();
+        }
         pod_spec["topologySpreadConstraints"] = constraints::spread(first);
 
         let selector = json!({"matchLabels": selector});
@@ -195,6 +212,9 @@ impl Planner<'_> {
             Some(_) => restart.workload(selector),
             None => (WorkloadKind::DaemonSet, json!({"selector": selector})),
         };
+        for (field, value) in update.rolling.iter().flatten() {
+            spec[field] = value.clone();
+        }
         spec["template"] = json!({"metadata": pod.metadata.to_value(), "spec": pod_spec});
         let config_hash = self.hash(&name, &mut spec, &pod.hashed_facts);
         spec["template"]["metadata"] =
@@ -211,7 +231,7 @@ impl Planner<'_> {
             .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))
             .annotation(labels::CONFIG_HASH, &config_hash);
         let mut record = Record::new(replicas, self.records(members, bindings));
-        record.offset = number - 1;
+        (record.offset, record.on_failure) = (number - 1, update.on_failure.clone());
         metadata.set_json(labels::RECORD, &record);
         for member in members.iter().filter(|_| self.inputs.keeps_containers) {
             metadata.set_json(&kept::key(member.object_name), &control(member));

@@ -14,6 +14,9 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may take to create and schedule a pod while no component reports a problem.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long the new container of a rolling update may take to open its port, if it has no health check.
+const PORT_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Reasons for which a container waits, and which a retry is unlikely to remove.
 const FATAL_REASONS: [&str; 5] = [
     "ImagePullBackOff",
@@ -44,6 +47,8 @@ pub enum Goal {
     Completed,
     /// The goal of `--wait`: healthy if there is a health check and running otherwise, or completed.
     Settled,
+    /// Only containers of the current version remain, and they are ready.
+    Updated,
 }
 
 impl From<Condition> for Goal {
@@ -82,14 +87,25 @@ pub fn obstacle(
     service: &str,
     goal: Goal,
 ) -> Option<Obstacle> {
-    let containers = snapshot.containers(workload);
-    let obstacles =
-        containers.iter().filter(|c| c.service.name == service).filter_map(|container| {
-            let (reason, limit) = reason(snapshot, container, goal)?;
-            let pod = container.pod.map(|pod| name(pod).to_owned());
-            Some(Obstacle { container: container.name(project), pod, reason, limit })
-        });
-    obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX))
+    let mut containers = snapshot.containers(workload);
+    containers.retain(|container| container.service.name == service);
+    let (first, is_update) = (*containers.first()?, goal == Goal::Updated);
+    if is_update {
+        containers.retain(|c| c.active_pod().is_some_and(|pod| workload.is_current(pod)));
+        if containers.is_empty() || workload.condition(&["ReplicaFailure"]).is_some() {
+            containers.push(Container { pod: None, ..first });
+        }
+    }
+    let obstacle = |container: &Container<'_>, (reason, limit)| {
+        let pod = container.pod.map(|pod| name(pod).to_owned());
+        Obstacle { container: container.name(project), pod, reason, limit }
+    };
+    let obstacles = containers.iter().filter_map(|c| Some(obstacle(c, reason(snapshot, c, goal)?)));
+    obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX)).or_else(|| {
+        let reason = ("is ready, and the update continues".into(), None);
+        (is_update && !workload.is_rolled_out())
+            .then(|| obstacle(&containers[containers.len() - 1], reason))
+    })
 }
 
 type Reason = Option<(String, Option<Duration>)>;
@@ -153,6 +169,9 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
             None
         }
         (Goal::Completed, State::Running) => Some(("has not completed".into(), None)),
+        (Goal::Updated, State::Running) if health_limit.is_none() && status["ready"] != true => {
+            Some(("does not accept connections on its port".into(), Some(PORT_TIMEOUT)))
+        }
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
         (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
         (_, State::Running) => {

@@ -35,6 +35,7 @@ mod state;
 mod tests;
 mod tracker;
 mod up;
+mod update;
 mod wait;
 mod watch;
 

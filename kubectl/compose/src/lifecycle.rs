@@ -11,14 +11,15 @@ use super::ports;
 use super::session::Session;
 use super::state::{Container, OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
+use super::update;
 use super::wait::wait;
 use futures::future::try_join_all;
 use rkube_api::kept::{self, Control};
 use rkube_api::object::{DELETION_COST, name, text, uid};
-use rkube_compose_planner::labels::{self, ServiceRecord};
+use rkube_compose_planner::labels::{self, OnFailure, ServiceRecord};
 use rkube_compose_planner::model::Condition;
 use rkube_kubectl_core::error::{Error, Result};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -81,7 +82,11 @@ impl<'a> Lifecycle<'a> {
             } else if step.keeps_pods() {
                 return self.execute(step).await.map(drop);
             }
-            let live = self.execute(step).await?;
+            let previous = self.tracker.read(|snapshot| update::previous(snapshot, step))?;
+            let mut live = self.execute(step).await?;
+            if let Some(previous) = previous {
+                live = self.supervise(step, &previous, live).await?;
+            }
             let only = Some(&step.starts).filter(|starts| !starts.is_empty());
             for service in chosen(&live, only) {
                 let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
@@ -148,7 +153,9 @@ impl<'a> Lifecycle<'a> {
         let (before, after) = match goal {
             Goal::Completed => ("Waiting until it completes", "Completed"),
             Goal::Healthy => ("Waiting until it is healthy", "Healthy"),
-            Goal::Created | Goal::Started | Goal::Settled => ("Waiting until it is ready", "Ready"),
+            Goal::Created | Goal::Started | Goal::Settled | Goal::Updated => {
+                ("Waiting until it is ready", "Ready")
+            }
         };
         self.session.report("Service", service, before);
         waiting.await?;
@@ -178,6 +185,71 @@ impl<'a> Lifecycle<'a> {
         })?
     }
 
+    /// Waits for the outcome of an update, and executes the service's `failure_action`. Returns the cluster's workload.
+    async fn supervise(
+        &self,
+        step: &Step,
+        previous: &OwnedWorkload,
+        live: OwnedWorkload,
+    ) -> Result<OwnedWorkload> {
+        let (session, tracker) = (self.session, self.tracker);
+        let service = &live.owner().name;
+        session.report("Service", service, "Updating");
+        let cause = match update::settle(session, tracker, &live).await {
+            Ok(()) => return Ok(live),
+            Err(Error::Message(cause))
+                if self.tracker.read(|s| s.by_uid(uid(live.value())).is_some())? =>
+            {
+                cause
+            }
+            Err(error) => return Err(error),
+        };
+        let outcome = match &live.record.on_failure {
+            Some(OnFailure::Rollback(pace)) => {
+                session.report("Service", service, "Rolling back");
+                match self.roll_back(previous, &live, pace).await {
+                    Ok(()) => "and was rolled back".into(),
+                    Err(error) => format!("and so did its rollback ({})", error.unprefixed()),
+                }
+            }
+            Some(OnFailure::Continue) => {
+                session.ctx.io.warn(&format!(
+                    "the update of service {service:?} continues after a failure: {cause}"
+                ));
+                self.remove(&live).await?;
+                return self.execute(step).await;
+            }
+            Some(OnFailure::Pause) | None => "and is paused".into(),
+        };
+        Err(Error::msg(format!("the update of service {service:?} failed {outcome}: {cause}")))
+    }
+
+    async fn roll_back(
+        &self,
+        previous: &OwnedWorkload,
+        live: &OwnedWorkload,
+        pace: &Map<String, Value>,
+    ) -> Result<()> {
+        let (session, workload) = (self.session, previous.definition(previous.replicas()));
+        if uid(previous.value()) != uid(live.value()) {
+            self.remove(live).await?;
+            let restored = self.seen(session.create(workload.value()).await?).await?;
+            return update::settle(session, self.tracker, &restored).await;
+        }
+        let mut paced = workload.clone();
+        pace.iter().for_each(|(field, value)| paced.object["spec"][field] = value.clone());
+        let restored = self.seen(update::overwrite(session, live, &paced).await?).await?;
+        let settled = update::settle(session, self.tracker, &restored).await;
+        update::overwrite(session, &restored, &workload).await?;
+        settled
+    }
+
+    /// Waits until the tracker has a workload that was written.
+    async fn seen(&self, written: Value) -> Result<OwnedWorkload> {
+        self.until_seen(&written).await?;
+        Workload::new(written).map_err(Error::msg)
+    }
+
     /// Executes a step. Returns the cluster's workload, which the tracker has seen.
     async fn execute(&self, step: &Step) -> Result<OwnedWorkload> {
         let wanted = &step.workload;
@@ -188,6 +260,14 @@ impl<'a> Lifecycle<'a> {
         let written = match self.live(wanted.name())? {
             Some(live) if step.action == Action::Keep => return Ok(live),
             Some(live) if is_kept => self.update(&live, step).await?,
+            Some(live) if update::is_in_place(&live, step) => {
+                update::overwrite(
+                    self.session,
+                    &live,
+                    &update::next(&live, wanted, self.session.ctx.now()),
+                )
+                .await?
+            }
             live => {
                 match live {
                     Some(live) => self.remove(&live).await?,
@@ -200,8 +280,7 @@ impl<'a> Lifecycle<'a> {
             true => ports::release(self.session, self.tracker, wanted.name()).await?,
             false => ports::reclaim(self.session, self.tracker, wanted.name()).await?,
         }
-        let written = Workload::new(written).map_err(Error::msg)?;
-        self.until_seen(written.value()).await?;
+        let written = self.seen(written).await?;
         if is_kept {
             self.write_controls(&written, |container| self.control_for(step, container)).await?;
         }

@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 /// The label with the index of a Job's pod, from 0.
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
+/// The annotation of a pod template that starts a rolling update without a change, as `rollout restart` does.
+pub const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+
 /// The labels that the API server adds to a Job and its template, and that a copy of the Job must not have.
 const GENERATED_LABELS: [&str; 4] = [
     "controller-uid",
@@ -68,6 +71,26 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     pub fn is_one_off(&self) -> bool {
         self.value()["kind"] == "Pod"
+    }
+
+    /// Whether a new version starts before the old one stops.
+    pub fn is_rolling(&self) -> bool {
+        self.value()["kind"] == "Deployment"
+            && self.value()["spec"]["strategy"]["type"] != "Recreate"
+    }
+
+    /// Whether a pod has the workload's current version.
+    pub fn is_current(&self, pod: &Value) -> bool {
+        let is_equal = |key| annotation(pod, key) == annotation(pod_of(self.value()), key);
+        [labels::CONFIG_HASH, RESTARTED_AT].into_iter().all(is_equal)
+    }
+
+    /// Whether all pods of a Deployment are current and available.
+    pub fn is_rolled_out(&self) -> bool {
+        let status = &self.value()["status"];
+        let counts = ["replicas", "updatedReplicas", "availableReplicas"];
+        number(&status["observedGeneration"]) >= number(&self.value()["metadata"]["generation"])
+            && counts.iter().all(|count| number(&status[count]) == i64::from(self.replicas()))
     }
 
     /// The service that owns the pod.
@@ -258,7 +281,13 @@ impl<'a> Snapshot<'a> {
                 || pods.any(|pod| is_finished(pod) || is_terminating(pod)))
     }
 
-    /// The current pod of each replica.
+    /// Whether a rolling update has failed or was interrupted, so that pods of an earlier version still run.
+    pub fn has_outdated_pods(&self, workload: &Workload<&'a Value>) -> bool {
+        let mut pods = self.replicas(workload).into_iter().flatten();
+        workload.is_rolling() && pods.any(|pod| !is_terminating(pod) && !workload.is_current(pod))
+    }
+
+    /// The current pod of each replica, and then the extra pods of a rolling update.
     fn replicas(&self, workload: &Workload<&'a Value>) -> Vec<Option<&'a Value>> {
         if workload.is_one_off() {
             return vec![Some(workload.object)];
@@ -278,7 +307,9 @@ impl<'a> Snapshot<'a> {
         // A Deployment replaces its evicted pods, but does not delete them.
         pods.retain(|pod| workload.is_suspended() || !is_terminal(pod));
         pods.sort_by_key(|pod| (is_terminating(pod), created(pod), name(pod)));
-        indexes.map(|index| pods.get(index as usize).copied()).collect()
+        let active =
+            pods.iter().filter(|pod| workload.is_rolling() && !is_terminating(pod)).count();
+        (0..indexes.len().max(active)).map(|index| pods.get(index).copied()).collect()
     }
 
     /// The containers of a workload, by service and replica.
@@ -286,7 +317,7 @@ impl<'a> Snapshot<'a> {
         let replicas = self.replicas(workload);
         let mut containers = Vec::new();
         for service in &workload.record.services {
-            let numbered = replicas.iter().zip(workload.numbers());
+            let numbered = replicas.iter().zip(*workload.numbers().start()..=u32::MAX);
             containers.extend(numbered.map(|(&pod, number)| Container {
                 workload,
                 service,

@@ -208,6 +208,25 @@ pub struct Deploy {
     pub resources: Resources,
     pub restart_policy: Option<RestartPolicy>,
     pub placement: Placement,
+    pub update_config: UpdateConfig,
+    pub rollback_config: Option<UpdateConfig>,
+}
+
+/// `deploy.update_config` or `deploy.rollback_config`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct UpdateConfig {
+    pub order: Option<String>,
+    pub parallelism: Option<Number<u32>>,
+    pub delay: Option<Interval>,
+    pub monitor: Option<Interval>,
+    pub failure_action: Option<String>,
+}
+
+impl UpdateConfig {
+    pub fn starts_first(&self) -> bool {
+        self.order.as_deref() == Some("start-first")
+    }
 }
 
 /// `deploy.placement`.

@@ -3,6 +3,7 @@
 mod keys;
 mod networks;
 mod services;
+mod updates;
 mod volumes;
 
 use crate::{Image, Inputs, Plan, check, plan};

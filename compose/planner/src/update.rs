@@ -1,0 +1,119 @@
+//! `deploy.update_config` and `deploy.rollback_config`: how a new version of a service replaces the old one.
+
+use crate::health::Health;
+use crate::labels::OnFailure;
+use crate::model::{Interval, NetworkMode, Protocol, UpdateConfig};
+use crate::planner::Member;
+use crate::ports::Binding;
+use crate::report::Key;
+use serde_json::{Map, Value, json};
+
+/// How long a container must run before it counts as ready, if neither a health check nor a port shows that.
+const DEFAULT_MONITOR_SECONDS: i32 = 5;
+/// The default of Kubernetes, which must exceed `minReadySeconds`.
+const PROGRESS_DEADLINE_SECONDS: i32 = 600;
+
+/// How a pod's services are updated.
+#[derive(Default)]
+pub(crate) struct Update {
+    /// The fields of the Deployment's spec, if new containers start before the old ones stop.
+    pub rolling: Option<Map<String, Value>>,
+    /// With `rolling`, the startup probe of a service without a health check.
+    pub port_probe: Option<Value>,
+    pub on_failure: Option<OnFailure>,
+}
+
+impl Update {
+    pub fn of(members: &[Member], bindings: &[Binding], always_restarts: bool) -> Self {
+        let (owner, deploy) = (&members[0], &members[0].service.deploy);
+        let (config, key) = (&deploy.update_config, owner.key.at("deploy").at("update_config"));
+        for member in &members[1..] {
+            let own = &member.service.deploy.update_config;
+            if own.starts_first() || own.failure_action.is_some() {
+                let key = member.key.at("deploy").at("update_config");
+                key.warn(format!("ignored: the service is updated with {:?}", owner.name));
+            }
+        }
+        let obstacle = obstacle(owner, bindings, always_restarts).filter(|_| config.starts_first());
+        if let Some(obstacle) = obstacle {
+            key.at("order").warn(format!("the old container stops first, because {obstacle}"));
+        }
+        let is_rolling = config.starts_first() && obstacle.is_none();
+        let mut ports = bindings.iter().map(|binding| binding.port);
+        let port = ports.find(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
+        let has_check = Health::of(owner).is_some();
+        let monitor = if has_check || port.is_some() { 0 } else { DEFAULT_MONITOR_SECONDS };
+        let rollback = deploy.rollback_config.as_ref().unwrap_or(config);
+        if !is_rolling {
+            warn_about_pace(config, &key);
+            if deploy.rollback_config.is_some() {
+                warn_about_pace(rollback, &owner.key.at("deploy").at("rollback_config"));
+            }
+        }
+        let on_failure = match (config.failure_action.as_deref(), is_rolling) {
+            (Some("rollback") | None, true) => Some(OnFailure::Rollback(spec(rollback, config, 0))),
+            (Some("rollback"), false) => Some(OnFailure::Rollback(Map::new())),
+            (Some("pause"), true) => Some(OnFailure::Pause),
+            (Some("continue"), true) => Some(OnFailure::Continue),
+            (Some("pause" | "continue") | None, false) => None,
+            (Some(_), _) => {
+                key.at("failure_action").reject("expected `rollback`, `pause` or `continue`");
+                None
+            }
+        };
+        // Only a failure threshold makes a startup probe restart its container.
+        let probe = |port| json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX});
+        Update {
+            rolling: is_rolling.then(|| spec(config, config, monitor)),
+            port_probe: port.filter(|_| is_rolling && !has_check).map(probe),
+            on_failure,
+        }
+    }
+}
+
+/// Why two containers of a replica cannot run at once.
+fn obstacle(owner: &Member, bindings: &[Binding], always_restarts: bool) -> Option<&'static str> {
+    if owner.service.is_global() {
+        Some("a global service has one container on each node")
+    } else if !always_restarts {
+        Some("the service does not have `restart: always`")
+    } else if owner.service.network_mode() == NetworkMode::Host
+        || bindings.iter().any(|binding| binding.port.host_ip.is_some())
+    {
+        Some("it holds ports of its node; publish them without an address")
+    } else {
+        None
+    }
+}
+
+fn warn_about_pace(config: &UpdateConfig, key: &Key) {
+    let is_set = [config.parallelism.is_some(), config.delay.is_some(), config.monitor.is_some()];
+    if is_set.contains(&true) {
+        key.warn(
+            "`parallelism`, `delay` and `monitor` are ignored unless updates are `start-first`",
+        );
+    }
+}
+
+/// The fields of a Deployment's spec for `config`, whose absent keys come from `defaults`.
+fn spec(config: &UpdateConfig, defaults: &UpdateConfig, monitor: i32) -> Map<String, Value> {
+    let surge = match config.parallelism.or(defaults.parallelism).map_or(1, |number| number.0) {
+        0 => json!("100%"),
+        count => json!(count),
+    };
+    let strategy = match config.order.as_deref() {
+        Some("stop-first") => json!({"type": "Recreate"}),
+        _ => {
+            json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": 0}})
+        }
+    };
+    let monitor = config.monitor.or(defaults.monitor).map_or(monitor, Interval::seconds);
+    let seconds = config.delay.or(defaults.delay).map_or(0, Interval::seconds).max(monitor);
+    let deadline = seconds.saturating_add(PROGRESS_DEADLINE_SECONDS);
+    let fields = [
+        ("strategy", strategy),
+        ("minReadySeconds", json!(seconds)),
+        ("progressDeadlineSeconds", json!(deadline)),
+    ];
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}

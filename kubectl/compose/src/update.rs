@@ -1,0 +1,83 @@
+//! Updates with `deploy.update_config`: the Deployment of a `start-first` service changes in place, and its controller
+//! replaces the pods.
+
+use super::conditions::Goal;
+use super::decide::{Action, Step, config_hash};
+use super::session::Session;
+use super::state::{Container, OwnedWorkload, RESTARTED_AT, Snapshot};
+use super::tracker::Tracker;
+use super::wait::wait;
+use futures::future::try_join_all;
+use jiff::Timestamp;
+use rkube_api::object::is_terminating;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::threeway::json_merge_two_way;
+use serde_json::{Value, json};
+
+/// The prefix of the annotations that the Deployment's controller maintains.
+const CONTROLLER_PREFIX: &str = "deployment.kubernetes.io/";
+
+/// The version that a step replaces, if it runs and `up` must wait for the outcome.
+pub fn previous(snapshot: &Snapshot<'_>, step: &Step) -> Option<OwnedWorkload> {
+    let live = snapshot.workload(step.workload.name())?;
+    let is_watched = step.action == Action::Replace
+        && step.workload.record.on_failure.is_some()
+        && runs(&step.workload)
+        && !is_terminating(live.value())
+        && !snapshot.containers(live).iter().all(Container::is_idle);
+    is_watched.then(|| live.owned())
+}
+
+/// Whether none of a workload's services is stopped.
+fn runs(workload: &OwnedWorkload) -> bool {
+    let mut controls = workload.record.services.iter().filter_map(|s| workload.control(s));
+    !workload.is_suspended() && controls.all(|control| !control.stopped)
+}
+
+/// Whether a step replaces the pods of `live` with a rolling update.
+pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
+    let (old, new) = (live.value(), step.workload.value());
+    step.action == Action::Replace
+        && step.workload.is_rolling()
+        && (&old["kind"], &old["spec"]["selector"]) == (&new["kind"], &new["spec"]["selector"])
+        && !is_terminating(old)
+        && runs(live)
+        && runs(&step.workload)
+}
+
+/// The wanted workload, with a pod template that differs from that of `live`.
+pub fn next(live: &OwnedWorkload, wanted: &OwnedWorkload, now: Timestamp) -> OwnedWorkload {
+    let mut next = wanted.clone();
+    if config_hash(live.value()) == config_hash(wanted.value()) {
+        let template = &mut next.object["spec"]["template"];
+        template["metadata"]["annotations"][RESTARTED_AT] = now.to_string().into();
+    }
+    next
+}
+
+/// Gives a Deployment the spec, labels and annotations of another.
+pub async fn overwrite(
+    session: &Session<'_>,
+    live: &OwnedWorkload,
+    wanted: &OwnedWorkload,
+) -> Result<Value> {
+    let fields = |workload: &OwnedWorkload| {
+        let (metadata, spec) = (&workload.value()["metadata"], &workload.value()["spec"]);
+        let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.retain(|key, _| !key.starts_with(CONTROLLER_PREFIX));
+        json!({"metadata": {"labels": metadata["labels"], "annotations": annotations}, "spec": spec})
+    };
+    let patch = json_merge_two_way(&fields(live), &fields(wanted));
+    let patched = session.patch(live.value(), patch).await?;
+    patched.ok_or_else(|| Error::msg(format!("the workload {} was removed meanwhile", live.name())))
+}
+
+/// Waits until the current version of a workload's services is ready.
+pub async fn settle(session: &Session<'_>, tracker: &Tracker, live: &OwnedWorkload) -> Result<()> {
+    let is_deployment = live.value()["kind"] == "Deployment";
+    let goal = if is_deployment && runs(live) { Goal::Updated } else { Goal::Settled };
+    let services = live.record.services.iter();
+    try_join_all(services.map(|service| wait(session, tracker, live, &service.name, goal)))
+        .await
+        .map(drop)
+}
