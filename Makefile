@@ -170,7 +170,7 @@ test-full:
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 # Groups of e2e tests that mostly wait for node timeouts. Each runs on a separate cluster.
-SEPARATE := lost_nodes failures
+SEPARATE := failover lost_nodes failures
 TIMED := MAKEFLAGS= tests/timed.sh
 LIBRARIES := --workspace --exclude rkube --tests
 

@@ -15,6 +15,7 @@ mod console;
 mod cri;
 mod dns;
 mod explain;
+mod failover;
 mod fairness;
 mod ingress;
 mod kv;
@@ -127,6 +128,9 @@ const GROUPS: &[Group] = &[
     group("dns", false, || show(dns::answers())),
     group("pods", true, || show(node::pods())),
     group("ingress", true, || show(ingress::requests())),
+    group("failover", true, || show(failover::power_failures())),
+    group("failover-overload", true, || show(failover::overload())),
+    group("failover-idle", true, || show(failover::idle_cost())),
     group("builds", true, || show(builds::all())),
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("idle", true, || show(node::idle())),

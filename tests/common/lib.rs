@@ -7,9 +7,11 @@ pub mod console;
 pub mod gateway;
 pub mod hooks;
 pub mod kubectls;
+pub mod machines;
 pub mod ports;
 pub mod run;
 pub mod seeds;
+pub mod traffic;
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
-//! An Ingress under load: no request fails during a rolling update or a node failure.
+//! An Ingress and a Service under load: no request fails during a rolling update, a drain or a node failure.
 
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::ingress::{DEMO, nodes};
 use crate::run::eventually;
+use rkube_testing::traffic::Traffic;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 pub const TESTS: &[Test] = &[
     ("no_request_fails_during_a_rolling_update", rolling_update),
+    ("no_request_fails_during_twenty_updates_and_a_drain", many_updates),
     ("no_request_fails_when_a_node_is_killed", killed_node),
 ];
 
@@ -114,6 +116,42 @@ fn rolling_update(cluster: &Cluster) {
             cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/web", "--timeout=90s"]).ok();
         }
     });
+}
+
+/// The server exits at once on its stop signal, and a Service retries nothing.
+fn many_updates(cluster: &Cluster) {
+    let namespace = cluster.namespace("many-updates");
+    let ns = namespace.name.as_str();
+    let rkubectl = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
+    serve(cluster, ns);
+    rkubectl(&["patch", "service/web", "-p", r#"{"spec": {"type": "NodePort"}}"#]);
+    rkubectl(&[
+        "patch",
+        "deploy/web",
+        "-p",
+        r#"{"spec": {"strategy": {"rollingUpdate": {"maxSurge": 3}}}}"#,
+    ]);
+    let node_port = cluster.get(&["-n", ns, "service/web"], "{.spec.ports[0].nodePort}");
+    let node = &nodes(cluster)[0];
+    let traffic =
+        [&node_port, "80"].map(|port| Traffic::start(&format!("{node}:{port}"), REQUEST_TIMEOUT));
+    for update in 0..20 {
+        let image = if update == 9 { "missing:1" } else { ["web:2", "web:1"][update % 2] };
+        rkubectl(&["set", "image", "deploy/web", &format!("web=registry.rkube.local/{image}")]);
+        rkubectl(&["set", "env", "deploy/web", &format!("UPDATE={update}")]);
+        if update == 9 {
+            eventually("the pull fails", 60, || {
+                rkubectl(&["get", "pods"]).contains("ImagePull").then_some(())
+            });
+        } else {
+            rkubectl(&["rollout", "status", "deploy/web", "--timeout=90s"]);
+        }
+    }
+    let drained = cluster.rkubectl(&["drain", "node-2", "--pod-selector=app=web", "--timeout=60s"]);
+    cluster.rkubectl(&["uncordon", "node-2"]).ok();
+    drained.ok();
+    rkubectl(&["rollout", "status", "deploy/web", "--timeout=90s"]);
+    traffic.into_iter().for_each(Traffic::assert_no_failure);
 }
 
 fn killed_node(cluster: &Cluster) {

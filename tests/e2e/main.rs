@@ -14,6 +14,7 @@ mod compose;
 mod compose_commands;
 mod compose_containers;
 mod compose_project;
+mod compose_updates;
 mod console;
 mod containers;
 mod control_plane;
@@ -25,6 +26,7 @@ mod diagnostics;
 mod dns;
 mod docker_pods;
 mod docker_volumes;
+mod failover;
 mod failures;
 mod families;
 mod firewalls;
@@ -76,6 +78,7 @@ const TOOLS: &[&str] = &[
     "console",
     "compose_commands",
     "compose_containers",
+    "compose_updates",
     "shared_images",
 ];
 
@@ -161,6 +164,8 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("ingress_load", ingress_load::TESTS),
         ("compose_commands", compose_commands::TESTS),
         ("compose_containers", compose_containers::TESTS),
+        ("compose_updates", compose_updates::TESTS),
+        ("failover", failover::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

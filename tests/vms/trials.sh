@@ -22,6 +22,41 @@ within 180 is_healthy
 [ -n "$before" ]
 [ "$(containers)" = "$before" ]
 
+log "the leader loses power under requests"
+on a "rkubectl create ingress web --default-backend=web:8000 && rkubectl scale deploy/web --replicas=3"
+leader=$(on a rkube member list | awk '$3 == "leader" { print $2 }')
+survivor=$(tr abc bca <<<"$leader")
+pods_on() { on "$survivor" "rkubectl get pods -l app=web --field-selector 'spec.nodeName$1' --request-timeout=10s"; }
+has_replica() { pods_on "=$leader" | grep ' 1/1 *Running'; }
+is_replaced() { [ "$(pods_on "!=$leader" | grep -c ' 1/1 *Running')" = 3 ]; }
+within 120 has_replica
+within 60 curl -sf --noproxy '*' "http://$(address "$survivor")/"
+# requests PORT TIMEOUT: prints the start time of each request that fails.
+requests() {
+    while sleep 0.2; do
+        { start=$EPOCHREALTIME; curl -sf --noproxy '*' -m "$2" -o /dev/null "http://$(address "$survivor"):$1/" || echo "$start"; } &
+    done
+}
+requests 8000 1 >"$work/service" &
+clients=$!
+requests 80 10 >"$work/ingress" &
+clients+=" $!"
+failure=$EPOCHREALTIME
+power_off "$leader"
+within 120 is_replaced
+replaced=$EPOCHREALTIME
+kill $clients
+awk -v failure="$failure" -v replaced="$replaced" '
+    FILENAME ~ /service$/ && $1 - failure > last { last = $1 - failure }
+    FILENAME ~ /ingress$/ && $1 > failure { failed++ }
+    END {
+        printf "Service failed for %.1f s; %d requests through the Ingress failed; replicas ready after %.0f s\n", last, failed, replaced - failure
+        exit failed > 0
+    }' "$work/service" "$work/ingress"
+power_on "$leader"
+within 600 is_healthy
+on a "rkubectl delete ingress web && rkubectl scale deploy/web --replicas=4"
+
 log "a is partitioned, then b loses power: the others accept writes, and no write is lost"
 cable a down
 within 120 on b 'rkubectl annotate --overwrite namespace default without-a=written'
