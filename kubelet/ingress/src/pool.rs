@@ -103,9 +103,11 @@ impl Pool {
         }
     }
 
-    /// Records a failed connection attempt.
+    /// Records a failed connection attempt. The withdrawn endpoints are avoided too: a request keeps the endpoints that
+    /// it started with, and could otherwise spend all its attempts on one failed node.
     pub fn avoid(&self, endpoint: SocketAddr) {
-        self.avoided.lock().insert(endpoint, Instant::now());
+        let all = self.withdrawn().into_iter().chain([endpoint]);
+        self.avoided.lock().extend(all.map(|endpoint| (endpoint, Instant::now())));
     }
 
     /// Whether other endpoints should be tried before this one.
@@ -119,12 +121,15 @@ impl Pool {
     pub async fn until_withdrawn(&self, endpoint: SocketAddr) {
         loop {
             tokio::time::sleep(WITHDRAWAL_CHECK_INTERVAL).await;
-            let routing = self.routing.read().clone();
-            if routing.running.iter().any(|running| running.upstream.withdrawn.contains(&endpoint))
-            {
+            if self.withdrawn().contains(&endpoint) {
                 return;
             }
         }
+    }
+
+    fn withdrawn(&self) -> Vec<SocketAddr> {
+        let routing = self.routing.read().clone();
+        routing.running.iter().flat_map(|running| &running.upstream.withdrawn).copied().collect()
     }
 
     /// Drops closed and expired connections.

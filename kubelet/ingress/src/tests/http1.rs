@@ -1,6 +1,7 @@
 //! Tests of HTTP/1.1 proxying.
 
-use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
+use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
+use crate::{Certificates, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -135,6 +136,26 @@ async fn only_idempotent_requests_are_retried() {
         assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("alive"));
     }
     assert!(second_requests.await.unwrap()[0].starts_with("GET / "));
+}
+
+#[tokio::test]
+async fn waiting_request_skips_all_endpoints_of_a_failed_node() {
+    let silent = [(); 8].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let first = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut withdrawn = vec![first.local_addr().unwrap()];
+    withdrawn.extend(silent.iter().map(|listener| listener.local_addr().unwrap()));
+    let endpoints = vec![named("alive").await];
+    let harness = Harness::with(&[&withdrawn[..], &endpoints].concat(), AppProtocol::Plain);
+    let fail = async {
+        let connection = first.accept().await.unwrap();
+        let upstream = Upstream { endpoints, withdrawn, exists: true, ..Upstream::default() };
+        let table = Arc::new(Table::new([&ingress()]));
+        harness.proxy.update(table, vec![upstream], Certificates::default());
+        connection
+    };
+    let request = get("app.example", "/");
+    let (response, _connection) = tokio::join!(send_raw(harness.http, &request), fail);
+    assert!(response.ends_with("alive"), "{response}");
 }
 
 #[tokio::test]
