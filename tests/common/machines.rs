@@ -126,6 +126,13 @@ impl Machines {
         );
         self.powered.insert(name, (child, init));
         run("sh", &["-c", &cable]).ok();
+        self.shell(name, &format!("ip address add {address}/24 dev eth0; ip link set eth0 up"))
+            .ok();
+        self.start_rkube(name);
+    }
+
+    pub fn start_rkube(&self, name: char) {
+        let address = Self::address(name);
         let first = format!("https://{}:6443 --token=$(cat token)", Self::address('a'));
         let role = match Self::ALL[..self.members].contains(&name) {
             _ if name == 'a' => format!("server --advertise-address={address}"),
@@ -133,8 +140,7 @@ impl Machines {
             false => format!("agent --server={first}"),
         };
         let script = format!(
-            "ip address add {address}/24 dev eth0; ip link set eth0 up
-            setsid -f rkube {role} --node-name={name} --node-ip={address} {} >>{name}.log 2>&1",
+            "setsid -f rkube {role} --node-name={name} --node-ip={address} {} >>{name}.log 2>&1",
             self.flags
         );
         self.shell(name, &script).ok();

@@ -102,13 +102,17 @@ fn false_alarms(_: &Cluster) {
             machines.until('a', "rkubectl get node b -o jsonpath={.spec.podCIDR}")
         ),
     );
-    signal('c', "STOP");
     machines.until(
         'a',
         "rkubectl get node b -o yaml --request-timeout=5s | grep 'unreachable-nodes: c'",
     );
+    signal('c', "TERM");
     sleep(FAULT_DURATION);
-    signal('c', "CONT");
+    machines.until('c', "! pgrep -r DRS -x rkube");
+    let lease = "rkubectl get lease -n kube-node-lease c -o jsonpath={.spec.renewTime}";
+    let renewed = machines.until('a', lease);
+    machines.start_rkube('c');
+    machines.until('a', &format!("test $({lease}) != {renewed}"));
     machines.await_health();
 
     // No lease is renewed without a quorum, and a new leader follows.
@@ -118,6 +122,8 @@ fn false_alarms(_: &Cluster) {
     stopped.iter().for_each(|name| drop(signal(*name, "CONT")));
     machines.await_health();
 
+    // A report that is stored late, after its node has withdrawn it, does not remain.
+    machines.until('a', "rkubectl annotate --overwrite node a rkube.dev/unreachable-nodes=b");
     machines.shell('c', "nft delete table ip fault").ok();
     machines.until('a', "rkubectl get nodes -o yaml >nodes; ! grep unreachable nodes");
     assert_eq!(machines.until('a', pods), before);

@@ -37,6 +37,11 @@ impl Annotation {
         Annotation { client, node: node.into(), key, published: None }
     }
 
+    /// Records the value that a watch shows.
+    pub fn observe(&mut self, value: &str) {
+        self.published = Some(value.into());
+    }
+
     /// Sets the annotation, or removes it if the value is empty. Returns false if the caller must retry.
     pub async fn set(&mut self, value: &str) -> bool {
         if self.published.as_deref() != Some(value) {

@@ -278,6 +278,7 @@ impl Node {
             proxies: watch::Sender::default(),
             paths: watch::Sender::default(),
             neighbors: watch::Sender::default(),
+            reported: watch::Sender::default(),
         };
         let unreachable = watch::Sender::default();
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
@@ -312,9 +313,8 @@ impl Node {
             std::future::pending::<()>().await;
         };
         let probe_nodes = || async {
-            let neighbors = network.neighbors.subscribe();
             let output = (!self.args.upstream_timings).then_some(&unreachable);
-            match network::probes::follow(client.clone(), &self.name, neighbors, output).await {}
+            match network::probes::follow(client.clone(), &network, output).await {}
         };
         let follow_servers = || async {
             let other = OtherCluster::new(membership, token);

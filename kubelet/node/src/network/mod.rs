@@ -84,6 +84,8 @@ pub struct NodeNetwork {
     pub paths: watch::Sender<Paths>,
     /// Publishes the nodes to probe.
     pub neighbors: watch::Sender<Neighbors>,
+    /// Publishes this Node's stored report of unreachable nodes.
+    pub reported: watch::Sender<String>,
 }
 
 /// The network paths to other nodes' pods.
@@ -197,6 +199,8 @@ impl NodeNetwork {
         if name == self.name {
             state.announced = node_status::announced(node);
             state.are_blocked = node_status::are_blocked(node);
+            let reported = Vec::from_iter(reachability::reported_by(node)).join(",");
+            self.reported.send_if_modified(|old| std::mem::replace(old, reported) != *old);
             let new = here(node, self.cluster_cidr);
             self.here.send_if_modified(|old| {
                 *old != new && {

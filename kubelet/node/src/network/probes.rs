@@ -1,12 +1,14 @@
 //! Probes other nodes over the path of pod traffic, so that this node avoids a failed machine within two seconds, and
 //! the control plane can distinguish one from a stopped or busy agent.
 
+use super::NodeNetwork;
 use crate::annotate::Annotation;
 use ipnet::IpNet;
 use kube::Client;
 use rkube_api::reachability::UNREACHABLE_NODES;
 use rkube_net::echo::Echo;
 use rkube_net::services::unreachable::Unreachable;
+use rkube_process::backoff::RECONNECT;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::ErrorKind;
@@ -21,7 +23,9 @@ const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
 const AVOID_DELAY: Duration = Duration::from_millis(1200);
 /// How long a node is silent before its connections are reset, and it is reported to the control plane.
 const REPORT_DELAY: Duration = Duration::from_secs(8);
-const REPORT_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The errors of a missing address or route, which is restored soon.
+const TRANSIENT_ERRORS: [ErrorKind; 3] =
+    [ErrorKind::AddrNotAvailable, ErrorKind::NetworkUnreachable, ErrorKind::HostUnreachable];
 
 /// Another node that this node probes, or that the control plane has marked as unreachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,28 +84,36 @@ fn judge(neighbors: &Neighbors, silence: impl Fn(&Neighbor) -> Silence) -> (Unre
 /// `unreachable`, this only removes an earlier report.
 pub async fn follow(
     client: Client,
-    node: &str,
-    neighbors: watch::Receiver<Neighbors>,
+    network: &NodeNetwork,
     unreachable: Option<&watch::Sender<Unreachable>>,
 ) -> Infallible {
     let names = watch::Sender::new(String::new());
-    let report = async {
-        let mut annotation = Annotation::new(client, node, UNREACHABLE_NODES);
-        let mut names = names.subscribe();
-        // The Node exists once it has neighbors.
-        let _ = neighbors.clone().wait_for(|neighbors| !neighbors.is_empty()).await;
-        loop {
-            let value = names.borrow_and_update().clone();
-            match annotation.set(&value).await {
-                true => drop(names.changed().await),
-                false => tokio::time::sleep(REPORT_RETRY_DELAY).await,
-            }
-        }
-    };
+    let annotation = Annotation::new(client, &network.name, UNREACHABLE_NODES);
+    let report = report(annotation, &names, &network.reported);
     let Some(unreachable) = unreachable else { return report.await };
     tokio::select! {
-        never = probe(neighbors.clone(), unreachable, &names) => never,
+        never = probe(network.neighbors.subscribe(), unreachable, &names) => never,
         never = report => never,
+    }
+}
+
+/// Keeps the annotation equal to `wanted`. A write that timed out in an outage may take effect after a later one, and
+/// would remain as evidence against a healthy node, so every change of the `stored` value is checked.
+async fn report(
+    mut annotation: Annotation,
+    wanted: &watch::Sender<String>,
+    stored: &watch::Sender<String>,
+) -> Infallible {
+    let (mut wanted, mut stored, mut failures) = (wanted.subscribe(), stored.subscribe(), 0);
+    annotation.observe(&stored.borrow_and_update());
+    loop {
+        let value = wanted.borrow_and_update().clone();
+        failures = if annotation.set(&value).await { 0 } else { failures + 1 };
+        tokio::select! {
+            _ = wanted.changed() => failures = 0,
+            _ = stored.changed() => annotation.observe(&stored.borrow_and_update()),
+            () = tokio::time::sleep(RECONNECT.delay(failures)), if failures > 0 => {}
+        }
     }
 }
 
@@ -118,11 +130,10 @@ async fn probe(
         for path @ [from, to] in paths() {
             match (!probed.contains_key(&path)).then(|| Echo::open(from, to)) {
                 Some(Ok(echo)) => drop(probed.insert(path, (echo, Silence::default()))),
-                Some(Err(error)) if error.kind() == ErrorKind::PermissionDenied && !has_warned => {
+                Some(Err(error)) if !TRANSIENT_ERRORS.contains(&error.kind()) && !has_warned => {
                     tracing::warn!(%error, "failed to probe other nodes, so their failure is detected late");
                     has_warned = true;
                 }
-                // A missing address or route is restored soon.
                 _ => {}
             }
         }
