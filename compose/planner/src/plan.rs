@@ -4,7 +4,7 @@ use crate::labels::{self, ServiceRecord};
 use crate::planner::Planner;
 use crate::report::Report;
 use crate::storage::Needs;
-use crate::{Inputs, Rejections, check, dependency_order, validate};
+use crate::{Diagnostic, Inputs, Rejections, check, dependency_order, validate};
 use rkube_compose_loader::Project;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,8 @@ pub struct Plan {
     pub uploads: Vec<Upload>,
     /// Objects that the user must have created in the namespace.
     pub external: Vec<External>,
+    /// Those of [`check`](crate::check), and those that depend on the images.
+    pub warnings: Vec<Diagnostic>,
 }
 
 /// The objects of a service.
@@ -101,7 +103,7 @@ impl Plan {
     }
 }
 
-/// Plans a project. Its warnings do not depend on the inputs, so only [`check`](crate::check) returns them.
+/// Plans a project.
 ///
 /// # Errors
 /// Everything that `check` rejects, and inputs that are missing or do not fit.
@@ -109,7 +111,7 @@ pub fn plan(project: &Project, inputs: &Inputs) -> Result<Plan, Rejections> {
     let report = Report::new(project);
     let model = check::model(project, &report);
     let plan = model.map(|model| Planner::new(project, &model, inputs, &report).project());
-    report.finish(plan).map(|(plan, _)| plan)
+    report.finish(plan).map(|(plan, warnings)| Plan { warnings, ..plan })
 }
 
 impl Planner<'_> {
@@ -130,6 +132,7 @@ impl Planner<'_> {
             }
         }
         Plan {
+            warnings: Vec::new(),
             namespace: self.namespace.clone(),
             objects: self.project_objects(&needs),
             services: in_dependency_order(services),

@@ -3,7 +3,8 @@
 use crate::health::Health;
 use crate::labels::OnFailure;
 use crate::model::{Interval, NetworkMode, Protocol, UpdateConfig};
-use crate::planner::Member;
+use crate::mounts::Source;
+use crate::planner::{Member, Planner};
 use crate::ports::Binding;
 use crate::report::Key;
 use serde_json::{Map, Value, json};
@@ -67,6 +68,27 @@ impl Update {
             rolling: is_rolling.then(|| spec(config, config, monitor)),
             port_probe: port.filter(|_| is_rolling && !has_check).map(probe),
             on_failure,
+        }
+    }
+}
+
+impl Planner<'_> {
+    /// Docker Compose ignores `start-first`, so an existing file may set it for a database.
+    pub fn warn_about_two_writers(&self, member: &Member) {
+        let mounts = self.mounts(member).into_iter();
+        let written = mounts.filter(|(_, mount)| match &mount.source {
+            _ if mount.read_only => false,
+            Source::Claim(_) | Source::Host(_) => true,
+            Source::Other(source) => source.get("image").is_none(),
+            Source::Ephemeral | Source::Memory(_) => false,
+        });
+        let paths = Vec::from_iter(written.map(|(path, _)| path));
+        if !paths.is_empty() {
+            member.key.warn(format!(
+                "with `order: start-first`, the old and the new container both write to {}, which corrupts a \
+                 database; mount it read-only, or remove the order unless the application allows two writers",
+                paths.join(", ")
+            ));
         }
     }
 }

@@ -133,6 +133,9 @@ impl Planner<'_> {
         let name = members[0].object_name;
         let metadata = self.metadata().label(labels::SERVICE, name);
         let update = Update::of(&members, bindings, Restart::of(&members[0]) == Restart::Always);
+        if update.rolling.is_some() {
+            members.iter().for_each(|member| self.warn_about_two_writers(member));
+        }
         let mut objects = Vec::from_iter(self.headless_service(&members[0], &metadata));
         objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
         // Docker sends traffic to a container whatever its health, but a rolling update must not.

@@ -232,6 +232,9 @@ impl<'a> Rollout<'a> {
         let images = images::obtain(session, checked, &needed, request.images).await?;
         inputs.images = images.by_service.clone();
         let planned = Planned::new(session, checked, &inputs, run)?;
+        for warning in planned.plan.warnings.iter().filter(|w| !draft.plan.warnings.contains(w)) {
+            session.ctx.io.warn(&warning.to_string());
+        }
         if namespace != Namespace::Missing {
             let workloads =
                 |all: &[OwnedWorkload]| Vec::from_iter(all.iter().map(|w| w.value().clone()));

@@ -46,6 +46,19 @@ fn each_version_of_a_file_has_its_own_object() {
 }
 
 #[test]
+fn volume_with_two_writers_is_reported() {
+    let found = |mount: &str| {
+        warnings(&(web(&format!("volumes: ['{mount}'], {START_FIRST}")) + "volumes: {data: {}}"))
+    };
+    for mount in ["data:/data", "/data"] {
+        assert!(found(mount).concat().contains("both write to /data,"), "{:?}", found(mount));
+    }
+    assert_eq!(found("data:/data:ro"), [""; 0]);
+    let plan = planned_with(&web(START_FIRST), &with_image(json!({"Volumes": {"/db": {}}})));
+    assert!(plan.warnings[0].message.contains("both write to /db,"));
+}
+
+#[test]
 fn settings_without_effect_are_reported() {
     let cases = [
         (format!("ports: ['127.0.0.1:80:80'], {START_FIRST}"), "it holds ports of its node"),
