@@ -280,6 +280,19 @@ fn every_library_is_in_the_workspace_hack() {
     }
 }
 
+/// With a feature that only one package's tests enable, `make test` builds the library and all its users twice.
+#[test]
+fn every_package_requests_the_same_features_of_a_library() {
+    let (metadata, mut known) = (metadata(), BTreeMap::new());
+    for package in metadata["packages"].as_array().expect("packages") {
+        for library in package["dependencies"].as_array().expect("dependencies") {
+            let (name, features) = (&library["name"], &library["features"]);
+            let first = *known.entry([name.as_str(), library["req"].as_str()]).or_insert(features);
+            assert_eq!(first, features, "set the features of {name} in the workspace's Cargo.toml");
+        }
+    }
+}
+
 /// On macOS and Windows, `cargo build --bin rkubectl` builds only the platform-independent dependencies of the root
 /// package.
 #[test]

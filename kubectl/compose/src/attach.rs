@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(words(json!({"command": ["ls"]}), &image, "A"), Some(json!(["ls"])));
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn lost_and_late_echoes_take_none_of_the_output() {
         let ((mut stdin, mut input), (mut stderr, mut output)) =
             (tokio::io::duplex(64), tokio::io::duplex(64));
