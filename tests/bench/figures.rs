@@ -159,6 +159,8 @@ fn main() -> ExitCode {
     };
     let chosen = |group: &&Group| match args.is_empty() {
         true => !OPT_IN_GROUPS.contains(&group.name),
+        // The parent process runs the other groups with this prefix.
+        false if up::is_isolated() => args == [group.name],
         false => args.iter().any(|arg| means(arg, group)),
     };
     for group in GROUPS.iter().filter(chosen) {
