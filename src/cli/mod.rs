@@ -180,7 +180,7 @@ pub struct NodeFailureArgs {
     pub node_monitor_grace_period: Option<u64>,
     /// Time in seconds before pods are evicted from a node that is not ready, unless they set their
     /// own toleration
-    #[arg(long, env = "RKUBE_DEFAULT_NOT_READY_TOLERATION_SECONDS", default_value_t = 300)]
+    #[arg(long, env = "RKUBE_DEFAULT_NOT_READY_TOLERATION_SECONDS", default_value_t = rkube_api::toleration::DEFAULT_SECONDS)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
     pub default_not_ready_toleration_seconds: i64,
     /// Time in seconds before pods are evicted from an unreachable node, unless they set their own

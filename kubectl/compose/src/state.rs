@@ -7,13 +7,11 @@ use rkube_api::kept::{self, Control, Rest};
 use rkube_api::object::{condition, is_finished, is_terminating, list, name, number, text, uid};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
 use rkube_compose_planner::names;
+use rkube_kubectl_core::RESTARTED_AT;
 use serde_json::{Value, json};
 
 /// The label with the index of a Job's pod, from 0.
 const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
-
-/// The annotation of a pod template that starts a rolling update without a change, as `rollout restart` does.
-pub const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// The labels that the API server adds to a Job and its template, and that a copy of the Job must not have.
 const GENERATED_LABELS: [&str; 4] = [

@@ -4,12 +4,13 @@
 use super::conditions::Goal;
 use super::decide::{Action, Step, config_hash};
 use super::session::Session;
-use super::state::{Container, OwnedWorkload, RESTARTED_AT, Snapshot};
+use super::state::{Container, OwnedWorkload, Snapshot};
 use super::tracker::Tracker;
 use super::wait::wait;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use rkube_api::object::is_terminating;
+use rkube_kubectl_core::RESTARTED_AT;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::threeway::json_merge_two_way;
 use serde_json::{Value, json};

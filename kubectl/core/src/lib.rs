@@ -38,3 +38,6 @@ pub mod simulation;
 pub mod stream;
 pub mod threeway;
 pub mod values;
+
+/// The annotation of a pod template that starts a rolling update without a change, as `rollout restart` does.
+pub const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";

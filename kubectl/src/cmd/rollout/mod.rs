@@ -4,6 +4,7 @@ mod history;
 mod status;
 mod undo;
 
+use rkube_kubectl_core::RESTARTED_AT;
 use rkube_kubectl_core::change::{ChangeFlags, DryRun};
 use rkube_kubectl_core::client::PatchType;
 use rkube_kubectl_core::context::Context;
@@ -16,8 +17,6 @@ use std::time::Duration;
 
 /// The field manager of these commands.
 const FIELD_MANAGER: &str = "kubectl-rollout";
-/// The pod template annotation that records the last `rollout restart`.
-const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 /// Manage the rollout of a resource.
 #[derive(clap::Args, Debug)]
