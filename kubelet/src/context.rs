@@ -49,9 +49,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     }
     /// Returns once network policies are enforced for the pod's ingress and egress.
     async fn guard(&self, pod_uid: &str) -> Result<()>;
-    /// Returns once the nodes have stopped sending new connections to a terminating pod, if other pods can take them.
-    /// That may never happen while the control plane is unreachable.
-    async fn leave_services(&self, _namespace: &str, _pod_uid: &str) {}
+    /// Waits until a terminating pod has left its Services. Returns false if a further wait would move no traffic.
+    async fn leave_services(&self, _namespace: &str, _pod_uid: &str) -> bool {
+        false
+    }
     /// Unregisters the pod and removes its host ports.
     async fn clear(&self, pod_uid: &str) -> Result<()>;
     /// Starts the pod's embedded DNS server, unless it already runs in that network namespace.

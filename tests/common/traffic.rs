@@ -59,7 +59,7 @@ impl Traffic {
             "{} of {} failed: {:?}",
             failed.len(),
             all.len(),
-            failed.first()
+            &failed[..failed.len().min(10)]
         );
     }
 }

@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::ingress::{DEMO, nodes};
 use crate::run::eventually;
 use rkube_testing::traffic::Traffic;
+use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,6 +14,7 @@ use std::time::Duration;
 pub const TESTS: &[Test] = &[
     ("no_request_fails_during_a_rolling_update", rolling_update),
     ("no_request_fails_during_twenty_updates_and_a_drain", many_updates),
+    ("stop_signal_waits_for_late_and_unread_requests", late_requests),
     ("no_request_fails_when_a_node_is_killed", killed_node),
 ];
 
@@ -118,19 +120,51 @@ fn rolling_update(cluster: &Cluster) {
     });
 }
 
-/// The server exits at once on its stop signal, and a Service retries nothing.
+/// On its stop signal, this server closes its port at once, and finishes the requests that it has accepted.
+const GRACEFUL_SERVER: &str = r#"trap 'kill $!; while pidof httpd; do sleep 0.1; done; exit' TERM
+    echo Hello >/www/index.html; httpd -f -p 8080 -h /www & wait"#;
+
+fn serve_gracefully(cluster: &Cluster, ns: &str) {
+    serve(cluster, ns);
+    let container = json!({"name": "web", "command": ["sh", "-c", GRACEFUL_SERVER]});
+    let patch = json!({"spec": {
+        "strategy": {"rollingUpdate": {"maxSurge": 3}},
+        "template": {"metadata": {"labels": {"graceful": ""}}, "spec": {"containers": [container]}},
+    }});
+    cluster.rkubectl(&["-n", ns, "patch", "deploy/web", "-p", &patch.to_string()]).ok();
+    cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/web", "--timeout=90s"]).ok();
+}
+
+/// One pod gets requests as from a node with outdated rules. Another does not run, as on an overloaded machine.
+fn late_requests(cluster: &Cluster) {
+    let namespace = cluster.namespace("late-requests");
+    let ns = namespace.name.as_str();
+    serve_gracefully(cluster, ns);
+    let pods = cluster.get(&["-n", ns, "pods", "-l", "graceful"], "{.items[*].metadata.name}");
+    let scripts = [
+        "end=$(($(date +%s) + 5)); while [ $(date +%s) -lt $end ]; do $get >/dev/null; sleep 0.02; done; $get",
+        "killall -STOP httpd; $get & sleep 5; killall -CONT httpd; wait $!",
+    ];
+    for (pod, script) in pods.split(' ').zip(scripts) {
+        let exec =
+            |script: &str| cluster.rkubectl(&["-n", ns, "exec", pod, "--", "sh", "-ec", script]);
+        let script = format!("get='wget -qO- 127.0.0.1:8080'; touch /tmp/begun; {script}");
+        std::thread::scope(|scope| {
+            let client = scope.spawn(|| exec(&script).ok());
+            exec("until [ -e /tmp/begun ]; do sleep 0.05; done").ok();
+            cluster.rkubectl(&["-n", ns, "delete", "pod", pod]).ok();
+            assert_eq!(client.join().expect("the client").trim(), "Hello");
+        });
+    }
+}
+
+/// Unlike an Ingress, a Service retries nothing.
 fn many_updates(cluster: &Cluster) {
     let namespace = cluster.namespace("many-updates");
     let ns = namespace.name.as_str();
     let rkubectl = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
-    serve(cluster, ns);
+    serve_gracefully(cluster, ns);
     rkubectl(&["patch", "service/web", "-p", r#"{"spec": {"type": "NodePort"}}"#]);
-    rkubectl(&[
-        "patch",
-        "deploy/web",
-        "-p",
-        r#"{"spec": {"strategy": {"rollingUpdate": {"maxSurge": 3}}}}"#,
-    ]);
     let node_port = cluster.get(&["-n", ns, "service/web"], "{.spec.ports[0].nodePort}");
     let node = &nodes(cluster)[0];
     let traffic =

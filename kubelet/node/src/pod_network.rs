@@ -24,8 +24,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long a new pod waits for the policies. After that its sandbox is recreated.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time for other nodes to apply an EndpointSlice that this node has received, and for the last requests to arrive.
-const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
+/// How long a terminating pod waits for its EndpointSlices, which an unreachable control plane does not update.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for other nodes to apply an EndpointSlice that this node has received.
+const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
 /// The network state of the pods started on this node.
 pub struct Pods {
@@ -171,15 +173,17 @@ impl PodNetwork for Pods {
         Err(anyhow!("the NetworkPolicies of this node are not enforced: {why}"))
     }
 
-    async fn leave_services(&self, namespace: &str, pod_uid: &str) {
+    async fn leave_services(&self, namespace: &str, pod_uid: &str) -> bool {
         if !self.delays_stops {
-            return;
+            return false;
         }
         let (services, mut changes) = (self.dns.resolver.services(), self.dns.changes.subscribe());
         let departure = || services.read().departure(namespace, pod_uid);
-        let _ = changes.wait_for(|()| departure() != Departure::Pending).await;
+        let left = changes.wait_for(|()| departure() != Departure::Pending);
+        let _ = tokio::time::timeout(DEPARTURE_TIMEOUT, left).await;
         let unneeded = changes.wait_for(|()| departure() == Departure::Unneeded);
         let _ = tokio::time::timeout(PROPAGATION_DELAY, unneeded).await;
+        departure() != Departure::Unneeded
     }
 
     async fn clear(&self, pod_uid: &str) -> Result<()> {

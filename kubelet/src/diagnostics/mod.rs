@@ -1,9 +1,10 @@
-//! Collects the facts about a pod that only its node knows, for `rkubectl why`.
+//! Collects the facts about a pod that only its node knows, mostly for `rkubectl why`.
 //!
 //! The work is done for each request. The exceptions are a container's peak memory, which is read when the runtime
 //! reports an OOM kill, and its sockets, which are read before a probe restarts it.
 
 pub mod images;
+pub mod inflow;
 pub mod oom;
 mod samples;
 mod sockets;

@@ -19,7 +19,7 @@ const TABLES: [(&str, Protocol); 4] = [
     ("udp6", Protocol::Udp),
 ];
 /// The kernel's `TCP_LISTEN`.
-const LISTENING: &str = "0A";
+pub const LISTENING: &str = "0A";
 /// The kernel's `TCP_CLOSE`, the state of a UDP socket without a peer.
 const UNCONNECTED: &str = "07";
 

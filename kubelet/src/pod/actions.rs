@@ -14,6 +14,7 @@ use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
 use crate::cgroup::Cgroups;
 use crate::cni_results;
 use crate::context::Context;
+use crate::diagnostics::inflow;
 use crate::metrics::time_cgroup;
 use crate::node::machine::max_tasks;
 use crate::oci_runtime::RUNC_HANDLER;
@@ -37,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 /// The minimum time between SIGTERM and SIGKILL after a hook that failed or used up the grace period.
 const GRACE_AFTER_HOOK_SECONDS: i64 = 2;
 /// How long the stop signal may wait for the pod to leave its Services.
-const MAX_STOP_DELAY: Duration = Duration::from_secs(3);
+const MAX_STOP_DELAY: Duration = Duration::from_secs(10);
 
 /// The result of an action.
 #[derive(Debug)]
@@ -611,7 +612,8 @@ impl Job {
             Some(after(Timestamp::now(), GRACE_AFTER_HOOK_SECONDS))
         };
         // The container keeps at least half of its grace period.
-        let leave = tokio::time::timeout(MAX_STOP_DELAY.min(limit / 2), self.leave_services(name));
+        let leave =
+            tokio::time::timeout(MAX_STOP_DELAY.min(limit / 2), self.leave_services(id, name));
         let (earliest_kill, _) = tokio::join!(pre_stop, leave);
         let deadline = earliest_kill.map_or(deadline, |earliest| earliest.max(deadline));
         let found = self.stop_until_exited(id, &spec, deadline).await;
@@ -619,14 +621,19 @@ impl Job {
     }
 
     /// Waits until a terminating pod gets no new connections. Sidecars stop after the main containers, which have waited.
-    async fn leave_services(&self, container: &str) {
+    async fn leave_services(&self, id: &str, container: &str) {
         let mut conditions =
             self.known.iter().flat_map(|status| status.conditions.iter().flatten());
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let is_main = find_any(&self.pod, container).is_some_and(|(_, role)| role == Role::Main);
         if is_ready && is_main && self.terminating.is_cancelled() {
             let namespace = self.pod.namespace().unwrap_or_default();
-            self.context.network.leave_services(&namespace, &self.uid()).await;
+            if self.context.network.leave_services(&namespace, &self.uid()).await {
+                let is_isolated =
+                    self.pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
+                let pid = self.context.runtime.container_pid(id).await.ok();
+                inflow::until_quiet(pid.filter(|_| is_isolated)).await;
+            }
         }
     }
 
