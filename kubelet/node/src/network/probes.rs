@@ -16,11 +16,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(700);
 /// The interval after a missed reply. Eight probes in a row must be lost before a node is avoided.
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(100);
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(70);
 /// How long a node is silent before it gets no new connections.
-const AVOID_DELAY: Duration = Duration::from_millis(1200);
+const AVOID_DELAY: Duration = Duration::from_millis(1190);
 /// How long a node is silent before its connections are reset, and it is reported to the control plane.
 const REPORT_DELAY: Duration = Duration::from_secs(8);
 /// The errors of a missing address or route, which is restored soon.
@@ -192,9 +192,9 @@ mod tests {
     #[test]
     fn failure_is_avoided_at_once_and_reported_if_it_lasts() {
         let minute = Duration::from_secs(60);
-        assert_eq!(simulate(minute, |now| now.is_zero()), [Some(1700), Some(8700)]);
+        assert_eq!(simulate(minute, |now| now.is_zero()), [Some(1890), Some(8890)]);
         let brief = |now: Duration| !(10..13).contains(&now.as_secs());
-        assert_eq!(simulate(minute, brief), [Some(11_200), None]);
+        assert_eq!(simulate(minute, brief), [Some(11_690), None]);
     }
 
     #[test]
