@@ -5,6 +5,7 @@
 //! those two. This crate uses no clock, randomness, async or files: callers pass in times and UIDs.
 
 pub mod accounts;
+pub mod acme;
 pub mod affinity;
 pub mod amounts;
 pub mod authority;

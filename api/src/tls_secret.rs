@@ -1,15 +1,64 @@
 //! Parses TLS Secrets, which hold a certificate and its key.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::Error;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::prelude::GeneralName;
 
 /// The type of a TLS Secret.
 pub const TYPE: &str = "kubernetes.io/tls";
+
+/// The first certificate of a chain.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Leaf {
+    pub der: Vec<u8>,
+    /// The DNS names, in lower case.
+    pub names: Vec<String>,
+    /// The organization and the common name of the issuer.
+    pub issuer: String,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+}
+
+impl Leaf {
+    /// `None` if the PEM text has no well-formed certificate.
+    pub fn parse(chain: &[u8]) -> Option<Self> {
+        let der = CertificateDer::from_pem_slice(chain).ok()?;
+        let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
+        let names = certificate.subject_alternative_name().ok().flatten();
+        let names = names.into_iter().flat_map(|names| &names.value.general_names);
+        let names = names.filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        });
+        let (issuer, validity) = (certificate.issuer(), certificate.validity());
+        let issuer = issuer.iter_organization().chain(issuer.iter_common_name());
+        // The last day of the year 9999, which means no expiry, is out of range.
+        let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
+        Some(Leaf {
+            der: der.to_vec(),
+            names: names.collect(),
+            issuer: Vec::from_iter(issuer.flat_map(|part| part.as_str())).join(" "),
+            not_before: time(validity.not_before.timestamp()),
+            not_after: time(validity.not_after.timestamp()),
+        })
+    }
+
+    /// Whether the certificate is valid for a host.
+    pub fn covers(&self, host: &str) -> bool {
+        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        self.names.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
+    }
+
+    pub fn lifetime(&self) -> SignedDuration {
+        self.not_after.duration_since(self.not_before)
+    }
+}
 
 /// Encodes a DER certificate as PEM.
 pub fn to_pem(der: &[u8]) -> String {

@@ -4,6 +4,7 @@
 //! executes the actions. Controllers patch the fields they own and never write back a whole object. They do not depend
 //! on rkube's API server: any Kubernetes API server will do.
 
+mod acme;
 pub mod aggregation;
 mod attach;
 pub mod autoscaler;

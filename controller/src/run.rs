@@ -1,7 +1,7 @@
 //! Runs all controllers while this process is the leader.
 
 use crate::{
-    ControllersConfig, Timers, aggregation, attach, autoscaler, balancer, certificates,
+    ControllersConfig, Timers, acme, aggregation, attach, autoscaler, balancer, certificates,
     context::Context, cronjob, daemonset, deployment, disruption, endpoints, endpointslice,
     garbage, gateway, ingress, job, mirroring, namespace, node, podgc, policy, protection, quota,
     replicaset, resourceclaim, rootca, service_cidr, serviceaccount, shared_images, statefulset,
@@ -67,6 +67,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("endpointslice-mirroring", Plain(|ctx| Box::pin(mirroring::start(ctx)))),
     ("ingress", Plain(|ctx| Box::pin(ingress::start(ctx)))),
     ("gateway", Plain(|ctx| Box::pin(gateway::start(ctx)))),
+    ("acme", Plain(|ctx| Box::pin(acme::start(ctx)))),
     ("node-lifecycle", Plain(|ctx| Box::pin(node::start(ctx)))),
     ("node-ipam", Plain(|ctx| Box::pin(node::ipam::start(ctx)))),
     ("pod-garbage-collector", Plain(|ctx| Box::pin(podgc::start(ctx)))),

@@ -123,7 +123,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-up",
         ],
     ),
-    ("rkube-controller", &["rkube-api", "rkube-runtime"]),
+    ("rkube-controller", &["rkube-api", "rkube-runtime", "rkube-transport"]),
     ("rkube-scheduler", &["rkube-api", "rkube-cel", "rkube-report", "rkube-runtime"]),
     (
         "rkube-kubelet",

@@ -182,10 +182,7 @@ fn matches(pattern: &str, name: &str) -> bool {
 pub(super) fn controller_name(key: &str) -> Option<String> {
     let key = key.to_ascii_lowercase();
     let (prefix, name) = key.split_once('/')?;
-    let is_below = |domain: &&str| {
-        prefix.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    DOMAINS.iter().any(is_below).then(|| name.to_owned())
+    DOMAINS.iter().any(|domain| crate::acme::is_within(prefix, domain)).then(|| name.to_owned())
 }
 
 /// The annotations of one Ingress.

@@ -2,6 +2,7 @@
 //! policies commonly allow as their ingress controller.
 
 use crate::selector::LabelSelector;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 type Labels = BTreeMap<String, String>;
@@ -26,6 +27,15 @@ const PODS: [(&str, &[(&str, &str)]); 4] = [
 
 /// The namespaces whose labels [`is_selected`] depends on.
 pub const NAMESPACES: [&str; 3] = ["kube-system", "traefik", "ingress-nginx"];
+
+/// The peer with which a policy admits the proxy.
+pub fn peer() -> Value {
+    let (namespace, labels) = PODS[0];
+    json!({
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
+        "podSelector": {"matchLabels": Value::from_iter(labels.iter().copied())},
+    })
+}
 
 /// Whether a policy's peer selects the proxy. `selects_namespace` receives a namespace's name and labels. A namespace
 /// that is not in `namespaces` has the labels that `helm install --create-namespace` would give it.

@@ -166,7 +166,7 @@ pub fn by_precedence<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Ve
 }
 
 /// A sort key: older objects first, and within one second, by namespace and name.
-pub(crate) fn seniority(meta: &ObjectMeta) -> impl Ord {
+pub fn seniority(meta: &ObjectMeta) -> impl Ord {
     (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
 

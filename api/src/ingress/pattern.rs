@@ -18,12 +18,13 @@ pub struct Pattern {
 impl Pattern {
     /// None if the expression is invalid or too large, or has lookaround or backreferences.
     pub fn new(expression: &str) -> Option<Self> {
-        let literal_len = expression.find(|c| r"\.+*?()|[]{}^$".contains(c));
+        let literal = expression.replacen("(?-i)", "", 1);
+        let literal_len = literal.find(|c| r"\.+*?()|[]{}^$".contains(c));
         Some(Pattern {
             regex: crate::regexp::compile(&format!("(?is)^(?:{expression})"), MAX_REGEX_SIZE)
                 .ok()?,
             rule_len: expression.trim_end_matches('/').len(),
-            literal_len: literal_len.unwrap_or(expression.len()),
+            literal_len: literal_len.unwrap_or(literal.len()),
         })
     }
 

@@ -16,12 +16,17 @@ use rbac::Index;
 use rkube_api::authority::ROOT_CA;
 use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
-use rkube_api::{ApiError, Reason, balancer, coredns, images};
+use rkube_api::{ApiError, Reason, acme, balancer, coredns, images};
 
 /// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
-/// addresses, and list the shared images.
-const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 4] =
-    [("kube-system", "kube-dns"), coredns::CONFIG_MAP, balancer::SETTINGS, images::CONFIG_MAP];
+/// addresses, and list the shared images and the ACME challenges.
+const NODE_READABLE_CONFIG_MAPS: [(&str, &str); 5] = [
+    ("kube-system", "kube-dns"),
+    coredns::CONFIG_MAP,
+    balancer::SETTINGS,
+    images::CONFIG_MAP,
+    acme::HOSTS,
+];
 
 /// Authorizes a request and returns the reason for allowing it, which may be empty.
 ///

@@ -19,6 +19,13 @@ pub fn resource(kind: Kind, version: &str) -> ApiResource {
     ApiResource::from_gvk_with_plural(&names, kind.plural())
 }
 
+/// Watches one CustomResourceDefinition.
+pub fn watch_definition(client: &Client, name: &str) -> ListWatch<DynamicObject> {
+    let names = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
+    let all = ListWatch::new(Api::all_with(client.clone(), &ApiResource::from_gvk(&names)));
+    all.fields(&format!("metadata.name={name}"))
+}
+
 /// The watches and the objects they have delivered.
 pub struct GatewayWatch {
     client: Client,
@@ -117,9 +124,7 @@ impl GatewayWatch {
 
 impl KindWatch {
     fn new(client: &Client, kind: Kind) -> Self {
-        let names = GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
-        let all = ListWatch::new(Api::all_with(client.clone(), &ApiResource::from_gvk(&names)));
-        let definition = all.fields(&format!("metadata.name={}", kind.definition()));
+        let definition = watch_definition(client, &kind.definition());
         KindWatch { kind, definition, served: None, is_complete: false }
     }
 
@@ -175,7 +180,8 @@ impl KindWatch {
     }
 
     fn read(&self, DynamicObject { mut metadata, mut data, .. }: DynamicObject) -> Object {
-        (metadata.managed_fields, metadata.annotations) = (None, None);
+        metadata.managed_fields = None;
+        metadata.annotations.take_if(|_| self.kind != Kind::Gateway);
         let api_version = api_version(GROUP, self.version().unwrap_or_default());
         let (spec, status) = (data["spec"].take(), data["status"].take());
         Object { api_version, kind: self.kind, metadata, spec, status }

@@ -1,5 +1,6 @@
 //! Controller metrics, named as upstream's so that existing dashboards work.
 
+use crate::ObjectKey;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{
@@ -10,6 +11,7 @@ use prometheus_client::{
     },
     registry::Registry,
 };
+use rkube_api::acme;
 use std::sync::LazyLock;
 
 /// Counted for the whole process, because watches are created without [`Metrics`].
@@ -39,6 +41,14 @@ pub struct Metrics {
     reconciles: Family<Outcome, Counter>,
     leader: Family<QueueName, Gauge>,
     events_dropped: Counter,
+    certificate_expiry: Family<SecretName, Gauge>,
+    certificate_failing: Family<SecretName, Gauge>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct SecretName {
+    namespace: String,
+    secret: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -85,6 +95,8 @@ impl Default for Metrics {
             reconciles: Family::default(),
             leader: Family::default(),
             events_dropped: Counter::default(),
+            certificate_expiry: Family::default(),
+            certificate_failing: Family::default(),
         }
     }
 }
@@ -136,8 +148,31 @@ impl Metrics {
             "Events dropped because the recorder's queue was full or the object exceeded its rate limit",
             m.events_dropped.clone(),
         );
+        registry.register(
+            "rkube_certificate_expiration_timestamp_seconds",
+            "Expiry of an automatic certificate; 0 before it is issued",
+            m.certificate_expiry.clone(),
+        );
+        registry.register(
+            "rkube_certificate_failing",
+            "1 if an automatic certificate cannot be issued or renewed",
+            m.certificate_failing.clone(),
+        );
         register_undecodable(registry);
         m
+    }
+
+    /// Replaces the series of the automatic certificates, which are keyed by their Secrets.
+    pub fn set_certificates(&self, all: &[(ObjectKey, acme::Status)]) {
+        self.certificate_expiry.clear();
+        self.certificate_failing.clear();
+        for (key, status) in all {
+            let name = SecretName { namespace: key.namespace.clone(), secret: key.name.clone() };
+            self.certificate_expiry
+                .get_or_create(&name)
+                .set(status.expires.unwrap_or_default().as_second());
+            self.certificate_failing.get_or_create(&name).set(status.failure().is_some().into());
+        }
     }
 
     pub(crate) fn queue(&self, name: &str) -> QueueMetrics {

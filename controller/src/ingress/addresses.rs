@@ -48,6 +48,16 @@ impl Addresses {
         external_addresses(self.nodes.list().iter().map(AsRef::as_ref).filter(is_closed))
     }
 
+    /// The internal addresses of the nodes that accept external traffic.
+    pub fn internal(&self) -> Vec<IpAddr> {
+        let nodes = self.nodes.list();
+        let nodes = nodes.iter().filter(|node| !external_addresses([node.as_ref()]).is_empty());
+        let all = nodes.flat_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
+        all.filter(|address| address.type_ == "InternalIP")
+            .flat_map(|address| address.address.parse())
+            .collect()
+    }
+
     /// The virtual IPs from the settings, or else the node addresses.
     pub fn now(&self) -> BTreeSet<String> {
         let mut own = self.own.lock();

@@ -52,6 +52,14 @@ pub enum Found<'a> {
 }
 
 impl Found<'_> {
+    /// The index of the rule's Ingress or route.
+    pub fn owner(&self) -> Option<usize> {
+        match self {
+            Found::Ingress(route) => Some(route.ingress),
+            Found::Gateway(entry) => entry.as_ref().ok().map(|(_, target)| target.owner),
+        }
+    }
+
     /// The length of the path prefix that the rule matched.
     pub fn path_len(&self) -> usize {
         match self {
@@ -104,11 +112,14 @@ impl Routing {
         &self.counts[owner.unwrap_or(self.counts.len() - 1)]
     }
 
-    /// The sockets that have routes, Ingress sockets first.
+    /// The sockets that have routes or challenges, Ingress sockets first.
     pub fn sockets(&self) -> Vec<Socket> {
-        let first = self.ingress_sockets.iter().filter(|socket| self.has_ingresses(**socket));
-        let others = self.table.listeners.keys().filter(|socket| !self.has_ingresses(**socket));
-        first.chain(others).copied().collect()
+        let has_challenges = self.table.acme_hosts.values().any(|host| !host.responses.is_empty());
+        let is_used =
+            |socket: &&Socket| self.has_ingresses(**socket) || has_challenges && !socket.is_secure;
+        let first = Vec::from_iter(self.ingress_sockets.iter().filter(is_used));
+        let others = self.table.listeners.keys().filter(|socket| !first.contains(socket));
+        first.iter().copied().chain(others).copied().collect()
     }
 
     /// The HTTPS port for Ingresses.

@@ -10,11 +10,13 @@ use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::routing::{Found, Routing, Running, Shared};
 use crate::settings::Settings;
+use crate::table::Table;
 use crate::tunnel;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Uri, Version, request::Parts};
 use hyper::body::Incoming;
+use rkube_api::acme::CHALLENGE_PATH;
 use rkube_api::gateway::cors;
 use rkube_api::gateway::filter::{Origin, Redirect};
 use rkube_api::ingress::normalized;
@@ -91,7 +93,11 @@ impl ClientConnection {
         };
         let found = {
             let name = headers::name(client.host.to_str().unwrap_or_default());
-            routing.find(self.socket, self.server.as_deref(), &name, &head)
+            let found = routing.find(self.socket, self.server.as_deref(), &name, &head);
+            if let Some(reply) = challenge(&routing.table, &name, head.uri.path(), found.as_ref()) {
+                return (None, reply);
+            }
+            found
         };
         if normalize(&mut head.uri, found.as_ref().map_or(0, Found::path_len)).is_err() {
             return rejected(
@@ -240,6 +246,23 @@ impl ClientConnection {
         headers::prepare_response(&mut head);
         Response::from_parts(head, body)
     }
+}
+
+/// Responds to an ACME challenge for a host with an automatic certificate, unless its own namespace may do that.
+fn challenge(table: &Table, host: &str, path: &str, found: Option<&Found>) -> Option<Reply> {
+    let (token, host) = (path.strip_prefix(CHALLENGE_PATH)?, table.acme_hosts.get(host)?);
+    if let Some(response) = host.responses.get(token) {
+        return Some(Response::new(ResponseBody::Whole(Some(response.clone().into()))));
+    }
+    let canary = match found? {
+        Found::Ingress(route) => route.annotated.and_then(|index| table.annotated[index].canary),
+        Found::Gateway(_) => None,
+    };
+    let receivers = found?.owner().into_iter().chain(canary.map(|route| route.ingress));
+    let is_foreign = receivers
+        .flat_map(|index| table.owners().nth(index))
+        .any(|(namespace, _)| *namespace != host.namespace);
+    is_foreign.then(|| text_reply(StatusCode::NOT_FOUND, "the challenge is unknown"))
 }
 
 /// Replaces the request's path if the application could read it differently than the proxy did.

@@ -3,6 +3,7 @@
 use crate::listeners::{self, Entry, Listeners, Socket, Target};
 use crate::rules::AnnotatedRule;
 use k8s_openapi::api::networking::v1::Ingress;
+use rkube_api::acme;
 use rkube_api::gateway::hostname::Specificity;
 use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::nginx::Options;
@@ -38,6 +39,8 @@ pub struct Table {
     pub listener_certificates: Vec<Name>,
     /// The routes that are attached to the listeners, each with its kind: `httproute/web`.
     routes: Vec<Name>,
+    /// The hosts with automatic certificates.
+    pub acme_hosts: HashMap<String, acme::Host>,
 }
 
 /// A backend of an Ingress or a route.

@@ -4,7 +4,8 @@ mod supported;
 mod template;
 mod values;
 
-pub(super) use supported::{PREFIX, SUPPORTED};
+pub use supported::PREFIX;
+pub(super) use supported::SUPPORTED;
 pub use template::{Template, Variables};
 pub use values::{AuthUrl, Expression, range};
 

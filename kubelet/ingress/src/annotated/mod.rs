@@ -24,13 +24,12 @@ use crate::table::Route;
 use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
 use hyper::body::Incoming;
+use rkube_api::acme::CHALLENGE_PATH;
 use rkube_api::ingress::nginx::{Options, Template, Variables};
 use rkube_api::ingress::{canonical, has_dot_segment};
 use transfer::Progress;
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
-/// Rules below this path serve ACME's HTTP-01 challenges, which need neither HTTPS nor authentication.
-const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// The result of a step: its value, or the response that ends the request.
 type Step<T = ()> = Result<T, Box<Reply>>;
@@ -166,8 +165,10 @@ impl Exchange<'_> {
             .ok_or_else(|| reject(StatusCode::BAD_REQUEST, "the Host header is invalid"))
     }
 
+    /// Whether the rule serves ACME's HTTP-01 challenges, which need neither HTTPS nor authentication.
     fn is_acme_challenge(&self) -> bool {
-        self.rule.path.starts_with(ACME_PATH) && self.variables.request_uri.starts_with(ACME_PATH)
+        self.rule.path.starts_with(CHALLENGE_PATH)
+            && self.variables.request_uri.starts_with(CHALLENGE_PATH)
     }
 
     fn check_redirects(&self) -> Step {

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::RwLock;
+use rkube_api::acme;
 use rkube_api::balancer::{SETTINGS, Settings};
 use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
@@ -26,7 +27,7 @@ use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use runner::{ClusterView, ProxyRunner};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ pub async fn follow(
     let (metrics, mut wanted) = (Metrics::default(), Wanted::default());
     loop {
         // Classes and settings are not watched while there is nothing to serve.
-        (wanted.classes, wanted.address) = (None, None);
+        (wanted.classes, wanted.address, wanted.acme_hosts) = (None, None, None);
         while wanted.is_empty() {
             watches.next(&mut wanted).await;
         }
@@ -126,9 +127,10 @@ async fn serve(
     tasks: &Tasks,
 ) {
     let mut classes = ListWatch::new(Api::<IngressClass>::all(client.clone()));
-    let (namespace, name) = SETTINGS;
-    let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
-    let mut settings = ListWatch::new(maps).fields(&format!("metadata.name={name}"));
+    let [mut settings, mut acme_hosts] = [SETTINGS, acme::HOSTS].map(|(namespace, name)| {
+        let maps = Api::<ConfigMap>::namespaced(client.clone(), namespace);
+        ListWatch::new(maps).fields(&format!("metadata.name={name}"))
+    });
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
     let (begun, mut retry_delay) = (Instant::now(), CERTIFICATE_TIMEOUT);
     while !wanted.is_empty() {
@@ -136,6 +138,7 @@ async fn serve(
             () = watches.next(wanted) => {}
             event = classes.next() => wanted.take_class(event),
             event = settings.next() => wanted.take_settings(event),
+            event = acme_hosts.next() => wanted.take_acme_hosts(event),
             () = secrets.next() => {}
             // The sender outlives this function.
             _ = known.updates.changed() => {}
@@ -146,7 +149,10 @@ async fn serve(
         wanted.take_here(&known.here.borrow_and_update());
         let Some(table) = wanted.table() else { continue };
         secrets.follow(&table);
-        let is_read = secrets.are_read() && wanted.are_listed && wanted.gateways.is_some();
+        let is_read = secrets.are_read()
+            && wanted.are_listed
+            && wanted.gateways.is_some()
+            && wanted.acme_hosts.is_some();
         let waits = !known.services.read().are_complete()
             || !is_read && begun.elapsed() < CERTIFICATE_TIMEOUT;
         if waits && !runner.is_open() {
@@ -183,6 +189,8 @@ struct Wanted {
     accepts_external_traffic: Option<bool>,
     /// The virtual IP of all Ingresses, if there is one.
     address: Option<Dual<IpAddr>>,
+    /// The hosts with automatic certificates; `None` before the initial list.
+    acme_hosts: Option<HashMap<String, acme::Host>>,
     /// The cached routing table, cleared on each change.
     table: Option<Arc<Table>>,
 }
@@ -243,6 +251,16 @@ impl Wanted {
         }
     }
 
+    fn take_acme_hosts(&mut self, event: Event<ConfigMap>) {
+        let entries = match event.applied() {
+            Ok(maps) => maps.into_iter().flat_map(|map| map.data).flatten(),
+            Err(error) => return tracing::warn!(%error, "failed to watch the ACME challenges"),
+        };
+        let hosts =
+            entries.map(|(name, text)| (name, serde_json::from_str(&text).unwrap_or_default()));
+        (self.acme_hosts, self.table) = (Some(hosts.collect()), None);
+    }
+
     fn take_here(&mut self, here: &NodeInfo) {
         let is_entrance = (!here.name.is_empty()).then_some(!here.is_excluded);
         if std::mem::replace(&mut self.accepts_external_traffic, is_entrance) != is_entrance {
@@ -255,7 +273,8 @@ impl Wanted {
         let (classes, is_entrance) = (self.classes.as_ref()?, self.accepts_external_traffic?);
         let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
         let make = || {
-            let table = Table::new(self.ingresses.values().filter(ours));
+            let mut table = Table::new(self.ingresses.values().filter(ours));
+            table.acme_hosts = self.acme_hosts.clone().unwrap_or_default();
             Arc::new(match &self.gateways {
                 Some(objects) if is_entrance => table.with_gateways(objects),
                 _ => table,

@@ -4,13 +4,13 @@
 use super::backend::backends;
 use super::proxy::is_served_by_nodes;
 use super::selection::affecting;
-use super::service;
+use super::{certificates, service};
 use crate::cluster::{Cluster, Read};
 use crate::object::{condition_text, counted, event_text, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy};
 use rkube_api::gateway::{GROUP, parent_gateway};
-use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, number, text};
+use rkube_api::{acme, kinds};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
@@ -26,22 +26,29 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
         diagnosis.findings.push(missing_class(cluster, gateway, class));
         return diagnosis;
     }
+    certificates::examine(cluster, gateway, &mut diagnosis);
+    let awaits_certificate =
+        certificates::automatic(gateway).values().any(|one| one.expires.is_none());
     for listener in list(&status["listeners"]) {
         let part = format!("listener {}", text(&listener["name"]));
         let routes = counted(number(&listener["attachedRoutes"]), "route");
         diagnosis.details.push(format!("{part}: {routes}"));
-        diagnosis
-            .findings
-            .extend(failing(listener).into_iter().map(|c| rejected(gateway, &part, c)));
+        let mut conditions = failing(listener);
+        conditions.retain(|c| !(awaits_certificate && c["reason"] == "InvalidCertificateRef"));
+        diagnosis.findings.extend(conditions.into_iter().map(|c| rejected(gateway, &part, c)));
     }
     for condition in failing(status) {
         match text(&condition["reason"]) {
             "Pending" => diagnosis.in_progress = true,
-            "ListenersNotValid" if !diagnosis.findings.is_empty() => {}
+            "ListenersNotValid" if awaits_certificate || !diagnosis.findings.is_empty() => {}
             _ => diagnosis.findings.push(rejected(gateway, "it", condition)),
         }
     }
-    diagnosis.details.extend(cluster.warnings(gateway).into_iter().map(event_text));
+    let events = cluster
+        .warnings(gateway)
+        .into_iter()
+        .filter(|event| event["reason"] != acme::FAILED_REASON);
+    diagnosis.details.extend(events.map(event_text));
     diagnosis
 }
 

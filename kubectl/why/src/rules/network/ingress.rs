@@ -3,7 +3,7 @@
 use super::backend::backends;
 use super::balancer::addresses;
 use super::proxy::is_served_by_nodes;
-use super::{ingress_secrets, service};
+use super::{certificates, ingress_secrets, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{joined, last_seen, shown};
@@ -15,8 +15,8 @@ use rkube_api::ingress::{
     Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
     name_of, rules,
 };
-use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, text};
+use rkube_api::{acme, kinds};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         false => format!("reachable at {}", addresses.join(", ")),
     });
     let Ok(ingress) = Ingress::deserialize(object) else { return diagnosis };
-    diagnosis.findings.extend(ingress_secrets::certificates(cluster, object));
+    certificates::examine(cluster, object, &mut diagnosis);
     if is_served_by_nodes(cluster, object) {
         let neighbors = neighbors(cluster, object);
         diagnosis.findings.extend(annotations(object, &ingress, &neighbors));
@@ -50,7 +50,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         class(cluster, object, &ingress, &mut diagnosis);
     }
     diagnosis.findings.extend(warnings(cluster, object));
-    diagnosis.in_progress = addresses.is_empty() && diagnosis.findings.is_empty();
+    diagnosis.in_progress |= addresses.is_empty() && diagnosis.findings.is_empty();
     diagnosis
 }
 
@@ -178,7 +178,7 @@ fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
         nodes.is_none_or(|nodes| nodes.iter().any(is_closed))
     };
     let is_current = |event: &&Value| match text(&event["reason"]) {
-        BLOCKED_REASON | IGNORED_REASON => false,
+        BLOCKED_REASON | IGNORED_REASON | acme::FAILED_REASON => false,
         reason => addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port()),
     };
     let finding = |event: &Value| {

@@ -2,6 +2,7 @@
 
 mod backend;
 mod balancer;
+mod certificates;
 pub mod clients;
 pub mod front;
 pub mod gateway;

@@ -240,7 +240,7 @@ pub(super) fn of_proxy<'a>(
         return diagnosis;
     }
     let denied = Denied { isolation: &isolation, peer: Peer::Proxy, service, service_port, port };
-    let proxy = system_pods("app.kubernetes.io/name", "rkube-ingress");
+    let proxy = rkube_api::ingress::identity::peer();
     let cause = format!(
         "it does not admit the ingress proxy to port {} of {}",
         port.number,

@@ -192,6 +192,33 @@ fn certificate_is_checked_for_validity_and_hosts() {
     );
 }
 
+#[test]
+fn expiry_and_failed_renewal_are_reported_in_time() {
+    let explain = |days_left: u64, status: Value| {
+        let (now, days) = (
+            std::time::SystemTime::from(crate::fake::NOW.parse::<jiff::Timestamp>().unwrap()),
+            |n| std::time::Duration::from_secs(n * 86_400),
+        );
+        let mut params = rcgen::CertificateParams::default();
+        (params.not_before, params.not_after) =
+            ((now - days(90 - days_left)).into(), (now + days(days_left)).into());
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let data = json!({"tls.crt": STANDARD.encode(params.self_signed(&key).unwrap().pem()), "tls.key": "eA=="});
+        let metadata =
+            json!({"annotations": {rkube_api::acme::STATUS: json!({"tls": status}).to_string()}});
+        let site =
+            site("i", 10, json!({"metadata": metadata, "spec": {"tls": [{"secretName": "tls"}]}}));
+        cluster([site, json!({"kind": "Secret", "metadata": {"name": "tls"}, "data": data})])
+            .explain("Ingress", "i")
+    };
+    let failing = |cause: &str| json!({"expires": "2099-01-01T00:00:00Z", "problem": {"cause": cause, "message": ""}});
+    assert!(explain(20, Value::Null).findings.is_empty());
+    assert_eq!(codes(&explain(17, Value::Null)), ["CertificateExpiring"]);
+    assert_eq!(codes(&explain(17, failing("ForeignSecret"))), ["CertificateExpiring"]);
+    assert_eq!(codes(&explain(29, failing("Caa"))), ["CertificateNotRenewed"]);
+    assert_has(&explain(29, failing("Wildcard")), &["install cert-manager"]);
+}
+
 fn annotated(pairs: &[(&str, &str)]) -> Value {
     let pairs =
         pairs.iter().map(|(key, value)| (format!("nginx.ingress.kubernetes.io/{key}"), *value));

@@ -1,0 +1,176 @@
+//! Automatic certificates: their settings, and what their controller publishes for the nodes and for users.
+
+use crate::tls_secret::Leaf;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The ConfigMap with the [`Settings`].
+pub const SETTINGS: (&str, &str) = ("kube-system", "acme");
+/// The ConfigMap with a [`Host`] in JSON for each host name that has an automatic certificate.
+pub const HOSTS: (&str, &str) = ("kube-system", "rkube-acme-hosts");
+/// On an Ingress or a Gateway: `"true"` requests certificates, and `"false"` overrides cert-manager's annotations.
+pub const REQUEST: &str = "rkube.dev/acme";
+/// On an Ingress or a Gateway: its [`Statuses`] in JSON. Users can edit it, so no decision depends on it.
+pub const STATUS: &str = "rkube.dev/certificates.v1";
+/// The reason of the event about a [`Problem`].
+pub const FAILED_REASON: &str = "CertificateFailed";
+/// The path below which a CA requests the tokens of HTTP-01 challenges.
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+
+/// Whether `host` is `domain` or a name below it.
+pub fn is_within(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// Whether a host gets its certificate from the cluster's local CA.
+pub fn is_local(host: &str) -> bool {
+    is_within(host, "localhost")
+}
+
+/// An administrator's consent to ACME, and its options.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Settings {
+    /// `None` for Let's Encrypt.
+    pub directory: Option<String>,
+    /// The PEM bundle that replaces the system's roots for connections to the directory.
+    pub ca: Option<String>,
+    pub email: Option<String>,
+    pub profile: Option<String>,
+    /// The permitted domains; `None` permits all.
+    pub domains: Option<Vec<String>>,
+    /// The names of cert-manager's issuers that mean this CA.
+    pub issuers: Vec<String>,
+}
+
+impl Settings {
+    /// Reads the data of the ConfigMap [`SETTINGS`].
+    ///
+    /// # Errors
+    /// If the terms are not accepted, or a key is invalid or unknown: it may be a misspelled restriction.
+    pub fn read(data: &BTreeMap<String, String>) -> Result<Self, Problem> {
+        let invalid = |what: &str| {
+            let (namespace, name) = SETTINGS;
+            Err(Cause::InvalidSettings.with(format!("the ConfigMap {namespace}/{name} {what}")))
+        };
+        let (mut settings, mut accepts) = (Settings::default(), false);
+        for (key, value) in data {
+            let value = value.trim_start_matches('\u{feff}').trim();
+            let text = (!value.is_empty()).then(|| value.to_owned());
+            let words = value.split(',').flat_map(str::split_whitespace);
+            let words = words.map(|word| word.trim_matches(['*', '.']).to_ascii_lowercase());
+            let is_https = || value.starts_with("https://") && value.parse::<http::Uri>().is_ok();
+            match key.as_str() {
+                "accept-terms" => accepts = value == "true",
+                "directory" if is_https() => settings.directory = text,
+                "directory" => return invalid("has a directory that is not an HTTPS URL"),
+                "ca" if Leaf::parse(value.as_bytes()).is_some() => settings.ca = text,
+                "ca" => return invalid("has no PEM certificate in the key ca"),
+                "email" => settings.email = text,
+                "profile" => settings.profile = text,
+                "domains" => settings.domains = Some(words.collect()),
+                "issuers" => settings.issuers = words.collect(),
+                _ => return invalid(&format!("has the unknown key {key:?}")),
+            }
+        }
+        if accepts { Ok(settings) } else { invalid("lacks accept-terms=true") }
+    }
+}
+
+/// What the nodes know about the challenges of a host name.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+pub struct Host {
+    /// Only this namespace receives the requests for other tokens. Any other could pass a challenge of its own.
+    pub namespace: String,
+    /// The responses to pending challenges, by token.
+    pub responses: BTreeMap<String, String>,
+}
+
+/// The certificates of an object, by the name of their Secret.
+pub type Statuses = BTreeMap<String, Status>;
+
+/// Parses the annotation [`STATUS`].
+pub fn statuses(annotation: Option<&str>) -> Statuses {
+    annotation.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// The state of an automatic certificate.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The issuer and the expiry, once the Secret has a certificate for all hosts.
+    pub issuer: Option<String>,
+    pub expires: Option<Timestamp>,
+    /// When the certificate is renewed, or a failed order is repeated.
+    pub next_attempt: Option<Timestamp>,
+    pub problem: Option<Problem>,
+}
+
+impl Status {
+    /// The problem, unless it is only that the user provides the certificate.
+    pub fn failure(&self) -> Option<&Problem> {
+        self.problem.as_ref().filter(|problem| problem.cause != Cause::ForeignSecret)
+    }
+}
+
+/// Why a certificate is not issued or renewed.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Problem {
+    pub cause: Cause,
+    pub message: String,
+}
+
+/// The kinds of problems that have different remedies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub enum Cause {
+    NotEnabled,
+    InvalidSettings,
+    /// The settings do not list the domain or the issuer.
+    NotPermitted,
+    InvalidRequest,
+    Wildcard,
+    HostTaken,
+    /// The user has provided the Secret.
+    ForeignSecret,
+    Dns,
+    PortClosed,
+    Caa,
+    RateLimited,
+    #[serde(other)]
+    Other,
+}
+
+impl Cause {
+    pub fn with(self, message: impl Into<String>) -> Problem {
+        Problem { cause: self, message: message.into() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_never_fail_open() {
+        let read = |key: &str, value: &str| {
+            let data = [("accept-terms", "\u{feff}true\r\n"), (key, value)];
+            Settings::read(&data.map(|(key, value)| (key.into(), value.into())).into())
+        };
+        let domains = |value| read("domains", value).unwrap().domains.unwrap();
+        assert_eq!(
+            domains("A.example, *.b.example\r\nc.example."),
+            ["a.example", "b.example", "c.example"]
+        );
+        assert!(domains("").is_empty());
+        for (key, value) in [
+            ("domain", "a.example"),
+            ("accept-terms", "no"),
+            ("directory", ""),
+            ("directory", "http://ca"),
+            ("ca", "ca.pem"),
+        ] {
+            assert!(read(key, value).unwrap_err().message.contains(key));
+        }
+    }
+}

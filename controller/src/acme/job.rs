@@ -1,0 +1,256 @@
+//! Executes a job: orders a certificate, or fetches its renewal information.
+
+use super::http::CaClient;
+use super::reachability::{Reachability, kind};
+use super::record::{Advice, Failure, HOUR, PendingOrder, Record};
+use super::requests::LOCAL_CA;
+use super::secrets::{Issued, Secrets};
+use super::{account, digest, local_ca};
+use crate::common::after;
+use anyhow::{Context as _, Result};
+use instant_acme::{
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
+    Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use jiff::{SignedDuration, Timestamp};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair};
+use rkube_api::acme::{Cause, Problem, Settings};
+use rkube_api::tls_secret::{self, Leaf};
+use rkube_runtime::{ClientError, Clock};
+use rustls::pki_types::CertificateDer;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After the timeout, a later job resumes the order.
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));
+const MIN_ADVICE_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_ADVICE_INTERVAL: Duration = Duration::from_secs(12 * 3600);
+
+/// What all jobs use.
+pub struct Shared {
+    pub secrets: Secrets,
+    pub clock: Arc<dyn Clock>,
+    /// Held while an account or the local CA may be created.
+    pub setup: tokio::sync::Mutex<()>,
+}
+
+/// A running job.
+pub struct Attempt {
+    pub shared: Arc<Shared>,
+    pub settings: Settings,
+    pub http: CaClient,
+    pub reachability: Reachability,
+    pub record: Record,
+}
+
+fn identifier(leaf: &Leaf) -> Option<CertificateIdentifier<'static>> {
+    CertificateIdentifier::try_from(&CertificateDer::from(leaf.der.as_slice())).ok()
+}
+
+impl Attempt {
+    pub async fn save(&self) -> Result<(), ClientError> {
+        self.shared.secrets.save(&self.record).await
+    }
+
+    async fn account(&self) -> Result<Account> {
+        let (client, _setup) = (&self.shared.secrets.client, self.shared.setup.lock().await);
+        account::open(
+            client,
+            &self.http,
+            &self.record.request.issuer,
+            self.settings.email.as_deref(),
+        )
+        .await
+    }
+
+    /// Updates the record's renewal information.
+    pub async fn fetch_advice(&mut self, leaf: &Leaf) {
+        let fetch = async {
+            let id = identifier(leaf).context("the certificate has no authority key identifier")?;
+            match self.account().await?.renewal_info(&id).await {
+                Err(Error::Unsupported(_)) => Ok((None, MAX_ADVICE_INTERVAL)),
+                response => {
+                    let (info, delay) = response?;
+                    let window = [info.suggested_window.start, info.suggested_window.end];
+                    let [start, end] = window.map(|at| Timestamp::from_second(at.unix_timestamp()));
+                    anyhow::Ok((
+                        Some([start?, end?]),
+                        delay.clamp(MIN_ADVICE_INTERVAL, MAX_ADVICE_INTERVAL),
+                    ))
+                }
+            }
+        };
+        let (window, delay) = match fetch.await {
+            Ok((window, delay)) => (window, SignedDuration::try_from(delay).unwrap_or(HOUR)),
+            Err(error) => {
+                tracing::warn!(error = format!("{error:#}"), hosts = ?leaf.names, "failed to fetch renewal information");
+                (self.record.advice_for(leaf).and_then(|advice| advice.window), HOUR)
+            }
+        };
+        let check_at =
+            after(self.shared.clock.now(), delay).max(self.http.retry_after().unwrap_or_default());
+        self.record.advice = Advice { certificate: digest(&leaf.der), window, check_at };
+    }
+
+    /// Tries to fill the Secret, and updates the record with the outcome.
+    pub async fn obtain(&mut self, current: Option<&Leaf>) {
+        let failure = match self.issue(current).await {
+            Ok(leaf) => return self.record.succeed(&leaf, self.shared.clock.now()),
+            Err(error) => self.classify(error).await,
+        };
+        tracing::warn!(%failure, hosts = ?self.record.request.hosts, "failed to obtain a certificate");
+        self.record.fail(failure, self.http.retry_after(), self.shared.clock.now());
+    }
+
+    async fn classify(&mut self, error: anyhow::Error) -> Failure {
+        let Some(Error::Api(error)) = error.downcast_ref() else {
+            let other = |error| Cause::Other.with(format!("{error:#}"));
+            return error.downcast().unwrap_or_else(|error| {
+                Failure::Interrupted(error.downcast::<Problem>().unwrap_or_else(other))
+            });
+        };
+        let (problem, client) =
+            (self.reachability.explain(error, None), &self.shared.secrets.client);
+        match kind(error) {
+            "badNonce" | "rateLimited" => Failure::Interrupted(problem),
+            "accountDoesNotExist"
+                if account::forget(client, &self.record.request.issuer).await.is_ok() =>
+            {
+                self.record.order = None;
+                Failure::Interrupted(problem)
+            }
+            _ => Failure::Rejected(problem),
+        }
+    }
+
+    async fn issue(&mut self, current: Option<&Leaf>) -> Result<Leaf> {
+        let (shared, request) = (self.shared.clone(), self.record.request.clone());
+        shared.secrets.read_own(&request).await?;
+        let issued = if request.issuer == LOCAL_CA {
+            let _setup = shared.setup.lock().await;
+            local_ca::issue(&shared.secrets.client, &request, shared.clock.now()).await?
+        } else {
+            self.reachability.resolve(&request.hosts).await?;
+            self.order(current).await?
+        };
+        let has_key = tls_secret::from_pem(issued.chain.as_bytes(), issued.key.as_bytes()).is_ok();
+        let is_usable = |leaf: &Leaf| has_key && request.hosts.iter().all(|host| leaf.covers(host));
+        let unusable = Failure::Rejected(
+            Cause::Other.with("the CA returned a certificate for another key or host"),
+        );
+        let leaf = Leaf::parse(issued.chain.as_bytes()).filter(is_usable).ok_or(unusable)?;
+        shared.secrets.store(&request, &issued).await?;
+        Ok(leaf)
+    }
+
+    /// Takes a new or a stored order from its current state to its end.
+    async fn order(&mut self, current: Option<&Leaf>) -> Result<Issued> {
+        let account = self.account().await?;
+        let (mut order, key) = match &self.record.order {
+            Some(stored) => {
+                (account.order(stored.url.clone()).await?, KeyPair::from_pem(&stored.key)?)
+            }
+            None => (
+                self.place(&account, current).await?,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            ),
+        };
+        let pending = PendingOrder {
+            url: order.url().into(),
+            key: key.serialize_pem(),
+            ..PendingOrder::default()
+        };
+        self.record.order.get_or_insert(pending);
+        self.save().await?;
+        let validated = self.validate(&mut order).await;
+        if order.state().status == OrderStatus::Invalid {
+            return Err(Failure::Rejected(self.rejection(&mut order).await?).into());
+        }
+        validated?;
+        if order.state().status == OrderStatus::Ready {
+            let mut params =
+                CertificateParams::new(Vec::from_iter(self.record.request.hosts.clone()))?;
+            params.distinguished_name = DistinguishedName::new();
+            order.finalize_csr(params.serialize_request(&key)?.der()).await?;
+        }
+        Ok(Issued {
+            chain: order.poll_certificate(&POLLING).await?,
+            key: key.serialize_pem(),
+            ca: None,
+        })
+    }
+
+    async fn place(&self, account: &Account, current: Option<&Leaf>) -> Result<Order, Error> {
+        let names = Vec::from_iter(self.record.request.hosts.iter().cloned().map(Identifier::Dns));
+        let new = || {
+            self.settings
+                .profile
+                .iter()
+                .fold(NewOrder::new(&names), |order, name| order.profile(name))
+        };
+        // A replacement is exempt from rate limits. The CA rejects it if an earlier order has named the certificate,
+        // or if that is another account's; and the library, if the CA does not support it.
+        if let Some(id) = current.and_then(identifier) {
+            match account.new_order(&new().replaces(id)).await {
+                Err(Error::Api(error)) if ["rateLimited", "badNonce"].contains(&kind(&error)) => {
+                    return Err(error.into());
+                }
+                Err(_) if self.http.retry_after().is_none() => {}
+                result => return result,
+            }
+        }
+        account.new_order(&new()).await
+    }
+
+    /// Publishes the challenges of a pending order, and waits for the CA's verdict.
+    async fn validate(&mut self, order: &mut Order) -> Result<()> {
+        if order.state().status != OrderStatus::Pending {
+            return Ok(());
+        }
+        let (mut authorizations, mut last) = (order.authorizations(), None);
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status == AuthorizationStatus::Pending {
+                let challenge = authorization
+                    .challenge(ChallengeType::Http01)
+                    .context("the CA offers no HTTP-01 challenge")?;
+                let response = challenge.key_authorization().as_str().to_owned();
+                last =
+                    Some((challenge.identifier().to_string(), (challenge.token.clone(), response)));
+                self.record.order.get_or_insert_default().challenges.extend(last.clone());
+            }
+        }
+        // A node receives all challenges in one update.
+        if let Some((host, (token, response))) = last {
+            self.save().await?;
+            self.reachability.await_nodes(&host, &token, &response).await?;
+        }
+        let mut authorizations = order.authorizations();
+        while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            if authorization.status == AuthorizationStatus::Pending
+                && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
+                && challenge.status == ChallengeStatus::Pending
+            {
+                challenge.set_ready().await?;
+            }
+        }
+        order.poll_ready(&POLLING).await?;
+        Ok(())
+    }
+
+    /// Why an order is invalid.
+    async fn rejection(&self, order: &mut Order) -> Result<Problem> {
+        let mut authorizations = order.authorizations();
+        while let Some(authorization) = authorizations.next().await.transpose()? {
+            if let Some(error) =
+                authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref())
+            {
+                return Ok(self
+                    .reachability
+                    .explain(error, Some(&authorization.identifier().to_string())));
+            }
+        }
+        let explained =
+            order.state().error.as_ref().map(|error| self.reachability.explain(error, None));
+        Ok(explained.unwrap_or_else(|| Cause::Other.with("the order has expired")))
+    }
+}

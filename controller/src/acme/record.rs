@@ -1,0 +1,152 @@
+//! The stored state of a certificate's orders, and the times that follow from it. Pure.
+//!
+//! A record is a Secret in `kube-system`. It holds the key of a pending order, and no tenant can reset its backoff.
+
+use super::digest;
+use super::requests::Request;
+use crate::common::{after, fnv32};
+use jiff::{SignedDuration, Timestamp};
+use rkube_api::acme::{Cause, Problem};
+use rkube_api::tls_secret::Leaf;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The delays after the CA has rejected an order.
+const REJECTION_DELAY_MINUTES: [i64; 4] = [1, 10, 100, 24 * 60];
+/// The delays after a failure that counts against no limit of the CA.
+const INTERRUPTION_DELAY_SECONDS: [i64; 5] = [2, 10, 30, 60, 300];
+/// Let's Encrypt allows five failed validations of a name in an hour.
+const MAX_ORDERS_PER_HOUR: usize = 4;
+pub const HOUR: SignedDuration = SignedDuration::from_hours(1);
+/// A certificate with less than this lifetime is renewed after half of it.
+const SHORT_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 24);
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Record {
+    pub request: Request,
+    /// The version of the requesting objects at the last attempt.
+    pub version: String,
+    pub order: Option<PendingOrder>,
+    /// When the recent orders ended, except for regular renewals.
+    pub orders: Vec<Timestamp>,
+    pub issued_at: Timestamp,
+    pub problem: Option<Problem>,
+    pub rejections: usize,
+    pub interruptions: usize,
+    /// The end of the backoff, which a new version skips.
+    pub retry_at: Timestamp,
+    /// The CA's `Retry-After`, which nothing skips.
+    pub held_until: Timestamp,
+    pub advice: Advice,
+}
+
+/// What a new leader needs to resume an order.
+#[derive(Clone, Default, PartialEq, Deserialize, Serialize)]
+pub struct PendingOrder {
+    pub url: String,
+    /// The certificate's private key, in PEM.
+    pub key: String,
+    /// The token and the response of each host's challenge.
+    pub challenges: BTreeMap<String, (String, String)>,
+}
+
+impl std::fmt::Debug for PendingOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+/// The CA's renewal information (RFC 9773).
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Advice {
+    /// The digest of the certificate that it applies to.
+    pub certificate: String,
+    pub window: Option<[Timestamp; 2]>,
+    pub check_at: Timestamp,
+}
+
+/// How an attempt failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub enum Failure {
+    /// The order is over.
+    Rejected(Problem),
+    /// The order, if there is one, can be resumed.
+    Interrupted(Problem),
+}
+
+impl Record {
+    pub fn advice_for(&self, leaf: &Leaf) -> Option<&Advice> {
+        Some(&self.advice).filter(|advice| advice.certificate == digest(&leaf.der))
+    }
+
+    pub fn renewal_at(&self, leaf: &Leaf) -> Timestamp {
+        let (start, delay) = match self.advice_for(leaf).and_then(|advice| advice.window) {
+            Some([start, end]) if start < end && end <= leaf.not_after => {
+                // The CA's clients spread over the window, and each leader must choose the same time.
+                let percent = (fnv32([leaf.der.as_slice()]) % 90) as i32;
+                (start, end.duration_since(start) * percent / 100)
+            }
+            _ if leaf.lifetime() < SHORT_LIFETIME => (leaf.not_before, leaf.lifetime() / 2),
+            _ => (leaf.not_before, leaf.lifetime() * 2 / 3),
+        };
+        after(start, SignedDuration::from_secs(delay.as_secs()))
+    }
+
+    /// The earliest time that the rate limits allow. They span `all` records with a common host, so that renaming a
+    /// Secret or adding a host resets nothing.
+    pub fn permitted_at<'a>(&self, all: impl Iterator<Item = &'a Record>) -> Timestamp {
+        let own = &self.request;
+        let related = all.filter(|Record { request, .. }| {
+            request.issuer == own.issuer && !request.hosts.is_disjoint(&own.hosts)
+        });
+        let related = Vec::from_iter(related);
+        let mut orders = Vec::from_iter(related.iter().flat_map(|record| &record.orders));
+        orders.sort();
+        let free = orders.iter().nth_back(MAX_ORDERS_PER_HOUR - 1).map(|at| after(**at, HOUR));
+        related.iter().map(|record| record.held_until).chain(free).max().unwrap_or_default()
+    }
+
+    /// From when the record limits no other.
+    pub fn obsolete_at(&self) -> Timestamp {
+        self.orders.iter().map(|at| after(*at, HOUR)).fold(self.held_until, Timestamp::max)
+    }
+
+    /// Ends the pending order, and counts it against the limit.
+    pub fn count_order(&mut self, now: Timestamp) {
+        self.order = None;
+        self.orders.retain(|at| after(*at, HOUR) > now);
+        self.orders.push(now);
+    }
+
+    pub fn succeed(&mut self, leaf: &Leaf, now: Timestamp) {
+        // An early repetition counts, such as after a deletion of the Secret or with a wrong clock.
+        if self.order.take().is_some() && now.duration_since(self.issued_at) < leaf.lifetime() / 4 {
+            self.count_order(now);
+        }
+        (self.problem, self.rejections, self.interruptions) = (None, 0, 0);
+        (self.issued_at, self.retry_at) = (now, Timestamp::default());
+    }
+
+    pub fn fail(&mut self, failure: Failure, retry_after: Option<Timestamp>, now: Timestamp) {
+        let next = |count: &mut usize, delays: &[i64]| {
+            *count += 1;
+            delays[delays.len().min(*count) - 1]
+        };
+        let (problem, seconds) = match failure {
+            Failure::Interrupted(problem) => {
+                (problem, next(&mut self.interruptions, &INTERRUPTION_DELAY_SECONDS))
+            }
+            Failure::Rejected(problem) => {
+                self.count_order(now);
+                (problem, 60 * next(&mut self.rejections, &REJECTION_DELAY_MINUTES))
+            }
+        };
+        let assumed = (problem.cause == Cause::RateLimited).then(|| after(now, HOUR));
+        self.held_until = retry_after.or(assumed).unwrap_or_default();
+        (self.problem, self.retry_at) =
+            (Some(problem), after(now, SignedDuration::from_secs(seconds)));
+    }
+}
