@@ -139,6 +139,12 @@ impl Project {
         Some(node.at.clone())
     }
 
+    /// Whether a variable of the environment or of `.env` is true.
+    pub fn is_enabled(&self, variable: &str) -> bool {
+        let value = self.environment.get(variable).map(|value| value.to_lowercase());
+        matches!(value.as_deref(), Some("1" | "t" | "true" | "y" | "yes"))
+    }
+
     /// The model as `config` prints it, with `$$` for each `$`.
     pub fn printable(&self) -> Value {
         escape_dollars(&self.model)

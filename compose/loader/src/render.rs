@@ -4,7 +4,7 @@ use crate::schema::{Field, Presence, Type};
 use crate::tree::{Kind, Node};
 use serde_json::{Value, json};
 
-/// Converts a node. `x-` keys of objects are left out.
+/// Converts a node. Unknown `x-` keys of objects are left out.
 pub fn render(node: &Node, schema: &Type) -> Value {
     match (schema, &node.kind) {
         (Type::Printed(convert, inner), _) => convert(render(node, inner)),

@@ -3,7 +3,7 @@
 use crate::model::{Build, FileSource, Service};
 use crate::planner::Planner;
 use crate::report::{Key, Report};
-use crate::{Diagnostic, Image, Inputs, Model, Rejections, keys};
+use crate::{Diagnostic, Image, Inputs, Model, Rejections, keys, routes};
 use rkube_compose_loader::Project;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ fn placeholders(model: &Model) -> Inputs {
         files.keys().map(|name| (name.clone(), Vec::new())).collect()
     };
     let image = |service: &String| {
-        let config = json!({"config": {"Cmd": ["sh"]}});
+        let config = json!({"config": {"Cmd": ["sh"], "ExposedPorts": {"80/tcp": {}}}});
         (
             service.clone(),
             Image { reference: model.image_name(service), config, ..Image::default() },
@@ -60,6 +60,7 @@ pub(crate) fn model<'a>(project: &Project, report: &'a Report<'a>) -> Option<Mod
     model.inactive.extend(
         inactive.filter_map(|(name, s)| Some((name.clone(), Service::deserialize(s).ok()?))),
     );
+    routes::read(&mut model, project.is_enabled(routes::PROXY_LABELS), &root);
     for (name, service) in &model.services {
         if let Some(build) = &service.build {
             check_build(build, &root.at("services").at(name).at("build"));

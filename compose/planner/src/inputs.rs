@@ -75,6 +75,7 @@ pub(crate) struct ImageConfig {
     pub cmd: Option<Vec<String>>,
     pub shell: Option<Vec<String>>,
     pub volumes: Option<BTreeMap<String, Value>>,
+    pub exposed_ports: Option<BTreeMap<String, Value>>,
     pub healthcheck: Option<ImageHealthCheck>,
 }
 

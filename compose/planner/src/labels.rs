@@ -40,6 +40,9 @@ pub const UPLOAD: &str = "upload";
 /// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
 pub const NAME: &str = "compose.rkube.dev/name";
 
+/// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
+pub const URL: &str = "compose.rkube.dev/url";
+
 /// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
 pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
 

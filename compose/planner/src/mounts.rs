@@ -14,6 +14,10 @@ use std::path::Path;
 const ENGINE_SOCKETS: [&str; 4] =
     ["docker.sock", "docker.raw.sock", "podman.sock", "docker_engine"];
 
+pub(crate) fn is_engine_socket(path: &str) -> bool {
+    ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket))
+}
+
 /// The mode of every `emptyDir` in memory.
 const TMPFS_MODE: u32 = 0o1777;
 
@@ -180,10 +184,10 @@ impl Planner<'_> {
     }
 
     fn bind(&self, member: &Member, mount: &Mount, path: &str, key: &Key) -> Resolved {
-        if ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket)) {
+        if is_engine_socket(path) {
             key.reject(
                 "there is no Docker daemon whose socket could be mounted; \
-                 remove the mount, and replace a proxy that reads labels with an Ingress",
+                 remove the mount, and replace a proxy that reads labels with `x-rkube: {domains, port}`",
             );
         }
         if self.is_clients(path) && matches!(self.inputs.binds, Binds::Upload { .. }) {

@@ -34,8 +34,8 @@ pub struct ServicePlan {
     pub workload: Workload,
     /// The service in whose pod this one runs (`network_mode: service:NAME`). That service has the objects of both.
     pub runs_in: Option<String>,
-    /// Secrets, ConfigMaps, Services and a NetworkPolicy, and last the workloads. Several services may list the
-    /// same Secret or ConfigMap.
+    /// Secrets, ConfigMaps, Services, Ingresses and NetworkPolicies, and last the workloads. Several services may
+    /// list the same Secret or ConfigMap.
     pub objects: Vec<Value>,
 }
 

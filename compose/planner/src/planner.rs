@@ -106,7 +106,7 @@ impl<'a> Planner<'a> {
         object["apiVersion"] = json!(match kind {
             "Deployment" | "DaemonSet" => "apps/v1",
             "Job" => "batch/v1",
-            "NetworkPolicy" => "networking.k8s.io/v1",
+            "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
             _ => "v1",
         });
         object["kind"] = json!(kind);

@@ -24,8 +24,13 @@ pub(crate) struct Update {
     pub on_failure: Option<OnFailure>,
 }
 
-impl Update {
-    pub fn of(members: &[Member], bindings: &[Binding], always_restarts: bool) -> Self {
+impl Planner<'_> {
+    pub fn update(
+        &self,
+        members: &[Member],
+        bindings: &[Binding],
+        always_restarts: bool,
+    ) -> Update {
         let (owner, deploy) = (&members[0], &members[0].service.deploy);
         let (config, key) = (&deploy.update_config, owner.key.at("deploy").at("update_config"));
         for member in &members[1..] {
@@ -35,13 +40,20 @@ impl Update {
                 key.warn(format!("ignored: the service is updated with {:?}", owner.name));
             }
         }
-        let obstacle = obstacle(owner, bindings, always_restarts).filter(|_| config.starts_first());
-        if let Some(obstacle) = obstacle {
+        let obstacle = obstacle(owner, bindings, always_restarts);
+        if let Some(obstacle) = obstacle.filter(|_| config.starts_first()) {
             key.at("order").warn(format!("the old container stops first, because {obstacle}"));
         }
-        let is_rolling = config.starts_first() && obstacle.is_none();
+        let routed_port = self.routes_of(owner).first().map(|(_, port)| *port);
+        let is_stateless = |member: &Member| {
+            self.written_paths(member).is_empty() && !member.service.has_devices()
+        };
+        let is_safe_site =
+            routed_port.is_some() && config.order.is_none() && members.iter().all(is_stateless);
+        let is_rolling = (config.starts_first() || is_safe_site) && obstacle.is_none();
         let mut ports = bindings.iter().map(|binding| binding.port);
         let port = ports.find(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
+        let port = routed_port.or(port);
         let has_check = Health::of(owner).is_some();
         let monitor = if has_check || port.is_some() { 0 } else { DEFAULT_MONITOR_SECONDS };
         let rollback = deploy.rollback_config.as_ref().unwrap_or(config);
@@ -70,11 +82,9 @@ impl Update {
             on_failure,
         }
     }
-}
 
-impl Planner<'_> {
-    /// Docker Compose ignores `start-first`, so an existing file may set it for a database.
-    pub fn warn_about_two_writers(&self, member: &Member) {
+    /// The mounts in which a container can write what another container sees.
+    fn written_paths(&self, member: &Member) -> Vec<String> {
         let mounts = self.mounts(member).into_iter();
         let written = mounts.filter(|(_, mount)| match &mount.source {
             _ if mount.read_only => false,
@@ -82,7 +92,12 @@ impl Planner<'_> {
             Source::Other(source) => source.get("image").is_none(),
             Source::Ephemeral | Source::Memory(_) => false,
         });
-        let paths = Vec::from_iter(written.map(|(path, _)| path));
+        written.map(|(path, _)| path).collect()
+    }
+
+    /// Docker Compose ignores `start-first`, so an existing file may set it for a database.
+    pub fn warn_about_two_writers(&self, member: &Member) {
+        let paths = self.written_paths(member);
         if !paths.is_empty() {
             member.key.warn(format!(
                 "with `order: start-first`, the old and the new container both write to {}, which corrupts a \

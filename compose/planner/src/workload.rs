@@ -132,7 +132,7 @@ impl Planner<'_> {
         };
         let name = members[0].object_name;
         let metadata = self.metadata().label(labels::SERVICE, name);
-        let update = Update::of(&members, bindings, Restart::of(&members[0]) == Restart::Always);
+        let update = self.update(&members, bindings, Restart::of(&members[0]) == Restart::Always);
         if update.rolling.is_some() {
             members.iter().for_each(|member| self.warn_about_two_writers(member));
         }
@@ -144,6 +144,7 @@ impl Planner<'_> {
         {
             service["spec"]["publishNotReadyAddresses"] = false.into();
         }
+        objects.extend(self.routing_objects(&members, &metadata));
         let mut planned = Vec::new();
         for part in parts {
             members.iter_mut().for_each(|member| member.replica = part.map(|(number, _)| number));

@@ -52,6 +52,9 @@ pub struct ProjectFlags {
     /// Base of relative paths; by default the directory of the first file
     #[arg(long, value_name = "DIR")]
     pub project_directory: Option<PathBuf>,
+    /// Publish services by their Traefik or Caddy labels although the proxy is in another project; RKUBE_PROXY_LABELS=true in .env does the same
+    #[arg(long)]
+    pub proxy_labels: bool,
     /// Style of the progress output
     #[arg(long, value_enum, default_value_t)]
     pub progress: rkube_kubectl_core::build::Progress,

@@ -95,6 +95,12 @@ pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Resul
     let services = checked.select(&args.services.names, true);
     let plan = rkube_compose_planner::plan(&checked.project, &checked.inputs(&services)?)
         .map_err(invalid)?;
+    let printed = rkube_compose_planner::check(&checked.project).map_err(invalid)?.warnings;
+    for warning in
+        plan.warnings.iter().filter(|new| printed.iter().all(|old| old.message != new.message))
+    {
+        ctx.io.warn(&warning.to_string());
+    }
     let namespace = namespace_of(ctx, &checked.project.name);
     // A namespace that the user names is not the project's own.
     let objects = plan

@@ -144,7 +144,7 @@ pub fn reference(object: &Value) -> (String, String) {
     (text(&object["kind"]).to_lowercase(), name(object).to_owned())
 }
 
-/// The project's Secrets, ConfigMaps, Services and NetworkPolicies that neither the plan nor anything in the snapshot
+/// The project's objects around the workloads that neither the plan nor anything in the snapshot
 /// needs. `current` names the workloads whose objects are all in the plan. Claims hold data, and are never returned.
 pub fn unused<'a>(
     existing: impl IntoIterator<Item = &'a Value>,
@@ -163,8 +163,8 @@ pub fn unused<'a>(
         _ if needed.contains(&reference(object)) => false,
         // The objects of a one-off pod are deleted with it.
         _ if label(object, labels::ONE_OFF).is_some() => false,
-        "Secret" | "ConfigMap" => true,
-        "Service" | "NetworkPolicy" => {
+        "Secret" | "ConfigMap" if annotation(object, labels::URL).is_none() => true,
+        "Secret" | "Service" | "Ingress" | "NetworkPolicy" => {
             label(object, labels::SERVICE).map_or(is_all_explained, is_explained)
         }
         _ => false,

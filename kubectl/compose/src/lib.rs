@@ -36,6 +36,7 @@ mod tests;
 mod tracker;
 mod up;
 mod update;
+mod urls;
 mod wait;
 mod watch;
 

@@ -19,8 +19,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
 /// The kinds of a project's objects that the tracker does not watch.
-pub const SUPPORTING_KINDS: [Kind; 4] =
-    [kinds::SECRET, kinds::CONFIG_MAP, kinds::NETWORK_POLICY, kinds::CLAIM];
+pub const SUPPORTING_KINDS: [Kind; 5] =
+    [kinds::SECRET, kinds::CONFIG_MAP, kinds::NETWORK_POLICY, kinds::INGRESS, kinds::CLAIM];
 
 /// An annotation with a hash of the object as it was last applied, so that an unchanged object needs no request.
 pub const APPLIED_HASH: &str = "compose.rkube.dev/applied-hash";
@@ -180,11 +180,24 @@ pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value
     if objects.iter().chain(workloads.iter().copied()).any(needs_storage_class) {
         binds::ensure_directory_class(session.ctx).await?;
     }
-    try_join_all(objects.iter().map(|object| session.apply(object))).await?;
+    let (routes, others) = split_routes(objects);
+    try_join_all(others.into_iter().map(|object| session.apply(object))).await?;
+    for route in routes.into_iter().rev() {
+        session.apply(route).await?;
+    }
     for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
         report_volume(session, claim, "Created");
     }
     Ok(())
+}
+
+/// Separates the Ingresses, shortest URL first. A route exists only while the longer ones do, because they may guard a
+/// part of its paths.
+fn split_routes(objects: &[Value]) -> (Vec<&Value>, Vec<&Value>) {
+    let (mut routes, others): (Vec<_>, _) =
+        objects.iter().partition(|object| object["kind"] == kinds::INGRESS.name);
+    routes.sort_by_key(|route| Some(annotation(route, labels::URL)?.split_once("://")?.1.len()));
+    (routes, others)
 }
 
 pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
@@ -203,5 +216,10 @@ pub async fn prune(
         let all = existing.iter().chain(snapshot.services());
         Vec::from_iter(unused(all, planned, current, snapshot).into_iter().cloned())
     })?;
-    session.delete_all(&unused).await
+    let (routes, others) = split_routes(&unused);
+    for route in routes {
+        session.delete_all([route]).await?;
+        session.report("Route", annotation(route, labels::URL).unwrap_or_default(), "Removed");
+    }
+    session.delete_all(others).await
 }

@@ -188,7 +188,7 @@ impl Forwarded {
     }
 
     /// Like [`Forwarded::read`], but waits briefly for the given ports.
-    async fn read_with(session: &Session<'_>, ports: &[&PublishedPort]) -> Result<Self> {
+    pub async fn read_with(session: &Session<'_>, ports: &[&PublishedPort]) -> Result<Self> {
         let is_complete =
             |forwarded: &Forwarded| ports.iter().all(|port| forwarded.port(port).is_some());
         let current = Forwarded::read(session).await?;
@@ -212,7 +212,7 @@ impl Forwarded {
         }
     }
 
-    fn port(&self, port: &PublishedPort) -> Option<u16> {
+    pub fn port(&self, port: &PublishedPort) -> Option<u16> {
         text(&self.0["data"][localhost_key(port.published, port.protocol.as_str())]).parse().ok()
     }
 

@@ -7,7 +7,7 @@ use super::tracker::Tracker;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
-use rkube_compose_planner::{Inputs, Model, check};
+use rkube_compose_planner::{Inputs, Model, PROXY_LABELS, check};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
@@ -36,7 +36,9 @@ pub fn options(flags: &ProjectFlags, services: &[String]) -> Result<Options> {
         env_files: flags.env_file.clone(),
         profiles: flags.profile.clone(),
         services: services.to_vec(),
-        environment: variables.collect(),
+        environment: variables
+            .chain(flags.proxy_labels.then(|| (PROXY_LABELS.into(), "true".into())))
+            .collect(),
         working_dir: std::env::current_dir().map_err(|error| {
             Error::msg(format!("failed to find the working directory: {error}"))
         })?,
@@ -79,6 +81,10 @@ impl Checked {
         let project = load(ctx, flags, services)?;
         let checked = check(&project).map_err(invalid)?;
         checked.warnings.iter().for_each(|warning| ctx.io.warn(&warning.to_string()));
+        if let Some(name) = services.iter().find(|name| !checked.model.services.contains_key(*name))
+        {
+            return Err(Error::msg(format!("service {name:?} is replaced by the built-in proxy")));
+        }
         Ok(Checked { project, model: checked.model })
     }
 
@@ -92,12 +98,6 @@ impl Checked {
 
     pub fn defines(&self, service: &str) -> bool {
         is_defined(&self.project, service)
-    }
-
-    /// Whether a variable of the environment or of `.env` is true.
-    pub fn is_enabled(&self, variable: &str) -> bool {
-        let value = self.project.environment.get(variable).map(|value| value.to_lowercase());
-        matches!(value.as_deref(), Some("1" | "t" | "true" | "y" | "yes"))
     }
 
     /// The planner's inputs with the contents of the secrets and configs that `services` mount.

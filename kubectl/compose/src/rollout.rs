@@ -344,7 +344,10 @@ impl<'a> Rollout<'a> {
         objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
         match self.request.no_start {
             true => Ok(()),
-            false => ports::report(session, tracker, &planned.workloads).await,
+            false => {
+                ports::report(session, tracker, &planned.workloads).await?;
+                super::urls::report(session, &planned.plan).await
+            }
         }
     }
 
@@ -391,9 +394,10 @@ impl<'a> Rollout<'a> {
         orphans.retain(|workload| {
             !workload.record.services.iter().any(|s| self.checked.defines(&s.name))
         });
-        if self.request.remove_orphans || self.checked.is_enabled("COMPOSE_REMOVE_ORPHANS") {
+        if self.request.remove_orphans || self.checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS")
+        {
             obsolete.append(&mut orphans);
-        } else if !self.checked.is_enabled("COMPOSE_IGNORE_ORPHANS") {
+        } else if !self.checked.project.is_enabled("COMPOSE_IGNORE_ORPHANS") {
             warn_about_orphans(self.session, &orphans);
         }
         self.lifecycle().remove_all(&obsolete).await?;

@@ -93,9 +93,11 @@ impl<'a> Session<'a> {
     /// Lists the metadata of the project's objects of several kinds.
     pub async fn list_metadata(&self, kinds: &[Kind]) -> Result<Vec<Value>> {
         let lists = kinds.iter().map(async |&kind| {
-            Ok::<_, Error>(
-                kind.items(self.http.get_as(&self.list_path(kind), ACCEPT_METADATA).await?),
-            )
+            match self.http.get_as(&self.list_path(kind), ACCEPT_METADATA).await {
+                // Only a project with routes requires that permission.
+                Err(error) if error.is_forbidden() && kind == kinds::INGRESS => Ok(Vec::new()),
+                list => list.map(|list| kind.items(list)),
+            }
         });
         Ok(futures::future::try_join_all(lists).await?.concat())
     }

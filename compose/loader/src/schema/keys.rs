@@ -154,6 +154,13 @@ pub static SERVICE: Type = Object(&[
     Field("volumes", List(&Mount(&MOUNT), Unique(target)), Optional),
     Field("volumes_from", SET, Optional),
     Field("working_dir", String, Optional),
+    Field("x-rkube", SERVICE_EXTENSION, Optional),
+]);
+
+/// An override replaces the domains, so that a file for development does not request those of production.
+const SERVICE_EXTENSION: Type = Object(&[
+    Field("domains", List(&String, Replace), Optional),
+    Field("port", Int(1, 65535), Optional),
 ]);
 
 const BUILD: Type = Short(

@@ -3,6 +3,7 @@
 //! Keys that `keys.tbl` rejects or ignores have no field.
 
 mod build;
+pub(crate) mod route;
 mod scalar;
 mod service;
 
@@ -10,6 +11,7 @@ pub use build::{Build, Develop, WatchAction, WatchRule};
 pub use scalar::{Interval, Number};
 pub use service::*;
 
+use route::Route;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +28,9 @@ pub struct Model {
     /// The services of inactive profiles. Plans allow for them, so that activating a profile replaces no other service.
     #[serde(skip)]
     pub(crate) inactive: BTreeMap<String, Service>,
+    /// What the built-in proxy serves.
+    #[serde(skip)]
+    pub(crate) routes: Vec<Route>,
 }
 
 /// A top-level network.

@@ -88,6 +88,17 @@ pub struct Service {
     pub mem_reservation: Option<Number<i64>>,
     pub gpus: Vec<DeviceRequest>,
     pub ulimits: BTreeMap<String, Ulimit>,
+
+    #[serde(rename = "x-rkube")]
+    pub extension: Extension,
+}
+
+/// `x-rkube`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Extension {
+    pub domains: Vec<String>,
+    pub port: Option<u16>,
 }
 
 /// An entry of `ulimits`.
@@ -125,6 +136,13 @@ impl Service {
                 None => NetworkMode::Unsupported(other),
             },
         }
+    }
+
+    /// Whether the service uses a device, which a second container might not get.
+    pub fn has_devices(&self) -> bool {
+        !(self.devices.is_empty()
+            && self.gpus.is_empty()
+            && self.deploy.resources.reservations.devices.is_empty())
     }
 
     /// Whether the service uses the network, an address or a device of its machine.

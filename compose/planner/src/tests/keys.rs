@@ -9,8 +9,8 @@ const INTRODUCTION: &str = "# Compose keys
 <!-- Generated from compose/planner/src/keys.tbl. To update: UPDATE_REFERENCE=1 cargo test -p rkube-compose-planner --lib -->
 
 This page lists how [`rkubectl compose`](../compose.md) handles each key of a Compose file. A key that is *ignored*
-causes a warning. A key that is *rejected*, or that is not listed, stops the command before anything changes. Keys that
-start with `x-` are extensions, which have no effect.
+causes a warning. A key that is *rejected*, or that is not listed, stops the command before anything changes. Other keys
+that start with `x-` are extensions, which have no effect.
 
 In a heading, `*` stands for a name and `[]` for the items of a list.
 ";
@@ -62,7 +62,7 @@ fn all_rejections_are_reported_together_with_their_lines() {
     let found = rejections(
         "services:
   proxy:
-    image: traefik
+    image: nginx-proxy
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
     networks:

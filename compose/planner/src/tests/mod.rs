@@ -2,6 +2,7 @@
 
 mod keys;
 mod networks;
+mod routes;
 mod services;
 mod updates;
 mod volumes;

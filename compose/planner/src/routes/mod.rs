@@ -1,0 +1,245 @@
+//! Publishes services through the built-in proxy: those with `x-rkube.domains`, and those with the labels of a proxy that
+//! would need Docker's socket.
+//!
+//! Each source yields [`Router`]s, which overlap and have priorities. [`resolve`] reduces them to one [`Route`] for each
+//! host and prefix, because an Ingress has one rule for HTTP and HTTPS, and the longest path wins. Whatever might restrict
+//! access and has no translation is rejected.
+
+mod caddy;
+mod objects;
+mod rule;
+mod traefik;
+mod traefik_options;
+
+use crate::Model;
+use crate::model::route::{Route, Target, Tls};
+use crate::model::{NetworkMode, Service};
+use crate::mounts::is_engine_socket;
+use crate::report::Key;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The variable that enables the translation of labels whose proxy is in another project.
+pub const PROXY_LABELS: &str = "RKUBE_PROXY_LABELS";
+
+const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or write an Ingress";
+const NOT_PUBLIC: &str = "the built-in proxy would expose this on ports 80 and 443 of all addresses; use those, or remove it";
+
+/// A rule for either HTTP or HTTPS.
+#[derive(Clone)]
+struct Router<'a> {
+    key: Key<'a>,
+    host: String,
+    prefix: String,
+    priority: i64,
+    tls: Option<Tls>,
+    /// `None` redirects to HTTPS.
+    target: Option<Target>,
+}
+
+/// A label of a service, or an option of a proxy.
+struct Label<'a> {
+    key: Key<'a>,
+    service: String,
+    name: String,
+    value: String,
+}
+
+/// The service that the built-in proxy replaces.
+struct Proxy<'a> {
+    key: Key<'a>,
+    service: Service,
+}
+
+/// Who can connect to a port of a proxy.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    Public,
+    /// It is published on one address or an unusual port, which may be how access is restricted.
+    Restricted,
+    Unpublished,
+}
+
+impl Proxy<'_> {
+    fn reach(&self, port: u16) -> Reach {
+        let is_usual = |port: &str| ["80", "443"].contains(&port);
+        let entries = self.service.ports.iter().filter(|entry| entry.target == port);
+        let mut bindings = Vec::from_iter(
+            entries.map(|entry| (entry.host_ip.as_deref(), entry.published.as_deref())),
+        );
+        bindings.extend((self.service.network_mode() == NetworkMode::Host).then_some((None, None)));
+        let is_public = bindings.iter().any(|(address, published)| {
+            address.is_none_or(is_any_address)
+                && (is_usual(&port.to_string()) || published.is_some_and(is_usual))
+        });
+        match bindings[..] {
+            [] => Reach::Unpublished,
+            _ if is_public => Reach::Public,
+            _ => Reach::Restricted,
+        }
+    }
+}
+
+fn is_any_address(text: &str) -> bool {
+    text.is_empty()
+        || text.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
+}
+
+type Translate = for<'a> fn(&Model, Option<&Proxy<'a>>, &[Label<'a>]) -> Vec<Router<'a>>;
+
+/// Each proxy's image, the first word of its labels, and their translation.
+const DIALECTS: [(&str, &str, Translate); 2] =
+    [("traefik", "traefik", traefik::translate), ("caddy-docker-proxy", "caddy", caddy::translate)];
+
+/// Sets the model's routes, and removes the proxies and the labels that they replace.
+pub(crate) fn read(model: &mut Model, has_external_proxy: bool, root: &Key) {
+    let services = root.at("services");
+    let mut routers = domains(model, &services);
+    for (image, word, translate) in DIALECTS {
+        let is_own = |label: &str| {
+            label.split(['.', '_']).next().is_some_and(|first| first.eq_ignore_ascii_case(word))
+        };
+        let mut labels = Vec::new();
+        for (name, service) in &model.services {
+            for (label, value) in service.labels.iter().filter(|(label, _)| is_own(label)) {
+                let key = services.at(name).at("labels").at(label);
+                labels.push(Label {
+                    key,
+                    service: name.clone(),
+                    name: label.clone(),
+                    value: value.trim().into(),
+                });
+            }
+            if service.deploy.labels.keys().any(|label| is_own(label)) {
+                services
+                    .at(name)
+                    .at("deploy")
+                    .at("labels")
+                    .warn(format!("the labels of {image} for Swarm publish nothing"));
+            }
+        }
+        let proxy = take_proxy(model, image, &services);
+        if proxy.is_some() || has_external_proxy {
+            routers.extend(translate(model, proxy.as_ref(), &labels));
+            model
+                .services
+                .values_mut()
+                .for_each(|service| service.labels.retain(|label, _| !is_own(label)));
+        } else if let Some(label) = labels.first() {
+            label.key.warn(format!("the labels of {image} publish nothing; to translate them, use `compose --proxy-labels`"));
+        }
+    }
+    model.routes = resolve(&routers);
+}
+
+fn domains<'a>(model: &Model, services: &Key<'a>) -> Vec<Router<'a>> {
+    let mut routers = Vec::new();
+    for (name, Service { extension, .. }) in &model.services {
+        let key = services.at(name).at("x-rkube");
+        if extension.port.is_none() && !extension.domains.is_empty() {
+            key.reject("`port` is missing; give the port on which the container serves HTTP");
+        }
+        for (key, domain) in key.items("domains", &extension.domains) {
+            let target =
+                Some(Target { service: name.clone(), port: extension.port, ..Target::default() });
+            match rule::host(domain) {
+                Some(host) => routers.push(Router { key, host, prefix: String::new(), priority: 0, tls: Some(Tls::Automatic), target }),
+                None => key.reject("expected a name such as shop.example.com, in ASCII and without a scheme, port or wildcard"),
+            }
+        }
+    }
+    routers
+}
+
+/// Removes the first service that runs `image` with Docker's socket. A second one is rejected for that mount.
+fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<Proxy<'a>> {
+    let is_proxy = |service: &Service| {
+        let last = service.image.iter().flat_map(|name| name.rsplit('/').take(1));
+        last.flat_map(|name| name.split([':', '@']).take(1)).eq([image])
+            && service
+                .volumes
+                .iter()
+                .flat_map(|mount| &mount.source)
+                .any(|path| is_engine_socket(path))
+    };
+    let name = model.services.iter().find(|(_, service)| is_proxy(service))?.0.clone();
+    let (key, service) = (services.at(&name), model.services.remove(&name)?);
+    model.services.values_mut().for_each(|other| _ = other.depends_on.remove(&name));
+    key.warn("left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates");
+    let mounts =
+        key.items("volumes", &service.volumes).into_iter().map(|(key, mount)| (key, &mount.target));
+    let files =
+        [key.items("configs", &service.configs), key.items("secrets", &service.secrets)].concat();
+    let files =
+        files.into_iter().map(|(key, file)| (key, file.target.as_ref().unwrap_or(&file.source)));
+    let is_configuration = |path: &str| {
+        [".yml", ".yaml", ".toml", "Caddyfile", "/etc", "/etc/traefik", "/.config"]
+            .iter()
+            .any(|end| path.ends_with(end))
+    };
+    let configured =
+        mounts.chain(files).filter(|(_, path)| is_configuration(path)).map(|(key, _)| key);
+    let custom = [
+        ("build", service.build.is_some()),
+        ("entrypoint", service.entrypoint.is_some()),
+        ("volumes_from", !service.volumes_from.is_empty()),
+    ];
+    for key in
+        configured.chain(custom.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| key.at(name)))
+    {
+        key.reject("the proxy's own configuration is not translated, and may restrict access; use flags and labels, or `x-rkube`");
+    }
+    Some(Proxy { key, service })
+}
+
+fn resolve(routers: &[Router]) -> Vec<Route> {
+    let mut routes = Vec::new();
+    for host in BTreeSet::from_iter(routers.iter().map(|router| &router.host)) {
+        let matching =
+            routers.iter().filter(|router| router.host == *host || router.host.is_empty());
+        for prefix in BTreeSet::from_iter(matching.clone().map(|router| &router.prefix)) {
+            let [plain, secure] = [false, true].map(|has_tls| {
+                winner(
+                    matching
+                        .clone()
+                        .filter(|r| r.tls.is_some() == has_tls && prefix.starts_with(&r.prefix)),
+                )
+            });
+            let Some(chosen) = secure.or(plain) else { continue };
+            let Some(target) = chosen.target.clone() else {
+                if !(host.is_empty() && prefix.is_empty()) {
+                    chosen.key.reject(format!(
+                        "{host}{prefix} is redirected to HTTPS, for which it has no route"
+                    ));
+                }
+                continue;
+            };
+            let redirects = plain.is_none_or(|plain| plain.target != chosen.target);
+            if let Some(plain) = plain.filter(|plain| redirects && plain.target.is_some()) {
+                plain.key.warn(format!(
+                    "{host}{prefix} is redirected to HTTPS, because its route for HTTP differs"
+                ));
+            }
+            routes.push(Route {
+                host: host.clone(),
+                prefix: prefix.clone(),
+                target,
+                tls: chosen.tls,
+                redirects,
+            });
+        }
+    }
+    routes
+}
+
+/// The router with the highest priority.
+fn winner<'r, 'a>(mut all: impl Iterator<Item = &'r Router<'a>> + Clone) -> Option<&'r Router<'a>> {
+    let best = all.clone().max_by_key(|router| router.priority)?;
+    if all.any(|other| other.priority == best.priority && other.target != best.target) {
+        best.key.reject(format!(
+            "{}{} has another route of the same priority; remove one",
+            best.host, best.prefix
+        ));
+    }
+    Some(best)
+}

@@ -1,0 +1,110 @@
+//! Hosts, path prefixes, and the expressions in which Traefik combines them.
+
+/// Bounds the recursion, and the alternatives that an expression expands to.
+const MAX_TERMS: usize = 256;
+
+/// A host and a path prefix. An empty one matches everything.
+pub type Match = (String, String);
+
+/// The normal form of a host name, if an Ingress can have it.
+pub fn host(text: &str) -> Option<String> {
+    let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let is_label = |label: &str| {
+        (1..64).contains(&label.len())
+            && label.trim_matches('-') == label
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    (host.split('.').all(is_label) && host.parse::<std::net::IpAddr>().is_err()).then_some(host)
+}
+
+/// The normal form of a path prefix, if it has no pattern or escape.
+pub fn prefix(text: &str) -> Option<String> {
+    let is_literal = text.chars().all(|c| c.is_ascii_alphanumeric() || "/-_.~@".contains(c));
+    let is_valid =
+        is_literal && text.starts_with('/') && rkube_api::ingress::canonical(text) == text;
+    is_valid.then(|| if text == "/" { String::new() } else { text.into() })
+}
+
+/// The alternatives of a rule that consists of `Host`, `PathPrefix`, `&&`, `||` and parentheses.
+pub fn parse(rule: &str) -> Option<Vec<Match>> {
+    let mut parser = (rule.matches('(').count() <= MAX_TERMS).then_some(Parser(rule))?;
+    parser.alternatives().filter(|_| parser.0.trim().is_empty())
+}
+
+/// Parses a text that is one call, such as ``Label(`a`, `b`)``.
+pub fn call(text: &str) -> Option<(&str, Vec<&str>)> {
+    let mut parser = Parser(text);
+    parser.call().filter(|_| parser.0.trim().is_empty())
+}
+
+/// The remaining text.
+struct Parser<'a>(&'a str);
+
+impl<'a> Parser<'a> {
+    fn skip(&mut self, token: &str) -> bool {
+        self.0.trim_start().strip_prefix(token).map(|rest| self.0 = rest).is_some()
+    }
+
+    fn until(&mut self, end: &str) -> Option<&'a str> {
+        let text;
+        (text, self.0) = self.0.split_once(end)?;
+        Some(text)
+    }
+
+    fn alternatives(&mut self) -> Option<Vec<Match>> {
+        let mut all = self.conjunction()?;
+        while self.skip("||") {
+            all.extend(self.conjunction()?);
+        }
+        Some(all)
+    }
+
+    fn conjunction(&mut self) -> Option<Vec<Match>> {
+        let mut all = self.term()?;
+        while self.skip("&&") {
+            let others = self.term().filter(|others| others.len() * all.len() <= MAX_TERMS)?;
+            all = all
+                .iter()
+                .flat_map(|one| others.iter().filter_map(|other| both(one, other)))
+                .collect();
+        }
+        Some(all)
+    }
+
+    fn term(&mut self) -> Option<Vec<Match>> {
+        if self.skip("(") {
+            return self.alternatives().filter(|_| self.skip(")"));
+        }
+        let (function, arguments) = self.call()?;
+        let matcher = |argument: &str| match function.to_ascii_lowercase().as_str() {
+            "host" => Some((host(argument)?, String::new())),
+            "pathprefix" => Some((String::new(), prefix(argument)?)),
+            "hostregexp" if matches_everything(argument) => Some(Match::default()),
+            _ => None,
+        };
+        arguments.into_iter().map(matcher).collect()
+    }
+
+    fn call(&mut self) -> Option<(&'a str, Vec<&'a str>)> {
+        let (function, mut arguments) = (self.until("(")?.trim(), Vec::new());
+        while arguments.is_empty() || self.skip(",") {
+            let quote = ["`", "\""].into_iter().find(|quote| self.skip(quote))?;
+            arguments.push(self.until(quote)?);
+        }
+        self.skip(")").then_some((function, arguments))
+    }
+}
+
+/// Recognizes the usual expressions of Traefik 2 and 3 for a redirect of all hosts.
+fn matches_everything(expression: &str) -> bool {
+    let named =
+        expression.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')?.split_once(':'));
+    [".+", ".*"].contains(&named.map_or(expression, |(_, inner)| inner).trim_matches(['^', '$']))
+}
+
+/// The requests that both match, if there are any.
+fn both(a: &Match, b: &Match) -> Option<Match> {
+    let (host, prefix) = ((&a.0).max(&b.0), (&a.1).max(&b.1));
+    let fits = |one: &Match| (one.0.is_empty() || one.0 == *host) && prefix.starts_with(&one.1);
+    (fits(a) && fits(b)).then(|| (host.clone(), prefix.clone()))
+}

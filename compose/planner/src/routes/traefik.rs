@@ -1,0 +1,263 @@
+//! Translates the labels of Traefik 2 and 3.
+
+use super::traefik_options::{EntryPoint, Options, is_true};
+use super::{Label, NOT_PUBLIC, Proxy, Reach, Router, UNTRANSLATED, rule};
+use crate::Model;
+use crate::model::route::{Target, Tls};
+use crate::report::Key;
+use std::collections::BTreeMap;
+
+/// Ends a chain of middlewares that contains itself.
+const MAX_MIDDLEWARES: usize = 64;
+
+/// The labels of a router, a service or a middleware, by the rest of their names in lower case.
+type Fields<'l, 'a> = BTreeMap<String, &'l Label<'a>>;
+type Definitions<'l, 'a> = BTreeMap<String, Fields<'l, 'a>>;
+
+struct Labels<'l, 'a> {
+    model: &'l Model,
+    options: Options,
+    routers: Definitions<'l, 'a>,
+    services: Definitions<'l, 'a>,
+    middlewares: Definitions<'l, 'a>,
+}
+
+fn items(list: &str) -> impl DoubleEndedIterator<Item = String> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Into::into)
+}
+
+fn find<'d, 'l, 'a>(
+    all: &'d Definitions<'l, 'a>,
+    name: &str,
+    user: &Key,
+) -> Option<&'d Fields<'l, 'a>> {
+    let found = all.get(&name.trim_end_matches("@docker").to_ascii_lowercase());
+    if found.is_none() {
+        user.reject(format!("no label of this project defines {name:?}; copy its definition here"));
+    }
+    found
+}
+
+pub fn translate<'a>(
+    model: &Model,
+    proxy: Option<&Proxy<'a>>,
+    labels: &[Label<'a>],
+) -> Vec<Router<'a>> {
+    let (routers, services, middlewares) = Default::default();
+    let mut all = Labels {
+        model,
+        options: proxy.map_or_else(Options::assumed, Options::of),
+        routers,
+        services,
+        middlewares,
+    };
+    for own in labels.chunk_by(|a, b| a.service == b.service) {
+        let service = model.services.get(&own[0].service).or(proxy.map(|proxy| &proxy.service));
+        let has_label = |(name, value): &(String, String)| {
+            service.is_some_and(|s| s.labels.get(name) == Some(value))
+        };
+        let enable = own.iter().find(|label| label.name.eq_ignore_ascii_case("traefik.enable"));
+        match enable.map(|label| is_true(&label.value)) {
+            Some(false) => {}
+            None if !all.options.exposes_by_default => {
+                own[0].key.warn("ignored: the service lacks traefik.enable=true")
+            }
+            _ if !all.options.constraint.iter().all(has_label) => {
+                own[0].key.warn("ignored: the proxy's constraint excludes the service")
+            }
+            _ => own.iter().for_each(|label| all.add(label)),
+        }
+    }
+    all.routers.values().filter_map(|fields| all.router(fields)).flatten().collect()
+}
+
+impl<'l, 'a> Labels<'l, 'a> {
+    fn add(&mut self, label: &'l Label<'a>) {
+        let path = label.name.to_ascii_lowercase();
+        let (all, name, field) = match Vec::from_iter(path.splitn(5, '.'))[1..] {
+            ["http", "routers", name, field] => (&mut self.routers, name, field),
+            ["http", "services", name, field] => (&mut self.services, name, field),
+            ["http", "middlewares", name, field] => (&mut self.middlewares, name, field),
+            ["enable" | "constraint-label"] | ["docker", "network"] => return,
+            _ if self.options.constraint.as_ref().is_some_and(|(name, _)| *name == label.name) => {
+                return;
+            }
+            _ => return label.key.reject(UNTRANSLATED),
+        };
+        let (fields, may_repeat) =
+            (all.entry(name.into()).or_default(), path.starts_with("traefik.http.middlewares."));
+        let is_shared = !may_repeat && fields.values().any(|other| other.service != label.service);
+        if fields.insert(field.into(), label).is_some_and(|other| other.value != label.value)
+            || is_shared
+        {
+            label.key.reject(format!("{name:?} is defined twice; rename one"));
+        }
+    }
+
+    /// A router for each entry point and each alternative of the rule.
+    fn router(&self, fields: &Fields<'l, 'a>) -> Option<Vec<Router<'a>>> {
+        let rule = fields.get("rule").or(fields.values().next())?;
+        let service = fields.get("service").map(|label| label.value.as_str());
+        if service.is_some_and(|name| name.ends_with("@internal") && name != "noop@internal") {
+            rule.key.warn("ignored: Traefik's own pages do not exist; use `rkubectl console`");
+            return None;
+        }
+        let (mut priority, mut tls, mut middlewares) = (rule.value.len() as i64, None, "");
+        for (field, Label { key, value, .. }) in fields {
+            match (field.as_str(), value.parse()) {
+                ("rule" | "service" | "entrypoints", _) | ("priority", Ok(0)) => {}
+                ("priority", Ok(number)) => priority = number,
+                ("middlewares", _) => middlewares = value,
+                ("tls", _) => tls = (value.is_empty() || is_true(value)).then_some(Tls::Provided),
+                ("tls.certresolver", _) => {
+                    tls = Some(if value.is_empty() { Tls::Provided } else { Tls::Automatic })
+                }
+                _ if field.starts_with("tls.domains") => {
+                    key.warn("ignored: each host gets its own certificate");
+                    tls.get_or_insert(Tls::Provided);
+                }
+                _ => key.reject(UNTRANSLATED),
+            }
+        }
+        let Some(matches) = rule::parse(&rule.value) else {
+            rule.key.reject("expected a rule of `Host` and `PathPrefix` with plain names and paths, `&&` and `||`");
+            return None;
+        };
+        let (backend, mut routers) = (self.backend(rule, service), Vec::new());
+        let entries = self.entry_points(fields.get("entrypoints").copied(), &rule.key);
+        for entry in &entries {
+            let tls = tls.or(entry.tls);
+            let is_unused = tls.is_none() && (entry.redirects || entry.is_for_https);
+            for (host, prefix) in matches.iter().filter(|_| !is_unused).cloned() {
+                let mut router = Router {
+                    key: rule.key.clone(),
+                    host,
+                    prefix,
+                    priority,
+                    tls,
+                    target: Some(backend.clone()),
+                };
+                self.apply(&format!("{},{middlewares}", entry.middlewares), &mut router);
+                if router
+                    .target
+                    .as_ref()
+                    .is_some_and(|target| !self.model.services.contains_key(&target.service))
+                {
+                    rule.key.reject(
+                        "the route leads to the proxy itself, which is left out; remove it",
+                    );
+                }
+                routers.push(router);
+            }
+        }
+        if routers.is_empty() && entries.iter().all(|entry| !entry.redirects) {
+            rule.key.warn("ignored: no published port of the proxy leads to this route");
+        }
+        Some(routers)
+    }
+
+    /// The public entry points among those that a label names, or among all.
+    fn entry_points(&self, label: Option<&Label>, router: &Key) -> Vec<&EntryPoint> {
+        let all = &self.options.entry_points;
+        let mut found = match label {
+            None => Vec::from_iter(all.values().map(Some)),
+            Some(label) => {
+                items(&label.value).map(|name| all.get(&name.to_ascii_lowercase())).collect()
+            }
+        };
+        let is_private =
+            found.iter().any(|entry| entry.is_none_or(|entry| entry.reach == Reach::Restricted));
+        found.retain(|entry| entry.is_some_and(|entry| entry.reach == Reach::Public));
+        if found.is_empty() && is_private {
+            label
+                .map_or(router, |label| &label.key)
+                .reject(format!("the entry point is unknown or private, and {NOT_PUBLIC}"));
+        }
+        found.into_iter().flatten().collect()
+    }
+
+    /// The named service, or else the only one of the rule's container.
+    fn backend(&self, rule: &Label, name: Option<&str>) -> Target {
+        let own = self
+            .services
+            .values()
+            .filter(|fields| fields.values().any(|label| label.service == rule.service));
+        let candidates = match name {
+            Some("noop@internal") => return Target::default(),
+            Some(name) => Vec::from_iter(find(&self.services, name, &rule.key)),
+            None => own.collect(),
+        };
+        if candidates.len() > 1 {
+            rule.key.reject(
+                "the container has several services; name one in the router's label `service`",
+            );
+        }
+        let mut target = Target { service: rule.service.clone(), ..Target::default() };
+        for (field, Label { key, service, value, .. }) in candidates.into_iter().flatten() {
+            target.service.clone_from(service);
+            match (
+                field.strip_prefix("loadbalancer.").unwrap_or_default(),
+                value.as_str(),
+                value.parse(),
+            ) {
+                ("server.port", _, Ok(port @ 1..)) => target.port = Some(port),
+                ("server.port", ..) => key.reject("expected a port between 1 and 65535"),
+                ("server.scheme", "http" | "https", _) => target.is_https = value == "https",
+                ("passhostheader", ..) if is_true(value) => {}
+                (field, ..) if field.starts_with("healthcheck.") => {
+                    key.warn("ignored: the service's `healthcheck` applies")
+                }
+                _ => key.reject(UNTRANSLATED),
+            }
+        }
+        target
+    }
+
+    /// Applies a list of middlewares.
+    fn apply(&self, names: &str, router: &mut Router) {
+        let mut pending = Vec::from_iter(items(names).rev());
+        for _ in 0..MAX_MIDDLEWARES {
+            let Some(name) = pending.pop() else { return };
+            for (field, Label { key, value, .. }) in
+                find(&self.middlewares, &name, &router.key).into_iter().flatten()
+            {
+                match field.as_str() {
+                    "chain.middlewares" => pending.extend(items(value).rev()),
+                    _ if field.starts_with("compress") => {
+                        key.warn("ignored: the built-in proxy does not compress")
+                    }
+                    _ if set(router, field, value) => {}
+                    _ => key.reject(UNTRANSLATED),
+                }
+            }
+        }
+        router.key.reject("the router has too many middlewares, or a chain contains itself");
+    }
+}
+
+/// Applies a field of a middleware. Returns false if it has no translation, which includes a second guard of one kind.
+fn set(router: &mut Router, field: &str, value: &str) -> bool {
+    let Some(target) = &mut router.target else { return true };
+    let list = Vec::from_iter(items(value));
+    let guard =
+        |known: &mut Option<Vec<String>>| *known.get_or_insert_with(|| list.clone()) == list;
+    match (field, value) {
+        ("basicauth.users", _) => return guard(&mut target.users),
+        ("ipallowlist.sourcerange" | "ipwhitelist.sourcerange", _) => {
+            return guard(&mut target.ranges);
+        }
+        ("basicauth.realm", _) => target.realm = Some(value.into()),
+        ("redirectscheme.scheme", "https") => drop(router.target.take_if(|_| router.tls.is_none())),
+        ("redirectscheme.permanent", _) | ("redirectscheme.port", "443") => {}
+        ("stripprefix.prefixes", _) if target.stripped.is_empty() => {
+            let own = &router.prefix;
+            let first =
+                list.iter().find(|prefix| own.starts_with(*prefix) || prefix.starts_with(own));
+            target.stripped = first.cloned().unwrap_or_default();
+            // A longer prefix would apply to only some of the route's requests.
+            return own.starts_with(&target.stripped);
+        }
+        _ => return false,
+    }
+    true
+}
