@@ -16,9 +16,9 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 # Dependencies of a rootless cluster.
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
-# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, and a fake clock.
+# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, and an ACME CA.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
-	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime
+	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk
 
@@ -169,8 +169,8 @@ test-full:
 
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
-# Groups of e2e tests that mostly wait for node timeouts. Each runs on a separate cluster.
-SEPARATE := failover lost_nodes failures
+# Groups of e2e tests that mostly wait for timeouts. Each runs on a separate cluster.
+SEPARATE := acme failover lost_nodes failures
 TIMED := MAKEFLAGS= tests/timed.sh
 LIBRARIES := --workspace --exclude rkube --tests
 

@@ -72,6 +72,11 @@ impl Machines {
         machines
     }
 
+    /// The working directory of all scripts.
+    pub fn dir(&self) -> &std::path::Path {
+        self.dir.path()
+    }
+
     pub fn address(name: char) -> String {
         format!("10.8.0.{}", u32::from(name))
     }

@@ -3,6 +3,7 @@
 //! This binary creates new network, PID, mount and IPC namespaces for the tests, so that they do not affect the host,
 //! can run concurrently with other runs, and leave nothing behind.
 
+mod acme;
 mod addresses;
 mod balancers;
 mod browser;
@@ -13,6 +14,7 @@ mod clients;
 mod compose;
 mod compose_commands;
 mod compose_containers;
+mod compose_domains;
 mod compose_project;
 mod compose_updates;
 mod console;
@@ -78,6 +80,7 @@ const TOOLS: &[&str] = &[
     "console",
     "compose_commands",
     "compose_containers",
+    "compose_domains",
     "compose_updates",
     "shared_images",
 ];
@@ -165,6 +168,8 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("compose_commands", compose_commands::TESTS),
         ("compose_containers", compose_containers::TESTS),
         ("compose_updates", compose_updates::TESTS),
+        ("compose_domains", compose_domains::TESTS),
+        ("acme", acme::TESTS),
         ("failover", failover::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
