@@ -3,6 +3,7 @@
 
 use super::NodeNetwork;
 use crate::annotate::Annotation;
+use futures::FutureExt;
 use ipnet::IpNet;
 use kube::Client;
 use rkube_api::reachability::UNREACHABLE_NODES;
@@ -13,8 +14,10 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::panic::resume_unwind;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(700);
 /// The interval after a missed reply. Eight probes in a row must be lost before a node is avoided.
@@ -91,8 +94,11 @@ pub async fn follow(
     let annotation = Annotation::new(client, &network.name, UNREACHABLE_NODES);
     let report = report(annotation, &names, &network.reported);
     let Some(unreachable) = unreachable else { return report.await };
+    // In the caller's task, each round would poll all other futures of the node.
+    let probing =
+        tokio::spawn(probe(network.neighbors.subscribe(), unreachable.clone(), names.clone()));
     tokio::select! {
-        never = probe(network.neighbors.subscribe(), unreachable, &names) => never,
+        Ok(panic) = AbortOnDropHandle::new(probing).map(|Err(error)| error.try_into_panic()) => resume_unwind(panic),
         never = report => never,
     }
 }
@@ -119,8 +125,8 @@ async fn report(
 
 async fn probe(
     mut neighbors: watch::Receiver<Neighbors>,
-    unreachable: &watch::Sender<Unreachable>,
-    names: &watch::Sender<String>,
+    unreachable: watch::Sender<Unreachable>,
+    names: watch::Sender<String>,
 ) -> Infallible {
     let mut probed = BTreeMap::<[IpAddr; 2], (Echo, Silence)>::new();
     let (mut known, mut has_warned) = (neighbors.borrow_and_update().clone(), false);
