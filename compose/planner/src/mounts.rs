@@ -1,6 +1,6 @@
 //! Resolves a service's volumes, bind mounts and tmpfs mounts to the sources that Kubernetes has.
 
-use crate::model::{Mount, MountKind, Volume};
+use crate::model::{Mount, MountKind, Volume, is_engine_socket};
 use crate::object::{bytes, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
@@ -9,14 +9,6 @@ use crate::{Binds, names};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The sockets of container engines, which no node has.
-const ENGINE_SOCKETS: [&str; 4] =
-    ["docker.sock", "docker.raw.sock", "podman.sock", "docker_engine"];
-
-pub(crate) fn is_engine_socket(path: &str) -> bool {
-    ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket))
-}
 
 /// The mode of every `emptyDir` in memory.
 const TMPFS_MODE: u32 = 0o1777;

@@ -1,3 +1,5 @@
+//! The decisions of the reconciler. `tests/e2e/acme.rs` tests the jobs against a CA.
+
 use super::reachability::Reachability;
 use super::record::{Advice, Failure, PendingOrder};
 use super::*;

@@ -15,6 +15,14 @@ use route::Route;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The sockets of container engines, which no node has.
+const ENGINE_SOCKETS: [&str; 4] =
+    ["docker.sock", "docker.raw.sock", "podman.sock", "docker_engine"];
+
+pub(crate) fn is_engine_socket(path: &str) -> bool {
+    ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket))
+}
+
 /// A project.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

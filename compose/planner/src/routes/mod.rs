@@ -13,8 +13,7 @@ mod traefik_options;
 
 use crate::Model;
 use crate::model::route::{Route, Target, Tls};
-use crate::model::{NetworkMode, Service};
-use crate::mounts::is_engine_socket;
+use crate::model::{NetworkMode, Service, is_engine_socket};
 use crate::report::Key;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
