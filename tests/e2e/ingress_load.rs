@@ -21,6 +21,8 @@ pub const TESTS: &[Test] = &[
 const CLIENTS: usize = 8;
 /// An upper bound that no request may reach.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
+/// Longer than the least delay of a stop signal, and well below the greatest.
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 
 /// Sends requests until `is_over`, a hundred per connection. Returns the errors.
 fn send_requests(node: &str, is_over: &AtomicBool, succeeded: &AtomicUsize) -> Vec<String> {
@@ -141,21 +143,32 @@ fn late_requests(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     serve_gracefully(cluster, ns);
     let pods = cluster.get(&["-n", ns, "pods", "-l", "graceful"], "{.items[*].metadata.name}");
-    let scripts = [
-        "end=$(($(date +%s) + 5)); while [ $(date +%s) -lt $end ]; do $get >/dev/null; sleep 0.02; done; $get",
-        "killall -STOP httpd; $get & sleep 5; killall -CONT httpd; wait $!",
-    ];
-    for (pod, script) in pods.split(' ').zip(scripts) {
-        let exec =
-            |script: &str| cluster.rkubectl(&["-n", ns, "exec", pod, "--", "sh", "-ec", script]);
-        let script = format!("get='wget -qO- 127.0.0.1:8080'; touch /tmp/begun; {script}");
-        std::thread::scope(|scope| {
-            let client = scope.spawn(|| exec(&script).ok());
-            exec("until [ -e /tmp/begun ]; do sleep 0.05; done").ok();
-            cluster.rkubectl(&["-n", ns, "delete", "pod", pod]).ok();
-            assert_eq!(client.join().expect("the client").trim(), "Hello");
-        });
-    }
+    let rkubectl = |line: String| {
+        cluster.rkubectl(&Vec::from_iter(["-n", ns].into_iter().chain(line.split(' ')))).ok()
+    };
+    let [(late, late_address), (stalled, stalled_address)] = [0, 1].map(|index| {
+        let pod = pods.split(' ').nth(index).expect("a pod");
+        rkubectl(format!("label pod {pod} only={pod}"));
+        rkubectl(format!("expose pod {pod} --type=NodePort --port=8080"));
+        rkubectl(format!(
+            r#"patch service {pod} -p {{"spec":{{"publishNotReadyAddresses":true}}}}"#
+        ));
+        let port = cluster.get(&["-n", ns, "service", pod], "{.spec.ports[0].nodePort}");
+        (pod, format!("{}:{port}", nodes(cluster)[0]))
+    });
+    let traffic = Traffic::start(&late_address, REQUEST_TIMEOUT);
+    Traffic::start(&stalled_address, REQUEST_TIMEOUT).finish();
+    rkubectl(format!("exec {stalled} -- killall -STOP httpd"));
+    let mut waiting = TcpStream::connect(stalled_address).unwrap();
+    waiting.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
+    waiting.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+
+    rkubectl(format!("delete pod {late} {stalled} --wait=false"));
+    std::thread::sleep(FAULT_DURATION);
+    // The container may stop before the command has returned.
+    cluster.rkubectl(&["-n", ns, "exec", stalled, "--", "killall", "-CONT", "httpd"]);
+    traffic.assert_no_failure();
+    assert!(read(&mut waiting).unwrap().contains("Hello"));
 }
 
 /// Unlike an Ingress, a Service retries nothing.
