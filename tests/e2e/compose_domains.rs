@@ -41,8 +41,14 @@ fn localhost(cluster: &Cluster) {
         ));
         assert_has(&verified.fails(), &["subtree violation"]);
     }
+    sh("rkubectl -n local-site create ingress own --class=other --default-backend=web:80
+        rkubectl -n local-site label ingress own compose.rkube.dev/project=local-site")
+    .ok();
     project.progress("down");
-    assert_eq!(project.names("ingress,service,networkpolicy"), "");
+    assert_eq!(
+        project.names("ingress,service,networkpolicy").trim(),
+        "ingress.networking.k8s.io/own"
+    );
 }
 
 const LABELED: &str = r#"

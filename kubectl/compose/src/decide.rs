@@ -144,8 +144,8 @@ pub fn reference(object: &Value) -> (String, String) {
     (text(&object["kind"]).to_lowercase(), name(object).to_owned())
 }
 
-/// The project's objects around the workloads that neither the plan nor anything in the snapshot
-/// needs. `current` names the workloads whose objects are all in the plan. Claims hold data, and are never returned.
+/// The supporting objects that neither the plan nor anything in the snapshot needs. `current` names the workloads whose
+/// objects are all in the plan. Claims hold data, and are never returned.
 pub fn unused<'a>(
     existing: impl IntoIterator<Item = &'a Value>,
     planned: &[Value],

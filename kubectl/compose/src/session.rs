@@ -99,7 +99,12 @@ impl<'a> Session<'a> {
                 list => list.map(|list| kind.items(list)),
             }
         });
-        Ok(futures::future::try_join_all(lists).await?.concat())
+        let mut all = futures::future::try_join_all(lists).await?.concat();
+        // A user may have given an Ingress of their own the project's label.
+        all.retain(|one| {
+            one["kind"] != kinds::INGRESS.name || annotation(one, labels::URL).is_some()
+        });
+        Ok(all)
     }
 
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>> {
