@@ -69,12 +69,15 @@ pub fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
     all.find_map(|(key, value)| has_name(key).then_some(value.as_str()))
 }
 
+/// Whether a Boolean option of ingress-nginx or Traefik is true, in Go's notation.
+pub fn is_true(value: &str) -> bool {
+    ["true", "t", "1"].iter().any(|word| word.eq_ignore_ascii_case(value))
+}
+
 /// Whether the Ingress is a canary: it receives a share of another Ingress's requests, under that Ingress's access
 /// control.
 pub fn is_canary(ingress: &Ingress) -> bool {
-    let is_true =
-        |value: &str| ["true", "t", "1"].iter().any(|t| t.eq_ignore_ascii_case(value.trim()));
-    annotation(ingress, "canary").is_some_and(is_true)
+    annotation(ingress, "canary").map(str::trim).is_some_and(is_true)
 }
 
 /// The paths that a rule matches, in canonical form.

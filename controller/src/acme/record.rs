@@ -1,6 +1,6 @@
 //! The stored state of a certificate's orders, and the times that follow from it. Pure.
 //!
-//! A record is a Secret in `kube-system`. It holds the key of a pending order, and no tenant can reset its backoff.
+//! A record is a Secret in `kube-system`. It holds the key of a pending order, and no tenant can reset its limits.
 
 use super::digest;
 use super::requests::Request;

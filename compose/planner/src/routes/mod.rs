@@ -36,7 +36,7 @@ struct Router<'a> {
     target: Option<Target>,
 }
 
-/// A label of a service, or an option of a proxy.
+/// A label of a service.
 struct Label<'a> {
     key: Key<'a>,
     service: String,

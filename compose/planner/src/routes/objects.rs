@@ -15,16 +15,20 @@ impl Planner<'_> {
     /// The routes to a service, each with its port.
     pub fn routes_of(&self, member: &Member) -> Vec<(&Route, u16)> {
         let own = self.model.routes.iter().filter(|route| route.target.service == member.name);
-        let default = || {
-            lowest_port(member).unwrap_or_else(|| {
-match self.inputs.images.contains_key(member.name) {
-true => member.key.reject("the port of its route is unknown; declare it with `expose`"),
-false => member.key.warn("without its image, the port of its route is taken to be 80; declare it with `expose`"),
-}
-80
-})
-        };
-        own.map(|route| (route, route.target.port.unwrap_or_else(default))).collect()
+        let port = |route: &Route| route.target.port.unwrap_or_else(|| self.default_port(member));
+        own.map(|route| (route, port(route))).collect()
+    }
+
+    fn default_port(&self, member: &Member) -> u16 {
+        if let Some(port) = lowest_port(member) {
+            return port;
+        }
+        if self.inputs.images.contains_key(member.name) {
+            member.key.reject("the port of its route is unknown; declare it with `expose`");
+        } else {
+            member.key.warn("without its image, the port of its route is taken to be 80; declare it with `expose`");
+        }
+        80
     }
 
     /// The objects with which the proxy reaches the services of a pod.

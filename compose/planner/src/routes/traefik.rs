@@ -1,10 +1,11 @@
 //! Translates the labels of Traefik 2 and 3.
 
-use super::traefik_options::{EntryPoint, Options, is_true};
+use super::traefik_options::{EntryPoint, Options};
 use super::{Label, NOT_PUBLIC, Proxy, Reach, Router, UNTRANSLATED, rule};
 use crate::Model;
 use crate::model::route::{Target, Tls};
 use crate::report::Key;
+use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
 
 /// Ends a chain of middlewares that contains itself.

@@ -3,6 +3,7 @@
 use super::{Proxy, Reach, UNTRANSLATED, is_any_address, rule};
 use crate::model::route::Tls;
 use crate::report::Key;
+use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
 
 #[derive(Clone)]
@@ -34,11 +35,6 @@ impl EntryPoint {
             middlewares: String::new(),
         }
     }
-}
-
-/// Go's notation for true.
-pub fn is_true(value: &str) -> bool {
-    ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str())
 }
 
 impl Options {
