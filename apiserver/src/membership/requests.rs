@@ -284,7 +284,13 @@ pub async fn remove(
     force: bool,
 ) -> Result<Member, ApiError> {
     let members = api.storage.members();
-    let active = active(api, &members).await;
+    let mut active = active_within(api, &members, PEER_TIMEOUT).await;
+    // A removal usually follows a drain, so the other machines may be busy starting pods.
+    if removable(&members, target, &active, force)
+        .is_err_and(|error| error.reason != Reason::NotFound)
+    {
+        active = active_within(api, &members, PEER_TIMEOUT * 4).await;
+    }
     let member = removable(&members, target, &active, force)?;
     let (name, id) = (&member.info.name, HexId(member.id));
     let is_own = member.id == api.storage.identity().member_id;
@@ -325,14 +331,14 @@ async fn drain(api: &Core, member: &Member) {
 }
 
 /// The reachable members: this one, those that respond to a status request, and those that the leader sees as active.
-async fn active(api: &Core, members: &[Member]) -> BTreeSet<u64> {
+async fn active_within(api: &Core, members: &[Member], timeout: Duration) -> BTreeSet<u64> {
     let own = api.storage.identity().member_id;
     let progress = api.storage.store().progress();
     let mut active: BTreeSet<u64> = progress.iter().filter(|p| p.active).map(|p| p.id).collect();
     active.insert(own);
     let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
     if let Some(peers) = api.peers.get() {
-        let results = peers.statuses(others, PEER_TIMEOUT).await;
+        let results = peers.statuses(others, timeout).await;
         active.extend(results.into_iter().flatten().map(|status| status.id));
     }
     active
