@@ -16,14 +16,16 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 # Dependencies of a rootless cluster.
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
-# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, and an ACME CA.
+# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
+# and restic with a database to back up.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
-	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl
+	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3
 # The baselines that the benchmarks compare against, a browser and a load generator.
-BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk
+BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
+	restic:restic
 
 .PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
+	soak-nodes soak-shop soak-volumes vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows
 
@@ -170,7 +172,7 @@ test-full:
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 # Groups of e2e tests that mostly wait for timeouts. Each runs on a separate cluster.
-SEPARATE := acme failover lost_nodes failures
+SEPARATE := volume_backups acme failover lost_nodes failures
 TIMED := MAKEFLAGS= tests/timed.sh
 LIBRARIES := --workspace --exclude rkube --tests
 
@@ -350,9 +352,21 @@ conformance: NEEDED += jq:jq
 conformance: packages $(if $(RKUBE),,build)
 	tests/upstream/e2e.sh $(or $(RKUBE),target/release/rkube) target/conformance
 
-## Test backups to a bucket of `rclone serve s3`. Requires rclone 1.65 or later (Debian 12's is older)
-test-s3:
-	cargo test --test scenario -- --ignored backup
+# `rclone serve s3` and a current restic, which Debian lacks.
+S3_TOOLS := target/s3/bin/rclone
+e2e suite-volume_backups test-vms: $(S3_TOOLS)
+$(S3_TOOLS):
+	micromamba create -qy -p $(CURDIR)/target/s3 -c conda-forge 'rclone>=1.65' 'restic>=0.18' \
+		|| { echo 'install micromamba, or put rclone 1.65 or later into $(@D)' >&2; exit 1; }
+
+## Test backups of the cluster's objects to a bucket of `rclone serve s3`
+test-s3: $(S3_TOOLS)
+	PATH=$(CURDIR)/$(<D):$$PATH cargo test --test scenario -- --ignored backup
+
+## Check ROUNDS backups of each busy database, and interrupt every step of a backup, a restore and a move
+soak-volumes: NEEDED += $(TEST_NEEDED)
+soak-volumes: packages images
+	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),20) $(MAKE) suite-volume_backups
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

@@ -72,6 +72,13 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         let keep = backups.run(Arc::clone(&server), local_client(&server, "rkube-backup"));
         tasks.spawn(components.clone().run_until_cancelled_owned(keep));
     }
+    let member = host::name(&args.node.kubelet.node_name);
+    let publish = backup::volumes::publish(
+        local_client(&server, "rkube-backup"),
+        args.backup.clone(),
+        member,
+    );
+    tasks.spawn(components.clone().run_until_cancelled_owned(publish));
     let serving = CancellationToken::new();
     let serve = tokio::spawn({
         let (server, serving) = (server.clone(), serving.clone());
@@ -184,7 +191,12 @@ fn start_components(
     let mut registry = Registry::default();
     let metrics = Metrics::register(&mut registry);
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
+    let backup_times = rkube_volumes::BackupTimes::register(&mut registry);
     server.diagnostics().add_metrics(registry);
+    let volumes =
+        rkube_volumes::Cluster::new(local_client(server, "rkube-volumes"), server.kubelets());
+    let operations = rkube_volumes::serve(volumes.clone(), server.volume_sessions());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(operations));
     let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
     let components = Components {
         server: Arc::clone(server),
@@ -201,6 +213,8 @@ fn start_components(
         tasks: server.diagnostics().tasks().clone(),
         metrics,
         scheduler_metrics,
+        volumes,
+        backup_times,
     };
     if !args.disable_plans {
         let Components { controllers, scheduler, .. } = components.clone();
@@ -222,6 +236,8 @@ struct Components {
     tasks: Tasks,
     metrics: Metrics,
     scheduler_metrics: rkube_scheduler::Metrics,
+    volumes: rkube_volumes::Cluster,
+    backup_times: rkube_volumes::BackupTimes,
 }
 
 impl Components {
@@ -240,7 +256,16 @@ impl Components {
             local_client(&self.server, "system:kube-controller-manager"),
         );
         let _end = caches.end_on_drop();
-        tokio::join!(self.run_controllers(&term, &caches), self.run_scheduler(&term, &caches));
+        let volumes = || {
+            rkube_volumes::lead(self.volumes.clone(), &caches, &self.metrics, &self.backup_times)
+        };
+        let volumes =
+            term.lost.run_until_cancelled(self.tasks.supervise("volume-backups", volumes));
+        tokio::join!(
+            self.run_controllers(&term, &caches),
+            self.run_scheduler(&term, &caches),
+            volumes
+        );
     }
 
     async fn run_controllers(&self, term: &HeldTerm, caches: &Caches) {

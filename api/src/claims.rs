@@ -53,6 +53,14 @@ pub const LOCAL_PROVISIONER: &str = "local.rkube.io";
 pub const LOCAL_NODE: &str = "local.rkube.io/node";
 /// On a node: the bytes that the built-in provisioner can still allocate to claims.
 pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
+/// On a local volume: the Lease of the backup or other operation that has exclusive use of it.
+pub const OPERATION: &str = "rkube.dev/operation";
+/// On a local volume: its data is about to be replaced or moved, so no pod may start with it, and its location may change.
+pub const SWITCHING: &str = "rkube.dev/switching";
+/// On a claim: `paused`, `live` or `none`.
+pub const BACKUP_MODE: &str = "rkube.dev/backup";
+/// On a claim: a shell command that runs before each backup, in a container that mounts the claim.
+pub const BACKUP_COMMAND: &str = "rkube.dev/backup-command";
 
 /// A parameter of a class of the built-in provisioner: `"true"` gives plain directories without a size limit.
 pub const LOCAL_UNLIMITED: &str = "unlimited";
@@ -131,6 +139,19 @@ pub fn refers_to(reference: &ObjectReference, claim: &PersistentVolumeClaim) -> 
         && is_same(&reference.namespace, &claim.metadata.namespace)
         && (reference.uid.as_deref().unwrap_or("").is_empty()
             || is_same(&reference.uid, &claim.metadata.uid))
+}
+
+/// Whether the built-in provisioner created a volume.
+pub fn is_built_in(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, PROVISIONED_BY) == LOCAL_PROVISIONER
+}
+
+/// The `nodeAffinity` of a local volume on a node.
+pub fn affinity_to(node: &ObjectMeta) -> serde_json::Value {
+    const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+    let host = node.labels.as_ref().and_then(|labels| labels.get(HOSTNAME_LABEL));
+    serde_json::json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [
+        {"key": HOSTNAME_LABEL, "operator": "In", "values": [host.or(node.name.as_ref())]}]}]}})
 }
 
 /// Whether a volume can be used on a node.

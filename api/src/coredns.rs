@@ -153,7 +153,7 @@ fn normalize(name: &str) -> String {
 }
 
 fn is_within(name: &str, zone: &str) -> bool {
-    zone.is_empty() || name.strip_suffix(zone).is_some_and(|r| r.is_empty() || r.ends_with('.'))
+    zone.is_empty() || crate::acme::is_within(name, zone)
 }
 
 fn reverse_name(ip: IpAddr) -> String {

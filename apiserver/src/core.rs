@@ -99,6 +99,17 @@ pub struct Core {
     pub peers: OnceLock<Arc<dyn PeerStatuses>>,
     /// Set if plans are enabled.
     pub plans: OnceLock<Box<dyn PlanRoutes>>,
+    /// Set if this process executes operations on volumes.
+    pub volume_sessions: OnceLock<tokio::sync::mpsc::Sender<VolumeSession>>,
+}
+
+/// An authorized request for an operation on volumes.
+pub struct VolumeSession {
+    pub request: rkube_report::volumes::Request,
+    pub user: String,
+    /// Whether the user may read the backups of deleted claims.
+    pub is_administrator: bool,
+    pub connection: hyper::upgrade::OnUpgrade,
 }
 
 /// Handles the requests of plans. It is a trait because each plan contains a [`Core`] of its own.

@@ -44,12 +44,14 @@ mod usage;
 pub use config::ApiServerConfig;
 pub use config::access::{AuditConfig, Limits, Rotation, TokenWebhookConfig, UsersConfig};
 pub use context::LEADER_TERM;
+pub use core::VolumeSession;
 pub use identity::Identity;
 pub use ids::HexId;
 pub use monitoring::diagnostics::Diagnostics;
 pub use outbound::front_proxy::{
     CA_SECRET_NAME as FRONT_PROXY_CA, NAMESPACE as FRONT_PROXY_NAMESPACE,
 };
+pub use outbound::kubelets::Kubelets;
 pub use outbound::peers::{PeerStatus, PeerStatuses};
 pub use server::ApiServer;
 pub use server::local::LocalService;

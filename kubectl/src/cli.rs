@@ -139,6 +139,9 @@ pub enum Verb {
     /// Restore an earlier version of an object, or a deleted object
     #[command(after_help = examples::UNDO)]
     Undo(cmd::undo::UndoArgs),
+    /// List, back up, restore, import, export and move the data of volumes
+    #[command(subcommand, after_help = examples::VOLUME)]
+    Volume(cmd::volume::VolumeCommand),
     /// Build an image from a Dockerfile on a node
     #[command(after_help = examples::BUILD)]
     Build(cmd::build::BuildArgs),

@@ -3,6 +3,7 @@
 //! The runtime puts containers below the pod's cgroup but sets no limits on it and never removes it. This module does
 //! both: through cgroupfs, or through systemd if the cgroup is a slice.
 
+mod freezer;
 pub mod names;
 mod pressure;
 mod root;
@@ -10,6 +11,7 @@ mod statistics;
 mod systemd;
 mod usage;
 
+pub use freezer::Freezer;
 pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, MemoryPeak, Usage};
 
@@ -178,6 +180,8 @@ impl Cgroups {
     /// # Errors
     /// Processes are still in it after all attempts.
     pub fn remove(&self, cgroup: &str) -> io::Result<()> {
+        // On v1, a frozen process cannot be killed.
+        self.thaw_all(cgroup);
         if let Some(slice) = names::slice(cgroup)
             && self.roots().any(|root| below(root, cgroup).exists())
         {

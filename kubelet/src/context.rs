@@ -17,6 +17,7 @@ use crate::metrics::ProbeResults;
 use crate::node::machine::boot_id;
 use crate::objects::Objects;
 use crate::owners::Owners;
+use crate::pause::Pauses;
 use crate::pod::env::Placement;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
@@ -117,6 +118,8 @@ pub struct Context {
     pub volumes: Arc<Volumes>,
     /// Held while the agent writes files into a volume or a container.
     pub writing: KeyedLocks,
+    /// The pods that are frozen for a copy of their volumes.
+    pub pauses: Pauses,
     /// CSI drivers and their volumes.
     pub csi: Arc<Csi>,
     /// Device plugins and their devices.
@@ -178,6 +181,7 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             writing: KeyedLocks::default(),
+            pauses: Pauses::default(),
             builds: Builds::new(&config),
             csi: Arc::new(csi),
             devices: Arc::new(Devices::new(&config, &boot_id())),

@@ -38,6 +38,7 @@ mod objects;
 pub mod oci_runtime;
 pub mod overlay;
 mod owners;
+mod pause;
 mod plugins;
 pub mod pod;
 mod pods;
@@ -50,6 +51,8 @@ mod sharing;
 pub mod shutdown;
 mod starts;
 mod tails;
+mod transfers;
+mod tree;
 mod usage;
 mod user_namespaces;
 pub mod var_log;
@@ -151,6 +154,8 @@ async fn run_node(
         place,
         tasks.clone(),
     ));
+    // The previous agent may have died in a backup, together with the process that thaws the pods.
+    context.cgroups.thaw_all(&context.config.cgroup_root);
     let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
     let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);

@@ -43,6 +43,8 @@ pub struct Machines {
     programs: PathBuf,
     members: usize,
     flags: &'static str,
+    /// Runs before every script, including the one that starts rkube.
+    profile: String,
     /// For each machine that has power, its `unshare` and the PID of its first process.
     powered: BTreeMap<char, (Child, String)>,
 }
@@ -52,9 +54,19 @@ impl Machines {
 
     /// Starts the cluster, in which the first `members` machines are members. All get `flags`.
     pub fn start(programs: PathBuf, members: usize, flags: &'static str) -> Self {
+        Self::with_profile(programs, members, flags, String::new())
+    }
+
+    pub fn with_profile(
+        programs: PathBuf,
+        members: usize,
+        flags: &'static str,
+        profile: String,
+    ) -> Self {
         let dir =
             tempfile::Builder::new().prefix("rkube-machines-").tempdir().expect("a directory");
-        let mut machines = Machines { dir, programs, members, flags, powered: BTreeMap::new() };
+        let mut machines =
+            Machines { dir, programs, members, flags, profile, powered: BTreeMap::new() };
         let script = format!(
             "ip link add {BRIDGE} address 02:00:00:08:00:01 up type bridge; ip address add 10.8.0.1/24 dev {BRIDGE}
             cd {}; skopeo copy -q oci:{}/web_1 docker-archive:web.tar:registry.rkube.local/web:1
@@ -85,9 +97,10 @@ impl Machines {
     pub fn shell(&self, name: char, script: &str) -> CommandOutput {
         let script = format!(
             "cd {}; export PATH={}:$PATH no_proxy='*' RKUBE_DATA_DIR=$PWD/{name} RKUBE_CGROUP_ROOT=/${{PWD##*/}}-{name} \
-             KUBECONFIG=$PWD/{name}/admin.kubeconfig\n{script}",
+             KUBECONFIG=$PWD/{name}/admin.kubeconfig\n{}\n{script}",
             self.dir.path().display(),
-            self.programs.display()
+            self.programs.display(),
+            self.profile
         );
         let target = ["--target", &self.powered[&name].1];
         run("nsenter", &[&target[..], &NAMESPACES, &["sh", "-ec", &script]].concat())
@@ -100,6 +113,12 @@ impl Machines {
     }
 
     pub fn power_on(&mut self, name: char) {
+        self.boot(name);
+        self.start_rkube(name);
+    }
+
+    /// Starts a machine without rkube.
+    pub fn boot(&mut self, name: char) {
         let boot = "for dir in /run /var/lib/kubelet /var/lib/cni /var/log; do mount --mkdir -t tmpfs own $dir; done
             ip link set lo up; while :; do sleep 1000; done";
         let child = Command::new("unshare")
@@ -133,7 +152,6 @@ impl Machines {
         run("sh", &["-c", &cable]).ok();
         self.shell(name, &format!("ip address add {address}/24 dev eth0; ip link set eth0 up"))
             .ok();
-        self.start_rkube(name);
     }
 
     pub fn start_rkube(&self, name: char) {

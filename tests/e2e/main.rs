@@ -56,6 +56,7 @@ mod shop;
 mod subnets;
 mod usage;
 mod user_namespaces;
+mod volume_backups;
 mod why;
 mod workloads;
 
@@ -171,6 +172,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("compose_domains", compose_domains::TESTS),
         ("acme", acme::TESTS),
         ("failover", failover::TESTS),
+        ("volume_backups", volume_backups::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

@@ -94,7 +94,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "rkube-admin",
-        &["rkube-api", "rkube-apiserver", "rkube-client", "rkube-peer", "rkube-process"],
+        &[
+            "rkube-api",
+            "rkube-apiserver",
+            "rkube-client",
+            "rkube-peer",
+            "rkube-process",
+            "rkube-report",
+        ],
+    ),
+    (
+        "rkube-volumes",
+        &[
+            "rkube-admin",
+            "rkube-api",
+            "rkube-apiserver",
+            "rkube-report",
+            "rkube-runtime",
+            "rkube-streaming",
+        ],
     ),
     ("rkube-doctor", &["rkube-kubelet", "rkube-net", "rkube-process"]),
     (

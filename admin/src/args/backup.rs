@@ -39,6 +39,10 @@ pub struct BackupSchedule {
     #[arg(long, env = "RKUBE_BACKUP_KEEP", value_name = "N", default_value = "14")]
     #[arg(help_heading = "Backups")]
     pub backup_keep: NonZeroUsize,
+    /// Also back up the data of built-in volumes; every node needs restic and access to the location
+    #[arg(long, env = "RKUBE_BACKUP_VOLUMES", requires = "backup_to")]
+    #[arg(help_heading = "Backups")]
+    pub backup_volumes: bool,
 }
 
 /// `rkube backup`
@@ -74,5 +78,13 @@ pub enum BackupCommand {
         encryption_key_file: Option<PathBuf>,
         /// Path or URL of the backup, as printed by `rkube backup list`
         backup: String,
+    },
+    /// Print the password of a claim's restic repository
+    VolumePassword {
+        /// File whose first line is the passphrase of the backups
+        #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
+        passphrase_file: PathBuf,
+        /// Location of the repository, or its last part, which is the claim's UID
+        repository: String,
     },
 }

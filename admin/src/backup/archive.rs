@@ -51,20 +51,22 @@ impl Passphrase {
         Ok(Passphrase { text, salt: rand::random(), derived: Mutex::default() })
     }
 
+    pub fn derive(&self, salt: &[u8]) -> [u8; 32] {
+        let mut key = [0; 32];
+        pbkdf2::derive(
+            pbkdf2::PBKDF2_HMAC_SHA256,
+            KDF_ITERATIONS,
+            salt,
+            self.text.as_bytes(),
+            &mut key,
+        );
+        key
+    }
+
     fn key(&self, salt: Salt) -> Result<LessSafeKey> {
         let mut derived = self.derived.lock();
         derived.take_if(|(of, _)| *of != salt);
-        let (_, key) = derived.get_or_insert_with(|| {
-            let mut key = [0; 32];
-            pbkdf2::derive(
-                pbkdf2::PBKDF2_HMAC_SHA256,
-                KDF_ITERATIONS,
-                &salt,
-                self.text.as_bytes(),
-                &mut key,
-            );
-            (salt, key)
-        });
+        let (_, key) = derived.get_or_insert_with(|| (salt, self.derive(&salt)));
         UnboundKey::new(&CHACHA20_POLY1305, key)
             .map(LessSafeKey::new)
             .map_err(|_| anyhow!("failed to derive the encryption key"))

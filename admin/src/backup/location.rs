@@ -16,11 +16,15 @@ pub enum Location {
 
 impl Location {
     pub fn parse(text: &str) -> Result<Self> {
+        Location::with_credentials(text, |name| std::env::var(name).ok())
+    }
+
+    pub fn with_credentials(text: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
         ensure!(!text.is_empty(), "the backup location is empty");
         if !text.contains("://") {
             return Ok(Location::Dir(PathBuf::from(text).components().collect()));
         }
-        let bucket = Bucket::new(text, |name| std::env::var(name).ok());
+        let bucket = Bucket::new(text, variable);
         Ok(Location::Bucket(Box::new(bucket.with_context(|| text.to_owned())?)))
     }
 
@@ -58,7 +62,7 @@ impl Location {
         done.with_context(|| format!("failed to remove {self}/{name}"))
     }
 
-    /// Returns the sorted file names.
+    /// Returns the sorted names of files and directories.
     pub async fn list(&self) -> Result<Vec<String>> {
         let names = match self {
             Location::Dir(dir) => {

@@ -5,6 +5,7 @@ mod create;
 mod location;
 mod s3;
 mod schedule;
+pub mod volumes;
 
 pub use schedule::Scheduled;
 
@@ -45,6 +46,11 @@ pub async fn run(command: BackupCommand) -> Result<()> {
             names.retain(|name| create::parse_name(name).is_some());
             ensure!(!names.is_empty(), "there are no backups in {place}");
             names.iter().for_each(|name| println!("{place}/{name}"));
+        }
+        BackupCommand::VolumePassword { passphrase_file, repository } => {
+            let uid = repository.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+            ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
+            println!("{}", volumes::Key::of(&Passphrase::read(&passphrase_file)?).password(uid));
         }
         BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
             let passphrase = Passphrase::read(&passphrase_file)?;

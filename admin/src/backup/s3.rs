@@ -61,7 +61,7 @@ impl Bucket {
         self.call(method, &format!("/{}/{}{}", self.name, self.prefix, escape(name)), body).await
     }
 
-    /// Lists the object names under the prefix.
+    /// Lists the objects and directories under the prefix.
     pub async fn list(&self) -> Result<Vec<String>> {
         let (mut names, mut continuation) = (Vec::new(), String::new());
         loop {
@@ -73,6 +73,11 @@ impl Bucket {
             let page = String::from_utf8(self.call(Method::GET, &target, Vec::new()).await?)?;
             names.extend(
                 elements(&page, "Key")
+                    .chain(
+                        elements(&page, "Prefix")
+                            .map(|dir| dir.trim_end_matches('/'))
+                            .filter(|dir| !dir.is_empty()),
+                    )
                     .filter_map(|key| key.strip_prefix(&self.prefix))
                     .map(String::from),
             );

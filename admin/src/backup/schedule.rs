@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The retry delay after a failure, and the longest sleep between checks of the wall clock, which may jump.
-const MINUTE: Duration = Duration::from_secs(60);
+pub const MINUTE: Duration = Duration::from_secs(60);
 
 /// The backup schedule and location.
 pub struct Scheduled {

@@ -221,6 +221,9 @@ pub struct DeletedVolume {
     pub capacity: Option<String>,
     /// Whether the data is deleted, because the reclaim policy of the volume is `Delete`.
     pub data_deleted: bool,
+    /// When the claim was last backed up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<jiff::Timestamp>,
     /// Whether the deletion waits, because a pod still uses the claim or a claim is still bound to the volume.
     pub deferred: bool,
 }

@@ -9,7 +9,7 @@ use super::field::{ErrorList, Path};
 use super::print::or_unset;
 use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names, pod};
-use crate::claims::{NO_SOURCES, OLD_CLASS};
+use crate::claims::{LOCAL_PROVISIONER, NO_SOURCES, OLD_CLASS, PROVISIONED_BY, SWITCHING};
 use crate::object;
 use crate::object::is_terminating;
 use crate::quantity::Quantity;
@@ -73,14 +73,18 @@ fn volume() -> Kind {
                         fields(spec(volume)).filter(|(k, _)| !NO_SOURCES.contains(&k.as_str()));
                     all.map(|(k, v)| (k.clone(), v.clone())).collect()
                 };
-                if !equivalent(&source(new), &source(old)) {
+                let marks = &old["metadata"]["annotations"];
+                let may_move = marks[PROVISIONED_BY] == LOCAL_PROVISIONER
+                    && marks[SWITCHING].is_string()
+                    && get(spec(new), "local").is_some();
+                if !may_move && !equivalent(&source(new), &source(old)) {
                     let detail = "spec.persistentvolumesource is immutable after creation";
                     errors.forbidden(&SPEC.field("persistentvolumesource"), detail);
                 }
                 let mode = |volume| get(spec(volume), "volumeMode");
                 errors.immutable(&SPEC.field("volumeMode"), mode(new), mode(old));
                 let nodes = |volume| get(spec(volume), "nodeAffinity");
-                if nodes(old).is_some() {
+                if !may_move && nodes(old).is_some() {
                     errors.immutable(&Path::root("nodeAffinity"), nodes(new), nodes(old));
                 }
             },

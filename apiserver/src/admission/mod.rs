@@ -29,6 +29,7 @@ mod resize;
 mod service_families;
 pub mod services;
 mod shared_images;
+mod volume_backup;
 pub mod webhook;
 
 pub use attributes::{Attributes, Operation};
@@ -147,6 +148,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(foreign_settings::ForeignSettings),
         Box::new(admin_access::DeviceAdminAccess),
         Box::new(shared_images::SharedImages),
+        Box::new(volume_backup::VolumeBackup),
         Box::new(redacted_secrets::RedactedSecrets),
         Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),

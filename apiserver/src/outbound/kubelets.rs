@@ -101,16 +101,26 @@ impl Kubelets {
         node: &str,
         (namespace, pod, port): (&str, &str, u16),
     ) -> Result<TokioIo<Upgraded>> {
+        self.upgrade(node, &format!("/dial/{namespace}/{pod}/{port}"), "rkube-raw").await
+    }
+
+    /// Upgrades a request for a path of a node's kubelet to another protocol.
+    pub async fn upgrade(
+        &self,
+        node: &str,
+        path: &str,
+        protocol: &str,
+    ) -> Result<TokioIo<Upgraded>> {
         let kubelet = self.find(node).map_err(|e| anyhow!(e.message))?;
         let mut sender = self
             .connect(&kubelet)
             .await
             .map_err(|why| anyhow!(unreachable(&kubelet, why).message))?;
         let request = Request::builder()
-            .uri(format!("/dial/{namespace}/{pod}/{port}"))
+            .uri(path)
             .header(header::HOST, kubelet.address.to_string())
             .header(header::CONNECTION, "Upgrade")
-            .header(header::UPGRADE, "rkube-raw")
+            .header(header::UPGRADE, protocol)
             .body(Full::default())?;
         let response = sender.send_request(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {

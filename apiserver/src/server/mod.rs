@@ -17,6 +17,7 @@ mod issuer_discovery;
 pub mod local;
 pub(crate) mod routes;
 mod sandboxed;
+mod volumes;
 
 use crate::admission::{self, Chain, PluginContext};
 use crate::audit::Audit;
@@ -198,6 +199,7 @@ impl ApiServer {
             caught_up: CaughtUp::default(),
             peers: OnceLock::new(),
             plans: OnceLock::new(),
+            volume_sessions: OnceLock::new(),
             keys,
             config,
         }
@@ -252,6 +254,18 @@ impl ApiServer {
     /// Returns an in-process service whose requests are authenticated as `identity`.
     pub fn local(&self, identity: Identity) -> LocalService {
         LocalService::new(Arc::clone(&self.core), identity)
+    }
+
+    /// The client for kubelets.
+    pub fn kubelets(&self) -> Kubelets {
+        self.core.kubelets.clone()
+    }
+
+    /// Enables operations on volumes. Only the first caller receives the requests.
+    pub fn volume_sessions(&self) -> tokio::sync::mpsc::Receiver<crate::core::VolumeSession> {
+        let (sender, receiver) = tokio::sync::mpsc::channel(1);
+        self.core.volume_sessions.get_or_init(|| sender);
+        receiver
     }
 
     /// Whether the server is ready to serve requests.

@@ -60,6 +60,10 @@ pub async fn route(
         let response = tokio::time::timeout(timeout, Box::pin(work)).await;
         return response.unwrap_or_else(|_| Err(timed_out())).unwrap_or_else(|e| plain_error(&e));
     }
+    if info.path == rkube_report::volumes::PATH && request.method() == Method::POST {
+        let response = Box::pin(super::volumes::accept(api, identity, &query, request)).await;
+        return response.unwrap_or_else(|error| plain_error(&error));
+    }
     let selector = query.get("fieldSelector").unwrap_or("");
     let attributes = Attributes::of(&info, selector);
     let audit: AuditContext = request.extensions().get().cloned().unwrap_or_default();

@@ -5,6 +5,7 @@ use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::{Binds, External, Upload, labels, names};
+use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE};
 use rkube_api::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,7 +143,13 @@ impl Planner<'_> {
             Purpose::Named(name) => {
                 if let Some(volume) = self.model.volumes.get(name) {
                     let key = self.root.at("volumes").at(name).at("labels");
-                    metadata = metadata.with_user_labels(&volume.labels, &key);
+                    let mut own = volume.labels.clone();
+                    for setting in [BACKUP_MODE, BACKUP_COMMAND] {
+                        if let Some(value) = own.remove(setting) {
+                            metadata = metadata.annotation(setting, &value);
+                        }
+                    }
+                    metadata = metadata.with_user_labels(&own, &key);
                 }
                 labels::NAMED
             }

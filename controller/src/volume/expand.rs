@@ -1,12 +1,12 @@
 //! The volume expand controller: records an event on claims whose expansion is left to an external resizer.
 
-use super::{claim_of, provision::is_provisioned_here};
+use super::claim_of;
 use crate::context::Context;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::{
-    claims::{refers_to, requested, volume_name},
+    claims::{is_built_in, refers_to, requested, volume_name},
     quantity::Quantity,
 };
 use rkube_runtime::{
@@ -37,7 +37,7 @@ impl Reconcile for Reconciler {
         let is_bound =
             claim_of(&view.volume).is_some_and(|(claim, _)| refers_to(claim, &view.claim));
         let is_small = granted(&view.claim) < requested(&view.claim);
-        let waits = is_bound && is_small && !is_provisioned_here(&view.volume);
+        let waits = is_bound && is_small && !is_built_in(&view.volume);
         Plan::of(waits.then_some(Wait).into_iter().collect())
     }
 }

@@ -16,8 +16,9 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation,
-    capacity, class_of_claim, is_block, is_unlimited, requested, volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, affinity_to,
+    annotation, capacity, class_of_claim, is_block, is_built_in, is_unlimited, requested,
+    volume_name,
 };
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
@@ -29,7 +30,6 @@ pub(super) use rkube_api::claims::LOCAL_NODE as NODE;
 pub(super) const CLAIM_FINALIZER: &str = "local.rkube.io/folder";
 /// The finalizer that keeps a volume until its directory is removed; the name is upstream's.
 pub(super) const VOLUME_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// A claim with its class, volume and node.
 #[derive(Clone, Debug)]
@@ -207,8 +207,6 @@ pub(super) fn volume_of(
     path: &str,
 ) -> Result<PersistentVolume, serde_json::Error> {
     let node_name = name(&node.metadata);
-    let host = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME_LABEL));
-    let host = host.map_or(node_name, String::as_str);
     let spec = claim.spec.as_ref();
     serde_json::from_value(json!({
         "metadata": {
@@ -221,8 +219,7 @@ pub(super) fn volume_of(
             "capacity": {"storage": requested(claim).map(|size| size.to_string())},
             "claimRef": super::volumes::reference_to(claim),
             "local": {"path": path},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
-                {"key": HOSTNAME_LABEL, "operator": "In", "values": [host]}]}]}},
+            "nodeAffinity": affinity_to(&node.metadata),
             "persistentVolumeReclaimPolicy": class.reclaim_policy,
             "storageClassName": class_of_claim(claim),
             "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
@@ -232,7 +229,7 @@ pub(super) fn volume_of(
 
 /// Expands the volume of a claim that requests more than its capacity.
 fn grow(view: &View, now: Timestamp) -> Vec<Action> {
-    let Some(volume) = view.volume.as_ref().filter(|v| is_provisioned_here(v)) else {
+    let Some(volume) = view.volume.as_ref().filter(|v| is_built_in(v)) else {
         return Vec::new();
     };
     let Some(node) = find(&volume.metadata, NODE) else { return Vec::new() };
@@ -273,11 +270,6 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
             "Resize volume succeeded".into(),
         ),
     ]
-}
-
-/// Whether this provisioner created the volume.
-pub(super) fn is_provisioned_here(volume: &PersistentVolume) -> bool {
-    annotation(&volume.metadata, PROVISIONED_BY) == LOCAL_PROVISIONER
 }
 
 /// Whether the claim has the `Resizing` condition.

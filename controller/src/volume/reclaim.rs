@@ -4,12 +4,13 @@
 //! volume is never bound again.
 
 use super::{
-    provision::{NODE, VOLUME_FINALIZER, is_provisioned_here},
+    provision::{NODE, VOLUME_FINALIZER},
     volumes::reclaim_policy,
 };
 use crate::common::{annotation, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use rkube_api::claims::{OPERATION, is_built_in};
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,8 +50,7 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
         let volume = &view.volume;
-        let (true, Some(node)) = (is_provisioned_here(volume), annotation(&volume.metadata, NODE))
-        else {
+        let (true, Some(node)) = (is_built_in(volume), annotation(&volume.metadata, NODE)) else {
             return Plan::none();
         };
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -64,6 +64,8 @@ impl Reconcile for Reconciler {
                 view.claim.iter().map(|claim| node_gone_warning(volume, claim, node)).collect()
             }
             "Bound" => Vec::new(),
+            // A running backup would otherwise save half-deleted data as the newest state.
+            _ if annotation(&volume.metadata, OPERATION).is_some() => Vec::new(),
             _ if is_terminating && !is_held => Vec::new(),
             _ if is_terminating && !is_deleted => {
                 vec![Action::RecordRetained(kept(volume, node)), remove_finalizer()]
@@ -108,7 +110,8 @@ fn node_gone_warning(
     let (claim, namespace) = (name(&claim.metadata), claim.metadata.namespace.as_deref());
     let message = format!(
         "node {node} was removed from the cluster, so volume {} and its data are unavailable. If the node \
-         will not return, start over with an empty volume: kubectl delete pvc {claim} -n {}, then delete \
+         will not return, run `rkubectl volume restore --lost`, or without a backup \
+         start over with an empty volume: kubectl delete pvc {claim} -n {}, then delete \
          the pods that use it",
         name(&volume.metadata),
         namespace.unwrap_or("default"),
@@ -153,6 +156,13 @@ mod tests {
         assert!(message.contains("delete --raw /api/v1/nodes/n1/proxy/volumes/v"), "{message}");
         assert_eq!(*then, remove_finalizer());
         assert_eq!(actions("Bound", "Delete", true, true), []);
+        let mut busy = view("Released", "Delete", false, true);
+        Arc::make_mut(&mut busy.volume)
+            .metadata
+            .annotations
+            .get_or_insert_default()
+            .insert(OPERATION.into(), "backup".into());
+        assert_eq!(Reconciler.reconcile(&busy, at(0)).actions, []);
         let lost = actions("Bound", "Delete", false, false);
         let [Action::WarnNodeGone(_, message)] = &lost[..] else { panic!("{lost:?}") };
         assert!(message.contains("kubectl delete pvc c -n n"), "{message}");

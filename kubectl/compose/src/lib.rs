@@ -6,6 +6,7 @@
 
 mod args;
 mod attach;
+mod backups;
 mod binds;
 mod conditions;
 mod config;

@@ -345,13 +345,19 @@ impl<'a> Rollout<'a> {
         match self.request.no_start {
             true => Ok(()),
             false => {
+                super::backups::report_uncovered(
+                    session,
+                    planned.workloads.iter().map(|w| w.value()),
+                )
+                .await;
                 ports::report(session, tracker, &planned.workloads).await?;
                 super::urls::report(session, &planned.plan).await
             }
         }
     }
 
-    /// Records which uploads hold current data, and adds the claims of release 85ef82b7 to their volume group.
+    /// Records which uploads hold current data, updates backup settings, and adds the claims of release 85ef82b7 to
+    /// their volume group.
     async fn mark_claims(&self) -> Result<()> {
         for claim in &self.switched {
             let mark = annotation(claim, SUPERSEDED).is_none().then_some("true");
@@ -359,6 +365,8 @@ impl<'a> Rollout<'a> {
                 .patch(claim, json!({"metadata": {"annotations": {SUPERSEDED: mark}}}))
                 .await?;
         }
+        super::backups::update_settings(self.session, &self.planned.supporting, &self.existing)
+            .await?;
         for planned in &self.planned.supporting {
             let group = label(planned, VOLUME_GROUP);
             let mut existing = self.existing.iter();

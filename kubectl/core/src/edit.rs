@@ -18,7 +18,8 @@ const SERVER_METADATA: [&str; 7] = [
     "managedFields",
 ];
 /// The starts of annotations in which controllers keep their state.
-const CONTROLLER_ANNOTATIONS: [&str; 8] = [
+const CONTROLLER_ANNOTATIONS: [&str; 9] = [
+    rkube_report::volumes::STATUS,
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
     "pv.kubernetes.io/bind-completed",

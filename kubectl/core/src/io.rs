@@ -204,11 +204,21 @@ impl Io {
         Ok(matches!(self.read_line()?.trim(), "y" | "Y" | "yes"))
     }
 
+    /// Reads this many bytes from stdin, or fewer at its end.
+    pub fn read_chunk(&self, limit: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        (&mut *lock(&self.stdin)).take(limit as u64).read_to_end(&mut bytes).map(|_| bytes)
+    }
+
+    /// Like [`Self::print_raw`], for data that must not be truncated unnoticed.
+    pub fn write_raw(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut out = lock(&self.out);
+        out.write_all(bytes).and_then(|()| out.flush())
+    }
+
     /// Reads all of stdin.
     pub fn read_stdin(&self) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
-        lock(&self.stdin).read_to_end(&mut bytes)?;
-        Ok(bytes)
+        self.read_chunk(usize::MAX)
     }
 }
 

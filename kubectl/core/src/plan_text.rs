@@ -192,7 +192,9 @@ impl Text<'_> {
             (false, Some(_)) => "its data is kept",
             (false, None) => "it has no volume",
         };
-        format!("{name}{capacity} is deleted{when}; {data}")
+        let backup = volume.last_backup.filter(|_| volume.data_deleted);
+        let backup = backup.map(|time| format!(", and its last backup is from {time:.0}"));
+        format!("{name}{capacity} is deleted{when}; {data}{}", backup.unwrap_or_default())
     }
 
     fn not_restarted(&self, entry: &NotRestarted) -> String {

@@ -230,6 +230,16 @@ pub const UNDO: &str = "Examples:
   # Restore a revision that `rkubectl history` shows, without confirmation
   rkubectl undo deploy/web --to 412 --yes";
 
+pub const VOLUME: &str = "Examples:
+  # Show the use and the last backup of all volumes
+  rkubectl volume list -A
+
+  # Restore the newest backup of the claim data into a new claim
+  rkubectl volume restore data --into data-copy
+
+  # Move a volume and its pods to another node
+  rkubectl volume move data --to b";
+
 pub const BUILD: &str = "Examples:
   # Build the Dockerfile of the current directory, for pods that name the image shop:1
   rkubectl build -t shop:1 .

@@ -4,7 +4,7 @@ use clap::Command;
 use std::fmt::Write;
 
 const GROUPS: [(&str, &str); 8] = [
-    ("Commands that kubectl lacks", "compose build builder why plan history undo console"),
+    ("Commands that kubectl lacks", "compose build builder why plan history undo volume console"),
     ("View objects", "get describe events top wait explain"),
     ("Change objects", "apply diff create edit patch replace delete label annotate set kustomize"),
     ("Run applications", "run expose scale autoscale rollout"),

@@ -1,5 +1,6 @@
 //! The commands `cordon`, `uncordon` and `drain`.
 
+use super::volume;
 use jiff::Timestamp;
 use rkube_api::object::{controller, is_finished, list, text};
 use rkube_kubectl_core::change::{ChangeFlags, DryRun};
@@ -38,6 +39,9 @@ pub struct DrainArgs {
     /// Also remove pods with emptyDir volumes, whose data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
+    /// First move the built-in volumes of the pods to other nodes; --timeout starts afterwards
+    #[arg(long)]
+    move_volumes: bool,
     /// Termination grace period of each pod in seconds; -1 uses the pod's own
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     grace_period: i64,
@@ -182,7 +186,15 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
 pub async fn drain(ctx: &Context, args: &DrainArgs) -> Result<()> {
     let change = ChangeFlags { dry_run: args.dry_run, ..Default::default() };
     for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {
-        let pods = begin(ctx, args, &node).await?;
+        let mut pods = begin(ctx, args, &node).await?;
+        if args.move_volumes {
+            volume::drain::move_away(ctx, &node.name, &pods, args.dry_run != DryRun::None).await?;
+            // A StatefulSet's pod now has the same name on another node.
+            let left = pods_on(ctx, args, &node.name).await?;
+            pods.retain(|pod| left.iter().any(|left| left.path() == pod.path()));
+        } else {
+            volume::drain::warn(ctx, &node.name, &pods).await;
+        }
         evict_all(ctx, args, &pods).await?;
         change.report(ctx, &node, &node.object, "drained")?;
     }
@@ -193,6 +205,9 @@ pub async fn drain(ctx: &Context, args: &DrainArgs) -> Result<()> {
 pub async fn simulate(simulation: &Simulation<'_>, args: &DrainArgs) -> Result<()> {
     if args.dry_run != DryRun::None {
         return Err(Error::msg("--dry-run cannot be used with plan"));
+    }
+    if args.move_volumes {
+        return Err(Error::msg("--move-volumes cannot be used with plan"));
     }
     let ctx = &simulation.copy;
     for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {

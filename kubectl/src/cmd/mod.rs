@@ -47,6 +47,7 @@ pub mod set_references;
 pub mod taint;
 pub mod top;
 pub mod undo;
+pub mod volume;
 pub mod wait;
 pub mod why;
 
@@ -98,6 +99,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Why(args) => why::run(ctx, &args).await,
         Verb::History(args) => history::run(ctx, &args).await,
         Verb::Undo(args) => undo::run(ctx, &args).await,
+        Verb::Volume(command) => volume::run(ctx, command).await,
         Verb::Build(args) => build::build(ctx, &args).await,
         Verb::Builder(args) => build::builder(ctx, &args).await,
         Verb::Version(args) => api::version(ctx, &args).await,

@@ -38,6 +38,8 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("StatusUpdateFailed", &[]),
     ("VolumeFull", &[]),
     ("VolumeLost", &[]),
+    ("BackupFailed", &[]),
+    ("BackupOverdue", &[]),
     ("VolumeNodeDeleted", &[]),
     ("VolumeSharedByReplicas", &["spec.replicas", "volumes"]),
     ("VolumeSharedInRollout", &["spec.strategy"]),

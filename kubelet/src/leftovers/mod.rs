@@ -117,6 +117,9 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
     }
     loop {
         let is_scanned = scan(&context, &known, &machine, &mut suspects).await;
+        let volumes = context.volumes.clone();
+        // Failures are logged, and the next round tries again.
+        let _ = tokio::task::spawn_blocking(move || volumes.expire(jiff::Timestamp::now())).await;
         let delay =
             if is_scanned && suspects.0.is_empty() { IDLE_SCAN_INTERVAL } else { RESCAN_INTERVAL };
         tokio::select! {

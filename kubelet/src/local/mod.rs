@@ -18,6 +18,7 @@ mod directory;
 mod image;
 mod quota;
 mod record;
+mod replace;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tools;
@@ -37,6 +38,7 @@ use quota::Quota;
 use record::{BackendKind, Record};
 use rkube_process::file::sync_directory;
 use serde::Serialize;
+use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -45,6 +47,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 
 pub use device::detach_below;
+pub use replace::{Replacement, Scratch};
 
 /// Holds volumes that are being created, or whose creation was interrupted.
 const CREATING_DIR: &str = ".new";
@@ -120,6 +123,8 @@ pub struct Volumes {
     /// Held during every change.
     changing: Mutex<()>,
     changed: watch::Sender<()>,
+    /// Replacements and scratch directories that are in use.
+    temporary: Mutex<HashSet<PathBuf>>,
 }
 
 impl Volumes {
@@ -133,6 +138,7 @@ impl Volumes {
             device: Device,
             changing: Mutex::default(),
             changed: watch::Sender::new(()),
+            temporary: Mutex::default(),
         }
     }
 
@@ -212,7 +218,8 @@ impl Volumes {
         let home = self.dir.join(name);
         let record = Record::read(&home)?.with_context(|| {
             format!(
-                "volume {name} is not on this node: directory {} does not exist",
+                "volume {name} is not on this node: directory {} does not exist; `rkubectl volume restore --lost` \
+                 restores its last backup",
                 home.display()
             )
         })?;
@@ -312,7 +319,8 @@ impl Volumes {
 
     fn capacity(&self) -> Capacity {
         let (size, free) = storage(&self.config.data_dir).unwrap_or_default();
-        let homes = names(&self.dir).filter(|name| !name.starts_with('.'));
+        let homes =
+            names(&self.dir).filter(|name| !name.starts_with('.') && !replace::is_previous(name));
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
             let record = Record::read(&home).ok()?.filter(|record| !record.is_unlimited())?;

@@ -43,8 +43,8 @@ impl Backend for Quota {
     }
 
     fn forget(&self, home: &Path) -> Result<()> {
-        // If quotas have been disabled since, there is no limit to remove.
-        disk(home).map_or(Ok(()), |_| set_limit(home, 0))
+        // If quotas have been disabled since, or the directory is lost, there is no limit to remove.
+        disk(home).filter(|_| assigned_project(home).is_ok()).map_or(Ok(()), |_| set_limit(home, 0))
     }
 }
 
@@ -55,11 +55,18 @@ fn set_limit(home: &Path, bytes: u64) -> Result<()> {
             home.display()
         )
     })?;
-    run("setquota", setquota_args(project(home), bytes, &disk))?;
+    run("setquota", setquota_args(assigned_project(home)?, bytes, &disk))?;
     Ok(())
 }
 
-/// The project ID of a volume. There is no allocator, so it is a hash of the name.
+/// The project of an existing volume, which was created under another name if it is a replacement.
+fn assigned_project(home: &Path) -> Result<u32> {
+    let line = run("lsattr", ["-dp".as_ref(), data(home).as_os_str()])?;
+    let project = line.split(' ').next().and_then(|id| id.parse().ok()).filter(|id| *id != 0);
+    project.with_context(|| format!("the directory has no project: {line}"))
+}
+
+/// The project ID of a new volume. There is no allocator, so it is a hash of the name.
 fn project(home: &Path) -> u32 {
     let name = home.file_name().unwrap_or_default();
     let hash = Sha256::digest(name.as_encoded_bytes());

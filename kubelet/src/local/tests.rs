@@ -408,3 +408,29 @@ fn block_device_stays_attached_while_in_use_and_expands_online() {
         assert!(!home.exists());
     });
 }
+
+#[test]
+fn replaced_data_stays_for_a_day_and_abandoned_data_is_removed() {
+    with_own_mounts(|config| {
+        let (volumes, now) = (Volumes::new(config), jiff::Timestamp::now());
+        let file = volumes.put("pvc-1", 8 * MIB).unwrap().path.join("file");
+        fs::write(&file, "old").unwrap();
+        let new = volumes.prepare("pvc-1", Some(8 * MIB)).unwrap();
+        fs::write(new.open().unwrap().join("file"), "new").unwrap();
+        volumes.expire(now);
+        new.activate("pvc-1").unwrap();
+        // Simulates a crash.
+        std::mem::forget((volumes.prepare("pvc-1", None).unwrap(), volumes.scratch().unwrap()));
+
+        let volumes = Volumes::new(config);
+        let after = |hours| {
+            volumes.expire(now + jiff::SignedDuration::from_hours(hours));
+            volumes.open("pvc-1").unwrap();
+            let count = names(&volumes.dir).filter(|name| name.contains('-')).count();
+            (count, fs::read_to_string(&file).unwrap())
+        };
+        assert_eq!(after(23), (2, "new".into()));
+        volumes.recall("pvc-1", Some(8 * MIB)).unwrap().activate("pvc-1").unwrap();
+        assert_eq!([after(23), after(25)], [(2, "old".into()), (1, "old".into())]);
+    });
+}

@@ -32,7 +32,7 @@ pub fn run<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Result<String, ToolError> {
     let package = match tool {
-        "mkfs.ext4" | "resize2fs" | "e2fsck" | "chattr" => "e2fsprogs",
+        "mkfs.ext4" | "resize2fs" | "e2fsck" | "chattr" | "lsattr" => "e2fsprogs",
         "setquota" => "quota",
         "busctl" => "systemd",
         _ => "mount",

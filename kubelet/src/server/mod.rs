@@ -192,6 +192,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         }
         ["build", path @ ..] => build::serve(&shared, path, request).await,
         ["volumes", name] => volumes::serve(&shared, name, request).await,
+        ["transfers"] => volumes::transfer(shared, request),
         ["images"] if is_get => images::list(&shared).await,
         ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
         ["images"] if request.method() == Method::DELETE => match Query::of(&request).get("name") {

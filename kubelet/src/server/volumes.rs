@@ -1,4 +1,5 @@
 //! `/volumes/NAME`: creates, expands and removes local volumes for the provisioner.
+//! `/transfers`: executes the tasks of [`rkube_report::volumes::tasks`].
 
 use super::handler::{Body, Shared, json, text};
 use crate::local::VolumeError;
@@ -6,7 +7,9 @@ use anyhow::{Result, anyhow};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
 use kube::ResourceExt;
+use rkube_report::volumes::PROTOCOL;
 use serde::Deserialize;
 
 /// The request body is a small JSON object.
@@ -51,6 +54,19 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
         }
     };
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+pub fn transfer(shared: Shared, request: Request<Incoming>) -> Response<Body> {
+    if request.headers().get(http::header::UPGRADE).is_none_or(|to| to != PROTOCOL) {
+        return text(StatusCode::BAD_REQUEST, format!("an upgrade to {PROTOCOL} is required\n"));
+    }
+    tokio::spawn(async move {
+        if let Ok(connection) = hyper::upgrade::on(request).await {
+            let link = rkube_streaming::link::open(TokioIo::new(connection));
+            crate::transfers::start(shared.context, shared.known, link);
+        }
+    });
+    super::stream::switching_to(PROTOCOL)
 }
 
 async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {

@@ -6,6 +6,7 @@ use crate::object::{self, CLAIMS, VOLUMES, reference, version_in};
 use rkube_api::object::text;
 use rkube_apiserver::plans::{Key, View};
 use rkube_report::plan::DeletedVolume;
+use rkube_report::volumes::Status;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
             volume: volume.map(str::to_owned),
             capacity: capacity(&value, "status"),
             data_deleted: volume.is_some_and(deletes_data),
+            last_backup: Status::of(&value).last_time(),
             deferred: version_in(&outcome.end, &claim).is_some(),
         };
         listed.extend(entry.volume.clone());
@@ -57,6 +59,7 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
             volume: Some(volume.key.name.to_string()),
             capacity: capacity(&object::json(&volume), "spec"),
             data_deleted: deletes_data(&volume.key.name),
+            last_backup: None,
             deferred: version_in(&outcome.end, &volume).is_some(),
         };
         writer.add(|report| &mut report.volumes, &[&volume], entry);

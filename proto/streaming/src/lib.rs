@@ -7,6 +7,7 @@
 //! `tokio::io::copy_bidirectional` would abort both.
 
 pub mod fuzzing;
+pub mod link;
 pub mod spdy;
 pub mod websocket;
 

@@ -11,8 +11,8 @@ use crate::pod::{PodClaim, PodInfo};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, check_owner, class_of_claim, preference_key,
-    suits, volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, annotation, check_owner,
+    class_of_claim, preference_key, suits, volume_name,
 };
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
@@ -69,6 +69,13 @@ impl Needs {
             let name: Arc<str> = one.key.name.as_str().into();
             if is_bound(claim) {
                 let volume = volumes.volume(volume_name(claim)).cloned();
+                if volume.as_ref().is_some_and(|volume| {
+                    !annotation(&volume.object.metadata, SWITCHING).is_empty()
+                }) {
+                    return Err(nowhere(format!(
+                        "the data of claim {name} is being restored or moved"
+                    )));
+                }
                 let volume = volume.ok_or_else(|| volume_name(claim).into());
                 needs.bound.push(BoundClaim { claim: name, volume });
                 continue;

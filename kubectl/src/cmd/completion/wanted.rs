@@ -113,6 +113,7 @@ fn argument<'a>(line: &Line<'a>) -> Vec<Wanted<'a>> {
         (["taint"], _) => objects(line, Words(&["node"])),
         (["explain"], []) | (["auth", "can-i"], [_]) => Some(any_kind),
         (["cordon" | "uncordon" | "drain"], _) | (["top", "node"], []) => Some(names("nodes")),
+        (["volume", verb], []) if *verb != "list" => Some(names("persistentvolumeclaims")),
         (["top", "pod"], []) => Some(names("pods")),
         (["certificate", _], _) => Some(names("certificatesigningrequests")),
         (["create", "token"], []) => Some(names("serviceaccounts")),

@@ -54,6 +54,10 @@ pub async fn use_retained_volume(
         && !(is_released && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete");
     if !(volume.is_object() && is_kept && (is_ours || holder.is_null())) {
         restored.notes.push("The volume's data is not restored.".into());
+        restored.notes.extend(rkube_report::volumes::Status::of(deleted).last_time().map(|time| {
+let claim = rkube_api::object::name(deleted);
+format!("Its last backup is from {time:.0}. An administrator can restore it: see `rkubectl volume backups {claim}`.")
+}));
         return Ok(None);
     }
     restored.object["spec"]["volumeName"] = name.into();

@@ -150,7 +150,7 @@ async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
     Error::collect(errors)
 }
 
-fn confirm(ctx: &Context) -> Result<()> {
+pub(super) fn confirm(ctx: &Context) -> Result<()> {
     if !ctx.io.stdin_is_terminal {
         return Err(Error::msg(
             "nothing was changed: stdin is not a terminal, so confirm with --yes",

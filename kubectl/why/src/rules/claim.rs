@@ -38,6 +38,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(node_gone(cluster, claim));
+        super::backup::examine(cluster, claim, &mut diagnosis);
     } else if let Some(finding) = unbound(cluster, claim) {
         diagnosis.findings.push(finding);
     } else {
@@ -227,6 +228,10 @@ fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
             .run(within, "delete {} --wait=false", &[&shown(claim)]);
         if !pods.is_empty() {
             give_up = give_up.run(within, "delete pod {}...", &pods);
+        }
+        if let Some(time) = rkube_report::volumes::Status::of(claim).last_time() {
+            give_up = Remedy::new(format!("if the machine is permanently gone, restore the backup of {time:.0}; later changes are lost"))
+                .run(within, "volume restore --lost", &[]);
         }
         Finding::error("VolumeNodeDeleted", claim, format!("its data is on node {node}, which has been deleted"))
             .remedy(Remedy::new(format!("if the machine still has its disk, start its agent; it registers as {node} again, with the data")))

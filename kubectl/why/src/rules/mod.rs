@@ -2,6 +2,7 @@
 
 pub mod access;
 mod autoscaler;
+mod backup;
 mod binding;
 mod capacity;
 pub mod case;
@@ -92,7 +93,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             let mut diagnosis = claim::diagnose(cluster, object);
             // Only the logs of its pods show that a volume is full. A survey examines those pods anyway.
             if !cluster.is_survey()
-                && diagnosis.findings.is_empty()
+                && diagnosis.findings.iter().all(|finding| finding.code.starts_with("Backup"))
                 && object["status"]["phase"] == "Bound"
             {
                 let mut users = cluster.users_of_claim(object);

@@ -69,9 +69,16 @@ impl Bound {
         let spec = self.volume.spec.as_ref().context("the volume has no spec")?;
         let (name, is_block) =
             (self.volume.name_any(), spec.volume_mode.as_deref() == Some("Block"));
-        if claims::annotation(&self.volume.metadata, claims::PROVISIONED_BY)
-            == claims::LOCAL_PROVISIONER
-        {
+        if claims::is_built_in(&self.volume) {
+            let annotation = |key| claims::annotation(&self.volume.metadata, key);
+            if !annotation(claims::SWITCHING).is_empty() {
+                bail!("the data of volume {name} is being restored or moved");
+            }
+            // This node may still have an outdated copy.
+            let node = annotation(claims::LOCAL_NODE);
+            if !node.is_empty() && node != sources.place.node {
+                bail!("volume {name} is not on this node, but on {node}");
+            }
             if is_block {
                 return Ok(Source::LocalDevice(name));
             }

@@ -3,17 +3,12 @@
 //! The files are copied into [`STAGING`] inside the volume and synced. Renaming that directory to [`COMPLETE`] commits
 //! them, and its entries then move up one level. After a crash, [`recover`] discards the former or finishes the latter.
 
-use crate::rooted::{Handle, MAX_DEPTH, if_exists};
-use nix::errno::Errno;
-use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{Mode, UtimensatFlags, utimensat};
-use nix::sys::time::TimeSpec;
-use std::collections::HashMap;
-use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use crate::rooted::{Handle, if_exists};
+use crate::tree::{Attributes, Change, Entry, Mirror, Walker};
+use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFMT, S_IFSOCK};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 const STAGING: &str = ".rkube-filling";
 const COMPLETE: &str = ".rkube-filled";
@@ -64,22 +59,35 @@ pub fn fill(
         Err(error) => return Err(error),
     };
     let staging = volume.create_dir(STAGING, (0, 0), 0o700)?;
-    let mut copier = Copier { root: &staging, privileges, linked: HashMap::new(), left_out: 0 };
-    let copied = copier.copy_entries(&source, &staging, Path::new(""));
+    let (mut mirror, mut left_out) = (Mirror::new(staging.try_clone()?), 0);
+    let is_left_out = |mode: u32| matches!(mode & S_IFMT, S_IFBLK | S_IFCHR | S_IFSOCK);
+    let copied = Walker::default().pass(&source, &mut |mut change, content| {
+        match &mut change {
+            Change::Create(_, Entry::Special { mode, .. }) if is_left_out(*mode) => {
+                left_out += 1;
+                return Ok(());
+            }
+            Change::Attributes(_, attributes) if is_left_out(attributes.mode) => return Ok(()),
+            Change::Attributes(_, attributes) => {
+                left_out += usize::from(restrict(attributes, privileges))
+            }
+            _ => {}
+        }
+        mirror.apply(change, content)
+    });
     // A partial copy may be what has filled the disk.
     copied.inspect_err(|_| drop(fs::remove_dir_all(volume.join(STAGING))))?;
-    copy_attributes(&source, &source.metadata()?, &staging, privileges)?;
     if fs::read_dir(staging.path())?.next().is_some() {
         volume.sync_file_system()?;
     }
     fs::rename(volume.join(STAGING), volume.join(COMPLETE))?;
     publish(volume, &staging)?;
-    Ok(copier.left_out)
+    Ok(left_out)
 }
 
 /// Moves committed entries into the volume's root, and gives the root the attributes of their directory.
 fn publish(volume: &Handle, complete: &Handle) -> io::Result<()> {
-    let metadata = complete.metadata()?;
+    let attributes = Attributes::read(complete, &complete.metadata()?)?;
     for entry in fs::read_dir(complete.path())? {
         let name = entry?.file_name();
         // A container that does not wait for the copy may have written to the volume.
@@ -87,119 +95,32 @@ fn publish(volume: &Handle, complete: &Handle) -> io::Result<()> {
             fs::rename(complete.join(&name), volume.join(&name))?;
         }
     }
-    copy_attributes(complete, &metadata, volume, Privileges::Drop)?;
+    attributes.apply(volume)?;
     fs::remove_dir_all(volume.join(COMPLETE))?;
-    copy_times(&metadata, volume)?;
+    // The removal has changed the times.
+    attributes.apply(volume)?;
     File::open(volume.path())?.sync_all()
 }
 
-struct Copier<'a> {
-    root: &'a Handle,
-    privileges: Privileges,
-    /// The first copy of each file that has hard links, by device and inode.
-    linked: HashMap<(u64, u64), PathBuf>,
-    left_out: usize,
-}
-
-impl Copier<'_> {
-    fn copy_entries(&mut self, from: &Handle, to: &Handle, path: &Path) -> io::Result<()> {
-        if path.components().count() > MAX_DEPTH {
-            let message = format!("directories are nested more than {MAX_DEPTH} levels deep");
-            return Err(io::Error::other(message));
-        }
-        for entry in fs::read_dir(from.path())? {
-            let name = entry?.file_name();
-            self.copy(&from.child(&name)?, to, &name, &path.join(&name))?;
-        }
-        Ok(())
+/// Removes the attributes of the image's overlay, and the privileges if so requested. Returns whether there were any.
+fn restrict(Attributes { mode, extended, .. }: &mut Attributes, privileges: Privileges) -> bool {
+    extended.retain(|(name, _)| !name.as_encoded_bytes().starts_with(b"trusted."));
+    let before = (*mode, extended.len());
+    if privileges == Privileges::Drop && *mode & S_IFMT != S_IFDIR {
+        *mode &= !SET_ID_BITS;
+        extended.retain(|(name, _)| name != "security.capability");
     }
-
-    fn copy(&mut self, source: &Handle, to: &Handle, name: &OsStr, path: &Path) -> io::Result<()> {
-        let metadata = source.metadata()?;
-        let kind = metadata.file_type();
-        if kind.is_file() && metadata.nlink() > 1 {
-            let first = self.linked.entry((metadata.dev(), metadata.ino()));
-            let first = first.or_insert_with(|| path.to_owned()).as_path();
-            if let Some((parent, original)) =
-                first.parent().zip(first.file_name()).filter(|_| first != path)
-            {
-                let parent = self.root.descend(parent, None)?;
-                return fs::hard_link(parent.join(original), to.join(name));
-            }
-        }
-        let copy = if kind.is_dir() {
-            let copy = to.create_dir(name, (0, 0), 0o700)?;
-            self.copy_entries(source, &copy, path)?;
-            copy
-        } else if kind.is_file() {
-            let (mut file, copy) = to.create_file(name)?;
-            io::copy(&mut File::open(source.path())?, &mut file)?;
-            copy
-        } else if kind.is_symlink() {
-            symlink(source.target()?, to.join(name))?;
-            to.child(name)?
-        } else if kind.is_fifo() {
-            nix::unistd::mkfifo(&to.join(name), Mode::empty())?;
-            to.child(name)?
-        } else {
-            self.left_out += 1;
-            return Ok(());
-        };
-        let is_reduced = copy_attributes(source, &metadata, &copy, self.privileges)?;
-        self.left_out += usize::from(is_reduced);
-        Ok(())
-    }
-}
-
-/// Copies the owner, the mode, the extended attributes and the times. Returns whether privileges were dropped.
-fn copy_attributes(
-    source: &Handle,
-    metadata: &Metadata,
-    copy: &Handle,
-    privileges: Privileges,
-) -> io::Result<bool> {
-    let drops = privileges == Privileges::Drop && !metadata.is_dir();
-    let mode = if drops { metadata.mode() & !SET_ID_BITS } else { metadata.mode() };
-    let mut is_reduced = mode != metadata.mode();
-    copy.set_access((metadata.uid(), metadata.gid()), mode)?;
-    if metadata.is_file() || metadata.is_dir() {
-        for name in if_supported(xattr::list_deref(source.path()))?.into_iter().flatten() {
-            // The other attributes belong to the overlay or to the node's security module.
-            let is_copied = match name.as_encoded_bytes() {
-                b"security.capability" => {
-                    is_reduced |= drops;
-                    !drops
-                }
-                name => name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_"),
-            };
-            if is_copied && let Some(value) = xattr::get_deref(source.path(), &name)? {
-                if_supported(xattr::set_deref(copy.path(), &name, &value))?;
-            }
-        }
-    }
-    copy_times(metadata, copy).map(|()| is_reduced)
-}
-
-/// Turns the error of a file system without extended attributes into `None`.
-fn if_supported<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-fn copy_times(metadata: &Metadata, copy: &Handle) -> io::Result<()> {
-    let accessed = TimeSpec::new(metadata.atime(), metadata.atime_nsec());
-    let modified = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
-    Ok(utimensat(AT_FDCWD, &copy.path(), &accessed, &modified, UtimensatFlags::FollowSymlink)?)
+    before != (*mode, extended.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::files::names;
-    use nix::sys::stat::{SFlag, makedev, mknod};
+    use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     use std::collections::BTreeSet;
+    use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
+    use std::path::PathBuf;
     use std::time::{Duration, UNIX_EPOCH};
 
     /// `cap_net_raw=ep`.

@@ -7,7 +7,12 @@ use crate::pod::state::Ending;
 use k8s_openapi::api::core::v1::Pod;
 use rkube_cri::ContainerState;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
+
+/// The first readiness check often precedes the server's `listen`. It is repeated at doubling intervals while the port
+/// is closed, so that the pod does not wait for a whole period. Only a success of these extra checks counts.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 impl Worker {
     /// Keeps one task running for each probe of each running container.
@@ -57,16 +62,24 @@ impl Worker {
             tokio::time::sleep(timing.initial_delay).await;
             let mut ticks = tokio::time::interval(timing.period);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            let run = async || match probes::check(probe, &spec, &ip) {
+                Ok(check) => probes::run_check(&context.prober, &check, &id, timing.timeout).await,
+                Err(error) => Err(Failure::Unable(format!("{error:#}"))),
+            };
+            let mut early = (kind == Kind::Readiness).then_some(FIRST_RETRY_DELAY);
+            let mut retry = None;
             loop {
-                ticks.tick().await;
-                let result = match probes::check(probe, &spec, &ip) {
-                    Ok(check) => {
-                        probes::run_check(&context.prober, &check, &id, timing.timeout).await
-                    }
-                    Err(error) => Err(Failure::Unable(format!("{error:#}"))),
-                };
-                context.probe_results.count(&uid, &container, kind, &result);
+                let is_extra = tokio::time::timeout(retry.unwrap_or(Duration::MAX), ticks.tick())
+                    .await
+                    .is_err();
+                let (start, result) = (Instant::now(), run().await);
                 let is_refused = matches!(result, Err(Failure::Refused(_)));
+                retry = early.filter(|delay| is_refused && *delay < timing.period);
+                early = retry.map(|delay| delay * 2);
+                if result.is_err() && (is_extra || context.pauses.was_paused_since(&uid, start)) {
+                    continue;
+                }
+                context.probe_results.count(&uid, &container, kind, &result);
                 if kind != Kind::Readiness && refusals.add(!is_refused, probe) == Some(false) {
                     context.sample_sockets(&pod, &id).await;
                 }

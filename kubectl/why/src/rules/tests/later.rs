@@ -25,6 +25,28 @@ fn why_claim(fake: &Fake) -> Report {
 }
 
 #[test]
+fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
+    let due = |seconds| {
+        let status =
+            json!({"uid": "u", "due": ago(seconds), "last": {"id": "1", "time": ago(86_400)}});
+        claim(
+            json!({"metadata": {"uid": "u", "annotations": {"rkube.dev/backup-status.v1": status.to_string()}}}),
+        )
+    };
+    assert_state(&why_claim(&Fake::new([due(600), volume(), node()])), State::Healthy);
+    assert_finds(
+        &why_claim(&Fake::new([due(9000), volume(), node()])),
+        "BackupOverdue",
+        &["volume backup data"],
+    );
+    assert_finds(
+        &why_claim(&Fake::new([due(0), volume()])),
+        "VolumeNodeDeleted",
+        &["volume restore --lost"],
+    );
+}
+
+#[test]
 fn claim_names_the_deleted_node_of_its_volume() {
     let parts = ["on node n1, which has been deleted", "Fix: if the machine still has its disk"];
     assert_finds(&why_claim(&Fake::new([claim(json!({})), volume()])), "VolumeNodeDeleted", &parts);

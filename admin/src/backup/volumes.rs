@@ -1,0 +1,231 @@
+//! Where the data of volumes is backed up: one restic repository for each claim UID.
+//!
+//! The member with `--backup-volumes` publishes its settings in a Secret, so that backups continue without it. The
+//! Secret has a key that is derived from the passphrase. A node gets only the passwords of the repositories that it uses.
+
+use super::archive::Passphrase;
+use super::location::Location;
+use super::schedule::MINUTE;
+use crate::args::BackupSchedule;
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Api, Patch, PatchParams};
+use ring::hmac;
+use rkube_api::hex;
+use rkube_report::volumes::SECRET;
+use rkube_report::volumes::tasks::Repository;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use std::collections::BTreeMap;
+
+const FIELD: &str = "settings.v1.json";
+/// Variables with this prefix replace the bucket's credentials for volumes.
+const OWN_CREDENTIALS: &str = "RKUBE_VOLUMES_";
+const MARKER_PREFIX: &str = "rkube-location-";
+
+/// The source of all passwords. Existing repositories depend on its derivation.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Key([u8; 32]);
+
+impl Key {
+    pub fn of(passphrase: &Passphrase) -> Self {
+        Key(passphrase.derive(b"rkube volume backups 1"))
+    }
+
+    pub fn password(&self, uid: &str) -> String {
+        hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), uid.as_bytes()).as_ref())
+    }
+
+    fn digest(&self, text: &str) -> String {
+        self.password(&format!("digest of {text}"))[..8].to_owned()
+    }
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub struct Settings {
+    /// The member that published them.
+    member: String,
+    /// The parent of all repositories. It depends on the key, because a new passphrase cannot open the old ones.
+    root: String,
+    key: Key,
+    credentials: BTreeMap<String, String>,
+    marker: Option<String>,
+    /// `None` after the member has dropped the flag. Existing backups can then still be restored.
+    pub schedule: Option<String>,
+    pub keep: usize,
+}
+
+impl Settings {
+    pub async fn read(client: &kube::Client) -> Result<Option<Self>> {
+        let secret = Api::namespaced(client.clone(), SECRET.0).get_opt(SECRET.1).await?;
+        secret.as_ref().map(Settings::parse).transpose()
+    }
+
+    pub fn parse(secret: &Secret) -> Result<Self> {
+        let json = secret.data.as_ref().and_then(|data| data.get(FIELD));
+        json.and_then(|json| serde_json::from_slice(&json.0).ok()).with_context(|| {
+            format!(
+                "the Secret {} is invalid; restart the member that has --backup-volumes",
+                SECRET.1
+            )
+        })
+    }
+
+    /// Changes with the location and with the passphrase.
+    pub fn destination(&self) -> String {
+        self.key.digest(&self.root)
+    }
+
+    pub fn repository(&self, namespace: &str, claim: &str, uid: &str) -> Repository {
+        let backend = if self.marker.is_some() { "local" } else { "s3" };
+        let mut environment = self.credentials.clone();
+        environment.extend([
+            (
+                "RESTIC_REPOSITORY".into(),
+                format!("{backend}:{}/{namespace}/{claim}/{uid}", self.root),
+            ),
+            ("RESTIC_PASSWORD".into(), self.key.password(uid)),
+        ]);
+        Repository { environment, marker: self.marker.clone() }
+    }
+
+    /// The UIDs of all claims of this name that have a repository.
+    pub async fn uids(&self, namespace: &str, claim: &str) -> Result<Vec<String>> {
+        if let Some(marker) = &self.marker {
+            ensure!(
+                tokio::fs::try_exists(marker).await?,
+                "{marker} does not exist on this member; mount the backup directory"
+            );
+        }
+        let dir = format!("{}/{namespace}/{claim}", self.root);
+        Location::with_credentials(&dir, |name| self.credentials.get(name).cloned())?.list().await
+    }
+
+    async fn of(args: &BackupSchedule, member: &str) -> Result<Option<Self>> {
+        let (true, Some(place), Some(file)) =
+            (args.backup_volumes, &args.backup_to, &args.backup_passphrase_file)
+        else {
+            return Ok(None);
+        };
+        let (location, passphrase) = (Location::parse(place)?, Passphrase::read(file)?);
+        let key = tokio::task::spawn_blocking(move || Key::of(&passphrase)).await?;
+        let (place, credentials, marker) = match &location {
+            Location::Bucket(bucket) => {
+                (bucket.url.clone(), credentials(|name| std::env::var(name).ok())?, None)
+            }
+            Location::Dir(dir) => {
+                let existing =
+                    location.list().await?.into_iter().find(|name| name.starts_with(MARKER_PREFIX));
+                let name = existing
+                    .unwrap_or_else(|| format!("{MARKER_PREFIX}{:016x}", rand::random::<u64>()));
+                location
+                    .put(&name, b"Nodes recognize the backup directory by this file.\n".into())
+                    .await?;
+                let dir = std::path::absolute(dir)?.display().to_string();
+                (dir.clone(), BTreeMap::new(), Some(format!("{dir}/{name}")))
+            }
+        };
+        let root = format!("{place}/volumes/{}", key.digest("the key"));
+        let (schedule, keep) = (Some(args.backup_schedule.clone()), args.backup_keep.get());
+        Ok(Some(Settings { member: member.into(), root, key, credentials, marker, schedule, keep }))
+    }
+}
+
+/// Without both keys, restic would search for credentials, also at a cloud's metadata address.
+fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<String, String>> {
+    let names = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+    let get = |prefix: &str, name: &str| {
+        variable(&format!("{prefix}{name}")).filter(|value| !value.is_empty())
+    };
+    let prefix = if names.iter().any(|name| get(OWN_CREDENTIALS, name).is_some()) {
+        OWN_CREDENTIALS
+    } else {
+        ""
+    };
+    let mut all = BTreeMap::from_iter(
+        names.iter().filter_map(|name| Some((name.to_string(), get(prefix, name)?))),
+    );
+    for name in &names[..2] {
+        ensure!(all.contains_key(*name), "{prefix}{name} is not set");
+    }
+    let region = get("", "AWS_REGION").unwrap_or_else(|| "us-east-1".into());
+    all.extend(["AWS_REGION", "AWS_DEFAULT_REGION"].map(|name| (name.into(), region.clone())));
+    Ok(all)
+}
+
+/// Publishes a member's settings, or ends the schedule that it published earlier.
+pub async fn publish(client: kube::Client, args: BackupSchedule, member: String) {
+    let attempt = async || {
+        let settings = match (Settings::of(&args, &member).await?, Settings::read(&client).await) {
+            (Some(new), old) => {
+                if let Some(old) = old.ok().flatten().filter(|old| old.root != new.root) {
+                    tracing::warn!(
+                        old = old.root,
+                        new = new.root,
+                        "the location or passphrase of volume backups has changed; rkube no longer lists or deletes the old ones"
+                    );
+                }
+                new
+            }
+            (None, old) => {
+                match old?.filter(|old| old.member == member && old.schedule.is_some()) {
+                    Some(old) => {
+                        tracing::warn!(
+                            "volumes are no longer backed up, because --backup-volumes is not set"
+                        );
+                        Settings { schedule: None, ..old }
+                    }
+                    None => return Ok(()),
+                }
+            }
+        };
+        let data = k8s_openapi::ByteString(serde_json::to_vec(&settings)?);
+        let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {FIELD: data}, "metadata": {"name": SECRET.1}});
+        let secrets = Api::<Secret>::namespaced(client.clone(), SECRET.0);
+        secrets
+            .patch(SECRET.1, &PatchParams::apply("rkube").force(), &Patch::Apply(secret))
+            .await?;
+        anyhow::Ok(())
+    };
+    // The first attempts may precede the election of a leader.
+    let mut delay = MINUTE / 64;
+    while let Err(error) = attempt().await {
+        if args.backup_volumes {
+            tracing::warn!("failed to enable backups of volumes, will retry: {error:#}");
+        }
+        tokio::time::sleep(delay).await;
+        delay = MINUTE.min(delay * 2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected value is from Python's `hashlib` and `hmac`.
+    #[test]
+    fn passwords_of_existing_repositories_do_not_change() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "\u{feff}correct horse battery\r\n").unwrap();
+        let key = Key::of(&Passphrase::read(file.path()).unwrap());
+        assert_eq!(
+            key.password("uid"),
+            "ff67344d799be63b73d8ccd2c6e8fb53506f301d51159bec2af55b1230622c0d"
+        );
+        assert_eq!(key.digest("the key"), "d811e424");
+    }
+
+    #[test]
+    fn separate_credentials_are_never_mixed_with_the_clusters() {
+        let all = credentials(|name| {
+            (!name.starts_with("RKUBE_VOLUMES_AWS_SESSION")).then(|| name.into())
+        })
+        .unwrap();
+        assert_eq!(all["AWS_ACCESS_KEY_ID"], "RKUBE_VOLUMES_AWS_ACCESS_KEY_ID");
+        assert!(!all.contains_key("AWS_SESSION_TOKEN"));
+        assert!(
+            credentials(|name| (!name.starts_with("RKUBE_VOLUMES_AWS_SE")).then(|| name.into()))
+                .is_err()
+        );
+    }
+}

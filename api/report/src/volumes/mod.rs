@@ -1,0 +1,176 @@
+//! Operations on the data of built-in volumes: what clients request, and what claims record.
+//!
+//! A client upgrades `POST /rkube/v1/volumes?request=JSON` to [`PROTOCOL`], and receives progress and then the result.
+//! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
+
+pub mod tasks;
+
+use jiff::Timestamp;
+use rkube_api::object::{list, text, uid};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use rkube_api::claims::{BACKUP_COMMAND as COMMAND, BACKUP_MODE as MODE};
+
+pub const PATH: &str = "/rkube/v1/volumes";
+pub const PROTOCOL: &str = "rkube-volumes.v1";
+
+/// The namespace and the name of the Secret with the settings of backups.
+pub const SECRET: (&str, &str) = ("kube-system", "rkube-volume-backup");
+/// On a claim: its [`Status`].
+pub const STATUS: &str = "rkube.dev/backup-status.v1";
+
+/// How a volume is copied while pods use it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Mode {
+    /// The pods are frozen for the end of the copy.
+    Paused,
+    /// The files are read while they may change.
+    Live,
+    /// The volume has no scheduled backups.
+    None,
+}
+
+impl Mode {
+    pub const EXPECTED: &str = "the annotation rkube.dev/backup must be paused, live or none";
+
+    /// Parses the annotation, which is empty if absent.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text {
+            "" | "paused" => Some(Mode::Paused),
+            "live" => Some(Mode::Live),
+            "none" => Some(Mode::None),
+            _ => None,
+        }
+    }
+}
+
+/// The state of a claim's backups.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The claim's UID, because a copy of a claim does not have its backups.
+    pub uid: String,
+    /// A digest of the location and the key to which `last` and `failure` refer.
+    pub destination: String,
+    pub last: Option<tasks::Saved>,
+    /// The failed attempts since `last`.
+    pub failure: Option<Failure>,
+    /// The time of the next scheduled attempt.
+    pub due: Option<Timestamp>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Failure {
+    pub time: Timestamp,
+    pub count: u32,
+    pub message: String,
+}
+
+impl Status {
+    /// Parses the annotation of the claim with this UID. An invalid one counts as no backup.
+    pub fn parse(annotation: &str, uid: &str) -> Self {
+        let own = serde_json::from_str(annotation).ok().filter(|status: &Self| status.uid == uid);
+        own.unwrap_or_else(|| Status { uid: uid.to_owned(), ..Status::default() })
+    }
+
+    pub fn of(claim: &Value) -> Self {
+        Status::parse(text(&claim["metadata"]["annotations"][STATUS]), uid(claim))
+    }
+
+    pub fn last_time(&self) -> Option<Timestamp> {
+        self.last.as_ref().map(|last| last.time)
+    }
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    /// Empty to list all namespaces.
+    pub namespace: String,
+    /// Empty for a list.
+    pub claim: String,
+    pub action: Action,
+}
+
+/// The result is a list of lines for the user, unless stated otherwise.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub enum Action {
+    /// Results in [`Row`]s.
+    List,
+    /// Results in [`Backup`]s, the newest last.
+    Backups,
+    Backup,
+    /// The member sends a tar archive before the result.
+    Export,
+    /// Replaces the claim's data.
+    Replace(Source),
+    /// Moves the claim to this node, or to any other.
+    Move(Option<String>),
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub enum Source {
+    /// A backup of a claim in the same namespace.
+    Backup { claim: String, id: String },
+    /// The newest backup, provided that the claim has no data.
+    BackupIfLost,
+    /// What the last replacement or move left behind.
+    Previous,
+    /// A tar archive that the client sends, followed by an empty message.
+    Archive,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    pub id: String,
+    pub time: Timestamp,
+    pub scheduled: bool,
+    pub claim_uid: String,
+    /// Whether it belongs to a deleted claim of the same name.
+    pub claim_deleted: bool,
+}
+
+/// A claim, or a volume of a pod that has persistent data without a claim.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Row {
+    pub namespace: String,
+    pub name: String,
+    pub node: Option<String>,
+    pub size: Option<String>,
+    pub used_bytes: Option<u64>,
+    /// Whether the node was deleted or does not have the volume.
+    pub lost: bool,
+    pub last_backup: Option<Timestamp>,
+    pub failure: Option<String>,
+    /// Why there are no scheduled backups.
+    pub not_covered: Option<String>,
+}
+
+/// The host paths and the NFS exports (`SERVER:PATH`) in which the containers of a pod spec can store data.
+pub fn unclaimed_data(spec: &Value) -> impl Iterator<Item = String> {
+    let mounts =
+        list(&spec["containers"]).iter().flat_map(|container| list(&container["volumeMounts"]));
+    mounts.filter(|mount| mount["readOnly"] != true).filter_map(|mount| {
+        let volume =
+            list(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
+        if let Some(server) = volume["nfs"]["server"].as_str() {
+            return Some(format!("{server}:{}", text(&volume["nfs"]["path"])));
+        }
+        let path = volume["hostPath"]["path"].as_str()?;
+        let is_volatile = ["/dev/", "/proc/", "/run/", "/sys/", "/var/run/"]
+            .iter()
+            .any(|dir| format!("{path}/").starts_with(dir));
+        (!is_volatile).then(|| path.to_owned())
+    })
+}
+
+/// A size such as `3.2Gi`.
+pub fn size_text(bytes: u64) -> String {
+    let scaled = rkube_api::amounts::in_binary_unit(bytes.try_into().unwrap_or(i64::MAX));
+    scaled.map_or_else(|| bytes.to_string(), |(number, prefix)| number + prefix)
+}

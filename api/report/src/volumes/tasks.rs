@@ -1,0 +1,102 @@
+//! The tasks that a member sends to a node, one at a time, over an upgraded `GET /transfers`.
+//!
+//! A failed task closes the connection. The node then discards every replacement that was not activated.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub const PATH: &str = "/transfers";
+
+/// `volume` is the name of a PersistentVolume. The result is empty unless stated otherwise.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub enum Task {
+    /// Results in whether the node has the volume.
+    Find { volume: String },
+    /// Results in the bytes that the files occupy, if the volume is readable.
+    Measure { volume: String },
+    /// Results in [`Snapshot`]s, the newest last.
+    Snapshots(Repository),
+    /// Copies volumes of one namespace at one moment. Results in a [`Saved`] for each.
+    Backup { targets: Vec<Target>, scheduled: bool, keep: usize },
+    /// Sends a tar archive.
+    Export(Subject),
+    /// Sends what has changed since the connection's previous `Send`. If `last`, no pod may use the volume.
+    Send { volume: String, last: bool },
+    /// Creates an empty replacement, which is unlimited without `bytes`.
+    Prepare { volume: String, bytes: Option<u64> },
+    /// Takes the data that was last replaced or retired as the replacement.
+    Recall { volume: String, bytes: Option<u64> },
+    /// Applies the data of a `Send` to the replacement.
+    Receive { volume: String },
+    /// Extracts a tar archive into the replacement.
+    Import { volume: String },
+    /// Restores a snapshot into the replacement.
+    Restore { volume: String, repository: Repository, id: String },
+    /// Gives the replacement the volume's name. Results in [`Activated`].
+    Activate { volume: String },
+    /// Deletes the node's copy of a volume after a day.
+    Retire { volume: String },
+}
+
+/// A volume that is copied while pods may use it.
+#[derive(Deserialize, Serialize)]
+pub struct Subject {
+    pub volume: String,
+    pub namespace: String,
+    pub claim: String,
+    /// Whether it is read without staging and without a pause.
+    pub live: bool,
+}
+
+#[derive(Deserialize, Serialize)]
+pub struct Target {
+    pub subject: Subject,
+    pub command: Option<String>,
+    pub repository: Repository,
+    pub last: Option<Saved>,
+}
+
+/// Access to the restic repository of one claim.
+#[derive(Deserialize, Serialize)]
+pub struct Repository {
+    /// restic's variables for the location, the password and the bucket's credentials.
+    pub environment: BTreeMap<String, String>,
+    /// For a directory: a file that exists only if the node has the same directory as the member.
+    pub marker: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Snapshot {
+    pub id: String,
+    pub time: Timestamp,
+    #[serde(default)]
+    pub tags: Vec<String>,
+}
+
+impl Snapshot {
+    pub const SCHEDULED: &str = "scheduled";
+
+    pub fn is_scheduled(&self) -> bool {
+        self.tags.iter().any(|tag| tag == Self::SCHEDULED)
+    }
+}
+
+/// A completed backup.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Saved {
+    /// The start of the snapshot's ID.
+    pub id: String,
+    /// When the volume had this content. The snapshot is older if the volume was unchanged.
+    pub time: Timestamp,
+    /// Identifies the state of the files, if they were at rest.
+    pub fingerprint: Option<String>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub struct Activated {
+    pub path: String,
+    /// Whether the node had data of the volume before.
+    pub replaced: bool,
+}

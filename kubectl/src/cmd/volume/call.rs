@@ -1,0 +1,86 @@
+//! Runs an operation on the server, and shows its progress.
+
+use rkube_kubectl_core::client::query;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Io;
+use rkube_report::volumes::{Action, PATH, PROTOCOL, Request, Source, size_text};
+use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Sender};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+/// Returns the operation's result. An archive is read from stdin, or written to stdout.
+pub async fn call<T: DeserializeOwned>(
+    ctx: &Context,
+    namespace: &str,
+    claim: &str,
+    action: Action,
+) -> Result<T> {
+    let uploads = matches!(action, Action::Replace(Source::Archive));
+    let request = json!(Request { namespace: namespace.into(), claim: claim.into(), action });
+    let path = format!("{PATH}{}", query(&[("request", request.to_string())]));
+    let (to, mut from) = match ctx.http().await?.upgrade(&path, PROTOCOL, PROTOCOL).await {
+        Err(error) if error.status().is_some_and(|status| matches!(status.code, 404 | 405)) => {
+            return Err(Error::msg(
+                "the server has no operations on volumes; they need a newer rkube",
+            ));
+        }
+        connection => link::open(connection?),
+    };
+    if uploads {
+        // The runtime would wait for a blocking task, and stdin may never end.
+        let (io, to) = (ctx.io.clone(), to.clone());
+        std::thread::spawn(move || {
+            let failed = |error| Frame::Failed(format!("failed to read stdin: {error}"));
+            to.blocking_send(upload(&io, &to).map_or_else(failed, |()| Frame::message(&())))
+        });
+    }
+    let (mut step, mut received) = (String::new(), 0);
+    loop {
+        match from.next().await.map_err(|error| Error::msg(error.to_string()))? {
+            Frame::Message(result) => {
+                ctx.io.done_waiting();
+                return serde_json::from_value(result)
+                    .map_err(|error| Error::msg(format!("invalid result: {error}")));
+            }
+            Frame::Data(data) => {
+                received += data.len() as u64;
+                ctx.io.waiting(&format!("received {}", size_text(received)));
+                let io = ctx.io.clone();
+                tokio::task::spawn_blocking(move || io.write_raw(&data))
+                    .await
+                    .map_err(std::io::Error::from)??;
+            }
+            Frame::Progress(text) => {
+                let name = text.split(':').next().unwrap_or_default();
+                if name == step {
+                    ctx.io.waiting(&text)
+                } else {
+                    ctx.io.note(name)
+                }
+                step = name.to_owned();
+            }
+            Frame::Warning(text) | Frame::Failed(text) => ctx.io.warn(&text),
+        }
+    }
+}
+
+/// Prints the result of an operation that reports lines.
+pub async fn perform(ctx: &Context, namespace: &str, claim: &str, action: Action) -> Result<()> {
+    let lines: Vec<String> = call(ctx, namespace, claim, action).await?;
+    lines.iter().for_each(|line| ctx.io.line(line));
+    Ok(())
+}
+
+fn upload(io: &Io, to: &Sender) -> std::io::Result<()> {
+    let mut sent = 0;
+    loop {
+        let chunk = io.read_chunk(CHUNK_BYTES)?;
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        sent += chunk.len() as u64;
+        to.blocking_send(Frame::Data(chunk.into()))?;
+        io.waiting(&format!("sent {}", size_text(sent)));
+    }
+}

@@ -1,0 +1,210 @@
+//! The commands of `volume`.
+
+mod call;
+pub mod drain;
+mod tables;
+
+use super::undo::confirm;
+use call::{call, perform};
+use rkube_api::docker::VOLUME_GROUP;
+use rkube_kubectl_core::client::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::volumes::{Action, Backup, Row, Source};
+use serde_json::{Value, json};
+use std::io::IsTerminal;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum VolumeCommand {
+    /// List volumes with their node, size, use and last backup, and the data that has no backups
+    #[command(visible_alias = "ls")]
+    List {
+        /// List the volumes of all namespaces
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+        #[command(flatten)]
+        output: tables::Output,
+    },
+    /// Back up a claim now, together with the other volumes of its pods
+    Backup(Claim),
+    /// List the backups of a claim, the newest last
+    Backups {
+        #[command(flatten)]
+        claim: Claim,
+        #[command(flatten)]
+        output: tables::Output,
+    },
+    /// Replace the data of a claim with a backup
+    Restore(RestoreArgs),
+    /// Replace the data of a claim with a tar archive from stdin, which may be compressed with gzip
+    Import {
+        #[command(flatten)]
+        claim: Claim,
+        /// Proceed although the claim already has a volume
+        #[arg(short, long)]
+        yes: bool,
+    },
+    /// Write a consistent copy of a claim's data to stdout as a tar archive
+    Export(Claim),
+    /// Move a claim's data to another node, together with its pods and their other volumes
+    Move {
+        #[command(flatten)]
+        claim: Claim,
+        /// Name of the node; defaults to the suitable one with the most free space
+        #[arg(long, value_name = "NODE")]
+        to: Option<String>,
+    },
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Claim {
+    /// Name of the PersistentVolumeClaim
+    #[arg(value_name = "CLAIM", value_parser = claim_name)]
+    name: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct RestoreArgs {
+    /// Name of the PersistentVolumeClaim
+    #[arg(required_unless_present = "lost", value_parser = claim_name)]
+    claim: Option<String>,
+    /// ID of the backup; defaults to the claim's newest
+    #[arg(long, value_name = "ID")]
+    from: Option<String>,
+    /// Name of a new claim that gets the data instead
+    #[arg(long, value_name = "NAME")]
+    into: Option<String>,
+    /// Return to the data that the last restore, import or move replaced, which stays for a day
+    #[arg(long, conflicts_with_all = ["from", "into"])]
+    previous: bool,
+    /// Restore every claim whose node was deleted or lacks the data, in all namespaces unless -n is given
+    #[arg(long, conflicts_with_all = ["claim", "from", "into", "previous"])]
+    lost: bool,
+    /// Proceed without confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+fn claim_name(text: &str) -> Result<String, std::convert::Infallible> {
+    let name = ["pvc/", "persistentvolumeclaim/"].iter().find_map(|kind| text.strip_prefix(kind));
+    Ok(name.unwrap_or(text).to_owned())
+}
+
+pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
+    let namespace = &*ctx.namespace().await?;
+    match command {
+        VolumeCommand::List { all_namespaces, output } => {
+            let within = if all_namespaces { "" } else { namespace };
+            output.volumes(
+                ctx,
+                &call::<Vec<Row>>(ctx, within, "", Action::List).await?,
+                all_namespaces,
+            );
+        }
+        VolumeCommand::Backups { claim, output } => {
+            output.backups(
+                ctx,
+                &call::<Vec<Backup>>(ctx, namespace, &claim.name, Action::Backups).await?,
+            );
+        }
+        VolumeCommand::Backup(claim) => {
+            perform(ctx, namespace, &claim.name, Action::Backup).await?
+        }
+        VolumeCommand::Restore(args) => restore(ctx, namespace, args).await?,
+        VolumeCommand::Import { .. } if ctx.io.stdin_is_terminal => {
+            return Err(Error::msg("stdin is a terminal; redirect it from a tar archive"));
+        }
+        VolumeCommand::Import { claim: Claim { name }, yes } => {
+            if !yes && get(ctx, namespace, &name).await?["spec"]["volumeName"].is_string() {
+                return Err(Error::msg(format!(
+                    "nothing was changed. {} To proceed, add --yes",
+                    effect(&name, "the archive")
+                )));
+            }
+            perform(ctx, namespace, &name, Action::Replace(Source::Archive)).await?;
+        }
+        VolumeCommand::Export(_) if std::io::stdout().is_terminal() => {
+            return Err(Error::msg("stdout is a terminal; redirect it to a file"));
+        }
+        VolumeCommand::Export(claim) => {
+            perform(ctx, namespace, &claim.name, Action::Export).await?
+        }
+        VolumeCommand::Move { claim, to } => {
+            perform(ctx, namespace, &claim.name, Action::Move(to)).await?
+        }
+    }
+    Ok(())
+}
+
+fn claims(namespace: &str) -> String {
+    format!("/api/v1/namespaces/{}/persistentvolumeclaims", escape(namespace))
+}
+
+async fn get(ctx: &Context, namespace: &str, claim: &str) -> Result<Value> {
+    ctx.http().await?.get(&format!("{}/{}", claims(namespace), escape(claim))).await
+}
+
+fn effect(claim: &str, source: &str) -> String {
+    format!(
+        "This replaces the data of {claim} with {source}, and replaces its pods. The present data stays for a day."
+    )
+}
+
+async fn restore(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()> {
+    let Some(name) = &args.claim else { return restore_lost(ctx).await };
+    let claim = get(ctx, namespace, name).await.map_err(|error| match error.is_not_found() {
+        true => Error::msg(format!("there is no claim {name} in the namespace {namespace}; if it was deleted, create it again first")),
+        false => error,
+    })?;
+    let (source, described) = if args.previous {
+        (Source::Previous, "its previous data".to_owned())
+    } else {
+        let backups: Vec<Backup> = call(ctx, namespace, name, Action::Backups).await?;
+        let is_meant = |backup: &Backup| {
+            args.from.as_ref().map_or(!backup.claim_deleted, |id| *id == backup.id)
+        };
+        let Backup { id, time, .. } = backups.into_iter().rfind(is_meant).ok_or_else(|| {
+            Error::msg(format!("claim {name} has no such backup; `rkubectl volume backups {name}` lists the IDs for --from"))
+        })?;
+        let described = format!("backup {id} of {time:.0}");
+        (Source::Backup { claim: name.clone(), id }, described)
+    };
+    if let Some(new) = &args.into {
+        let spec = ["accessModes", "resources", "storageClassName"]
+            .map(|key| (key, claim["spec"][key].clone()));
+        let group =
+            claim["metadata"]["labels"].get(VOLUME_GROUP).map(|group| json!({VOLUME_GROUP: group}));
+        let copy = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": new, "labels": group}, "spec": Value::from_iter(spec)});
+        ctx.http().await?.post(&claims(namespace), &copy).await?;
+        ctx.io.line(format!("persistentvolumeclaim/{new} created"));
+    } else if !args.yes {
+        ctx.io.line(effect(name, &described));
+        confirm(ctx)?;
+    }
+    perform(ctx, namespace, args.into.as_ref().unwrap_or(name), Action::Replace(source)).await
+}
+
+/// One claim's failure does not affect the others.
+async fn restore_lost(ctx: &Context) -> Result<()> {
+    let rows: Vec<Row> =
+        call(ctx, ctx.flags.namespace.as_deref().unwrap_or_default(), "", Action::List).await?;
+    let mut errors = Vec::new();
+    for Row { namespace, name, node, lost, used_bytes, .. } in
+        rows.iter().filter(|row| !row.name.contains('/'))
+    {
+        if *lost {
+            let result = perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await;
+            errors.extend(
+                result
+                    .err()
+                    .map(|error| Error::msg(format!("{namespace}/{name}: {}", error.unprefixed()))),
+            );
+        } else if let (Some(node), None) = (node, used_bytes) {
+            ctx.io.warn(&format!("skipped {namespace}/{name}: node {node} did not report on it. If the node is lost for good, delete it and repeat this command"));
+        }
+    }
+    if !rows.iter().any(|row| row.lost) {
+        ctx.io.note("No volume is known to be lost.");
+    }
+    Error::collect(errors)
+}

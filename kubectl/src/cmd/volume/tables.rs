@@ -1,0 +1,89 @@
+//! Prints lists of volumes and of backups.
+
+use jiff::Timestamp;
+use rkube_api::registry::human_duration;
+use rkube_api::terminal::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_report::volumes::{Backup, Row, size_text};
+use serde_json::json;
+
+#[derive(clap::Args, Debug)]
+pub struct Output {
+    /// Output format
+    #[arg(short, long, value_parser = ["json"], value_name = "FORMAT")]
+    output: Option<String>,
+}
+
+fn age(ctx: &Context, time: Timestamp) -> String {
+    human_duration(ctx.now().duration_since(time).as_secs().max(0))
+}
+
+impl Output {
+    pub fn volumes(&self, ctx: &Context, rows: &[Row], with_namespace: bool) {
+        let skipped = usize::from(!with_namespace);
+        let header = ["NAMESPACE", "NAME", "NODE", "SIZE", "USED", "LAST BACKUP", "STATUS"];
+        self.print(ctx, "volumes", rows, &header[skipped..], |row| {
+            let status = match (&row.not_covered, &row.failure) {
+                _ if row.lost => "lost".into(),
+                (Some(why), _) => format!("not covered: {why}"),
+                (None, Some(_)) => format!("backup failed: see `rkubectl why pvc/{}`", row.name),
+                (None, None) => "covered".into(),
+            };
+            let last = row.last_backup.map(|time| format!("{} ago", age(ctx, time)));
+            let facts = [
+                row.node.clone(),
+                row.size.clone(),
+                row.used_bytes.map(size_text),
+                last,
+                Some(status),
+            ];
+            let facts = facts.map(|cell| cell.unwrap_or("-".into()));
+            [row.namespace.clone(), row.name.clone()]
+                .into_iter()
+                .skip(skipped)
+                .chain(facts)
+                .collect()
+        });
+    }
+
+    pub fn backups(&self, ctx: &Context, backups: &[Backup]) {
+        self.print(ctx, "backups", backups, &["ID", "TIME", "AGE", "KIND", "CLAIM"], |backup| {
+            let kind = if backup.scheduled { "scheduled" } else { "manual" };
+            let claim = if backup.claim_deleted {
+                format!("deleted ({})", backup.claim_uid)
+            } else {
+                "current".into()
+            };
+            vec![
+                backup.id.clone(),
+                format!("{:.0}", backup.time),
+                age(ctx, backup.time),
+                kind.into(),
+                claim,
+            ]
+        });
+    }
+
+    fn print<T: serde::Serialize>(
+        &self,
+        ctx: &Context,
+        what: &str,
+        items: &[T],
+        header: &[&str],
+        cells: impl Fn(&T) -> Vec<String>,
+    ) {
+        if self.output.is_some() {
+            return ctx.io.print_raw(format!("{:#}\n", json!(items)));
+        }
+        if items.is_empty() {
+            return ctx.io.note(format!("No {what} found."));
+        }
+        let line =
+            |item| Vec::from_iter(cells(item).iter().map(|cell| escape(cell))).join("\t") + "\n";
+        ctx.io.print(align(
+            &(header.join("\t") + "\n" + &String::from_iter(items.iter().map(line))),
+            TABLE,
+        ));
+    }
+}

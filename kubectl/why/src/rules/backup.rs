@@ -1,0 +1,44 @@
+//! Whether the backups of a claim succeed.
+
+use crate::cluster::Cluster;
+use crate::object::duration_text;
+use crate::{Diagnosis, Finding, Remedy};
+use jiff::SignedDuration;
+use rkube_api::object::{name, namespace};
+use rkube_report::volumes::Status;
+use serde_json::Value;
+
+/// The backups of one node run one after another, so each may be this late.
+const MAX_DELAY: SignedDuration = SignedDuration::from_hours(2);
+
+pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
+    let status = Status::of(claim);
+    let Some(due) = status.due else { return };
+    let last = match status.last_time() {
+        Some(time) => {
+            format!("its last backup is {} old", duration_text(cluster.now().duration_since(time)))
+        }
+        None => "it has no backup yet".into(),
+    };
+    let retry =
+        |action| Remedy::new(action).run(namespace(claim), "volume backup {}", &[name(claim)]);
+    let finding = match &status.failure {
+        Some(failure) => Finding::warning(
+            "BackupFailed",
+            claim,
+            format!("its backup failed: {}", failure.message),
+        )
+        .since(Some(failure.time))
+        .evidence(format!("the next attempt is at {due:.0}"))
+        .remedy(retry("correct what the message names, and try again")),
+        None if cluster.now().duration_since(due) > MAX_DELAY => Finding::warning(
+            "BackupOverdue",
+            claim,
+            format!("its backup was due at {due:.0}, and has not completed"),
+        )
+        .since(Some(due))
+        .remedy(retry("start a backup, which shows what delays it")),
+        None => return diagnosis.details.push(format!("{last}; the next is due at {due:.0}")),
+    };
+    diagnosis.findings.push(finding.evidence(last));
+}

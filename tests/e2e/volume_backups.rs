@@ -1,0 +1,161 @@
+//! Backups, restores and moves of volumes on three machines, with real restic, rclone, PostgreSQL and SQLite. The steps
+//! are in `volume_backups.sh`.
+
+use crate::Test;
+use crate::cluster::Cluster;
+use crate::compose_project::RKUBECTL;
+use rkube_testing::cluster::demo_images;
+use rkube_testing::machines::Machines;
+use std::path::Path;
+
+pub const TESTS: &[Test] = &[
+    ("files, tenants and SQLite, in a directory", in_a_directory),
+    ("interrupted operations lose nothing", interruptions),
+    ("PostgreSQL survives the loss of all machines, in a bucket", in_a_bucket),
+];
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const PASSPHRASE: &str = "test -e passphrase || echo correct horse battery >passphrase";
+
+/// `make soak-volumes` checks more copies, and interrupts every step.
+fn rounds() -> usize {
+    std::env::var("RKUBE_VOLUME_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap())
+}
+
+fn start(members: usize, profile: &str) -> Machines {
+    let profile = format!(
+        "{PASSPHRASE}; STEPS={ROOT}/tests/e2e/volume_backups.sh IMAGES={} ROUNDS={}; . $STEPS
+        export RKUBE_BACKUP_VOLUMES=true RKUBE_BACKUP_PASSPHRASE_FILE=passphrase RKUBE_BACKUP_KEEP=2 \
+            RKUBE_BACKUP_SCHEDULE='0 0 29 2 *' RKUBE_BACKUP_TO=backups\n{profile}",
+        demo_images().display(),
+        rounds()
+    );
+    Machines::with_profile(Path::new(RKUBECTL).parent().unwrap().into(), members, "", profile)
+}
+
+#[track_caller]
+fn step(machines: &Machines, on: char, script: &str) -> String {
+    let (start, ran) = (std::time::Instant::now(), machines.shell(on, script));
+    assert!(ran.code == 0, "{script}:\n{}{}", ran.stdout, ran.stderr);
+    eprintln!("{:4.0?} on {on}: {script}", start.elapsed());
+    ran.stdout
+}
+
+fn in_a_directory(_: &Cluster) {
+    let machines = start(1, "");
+    for name in [
+        "files",
+        "tenants",
+        "sqlite",
+        "start_counter",
+        "long_pause",
+        "commands_and_failures",
+        "drain",
+    ] {
+        step(&machines, 'a', name);
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Victim {
+    Agent,
+    /// The agent of a move's target.
+    Target,
+    /// The leader, which also executes the operation.
+    Leader,
+    Restic,
+    /// The agent, which is stopped instead of killed.
+    HungAgent,
+}
+
+/// An operation, one of its steps, the victims in every run, and further victims in a soak.
+const INTERRUPTIONS: &[(&str, &str, &[Victim], &[Victim])] = {
+    use Victim::*;
+    &[
+        ("backup left", "shows copying", &[], &[Agent, Leader]),
+        ("backup left", "is_frozen", &[Agent, HungAgent], &[Leader]),
+        ("backup left", "shows uploading && is_locked", &[Restic], &[Agent, Leader]),
+        (
+            "backup left",
+            "shows \"deleting old backups\" && pgrep -f \"^restic forget\"",
+            &[],
+            &[Restic, Agent, Leader],
+        ),
+        ("restore left --yes", "pgrep -f \"^restic restore --json\"", &[Restic], &[]),
+        ("restore left --yes", "shows downloading", &[], &[Agent, Leader]),
+        ("restore left --yes", "shows \"stopping.*\"", &[], &[Agent, Leader]),
+        ("move left", "shows copying", &[], &[Agent, Target, Leader]),
+        ("move left", "shows \"stopping.*\"", &[], &[Agent, Target, Leader]),
+        ("move left", "shows \"copying the rest\"", &[Leader], &[Agent, Target]),
+    ]
+};
+
+fn interruptions(_: &Cluster) {
+    let machines = start(3, "");
+    step(&machines, 'a', "start_counter; volume backup left; volume backup left");
+    for (operation, condition, always, in_soak) in INTERRUPTIONS {
+        for &victim in always.iter().chain(in_soak.iter().filter(|_| rounds() > 1)) {
+            let holder: char = machines.until('a', "node left").parse().unwrap();
+            let others = Vec::from_iter(Machines::ALL.into_iter().filter(|name| *name != holder));
+            let (on, member) = match victim {
+                Victim::Leader => [machines.leader(); 2].into(),
+                Victim::Target => (others[0], others[1]),
+                _ => (holder, others[1]),
+            };
+            let signal = match victim {
+                Victim::Restic => "-KILL -x restic",
+                Victim::HungAgent => "-STOP -x rkube",
+                _ => "-KILL -x rkube",
+            };
+            let arguments =
+                operation.replace("move left", &format!("move left --to {}", others[0]));
+            step(
+                &machines,
+                on,
+                &format!(
+                    "interrupt {} '{arguments}' '{condition}' '{signal}'",
+                    Machines::address(member)
+                ),
+            );
+            if operation.starts_with("backup") {
+                step(&machines, on, "is_counting");
+            }
+            match victim {
+                Victim::Restic => {}
+                Victim::HungAgent => drop(step(&machines, on, "pkill -CONT -x rkube")),
+                _ => {
+                    machines.until(on, "! pgrep -x -r DRS 'rkube|restic'");
+                    machines.start_rkube(on);
+                }
+            }
+            machines.await_health();
+            step(&machines, 'a', "has_recovered");
+        }
+    }
+    step(&machines, 'a', "repositories_are_intact; committed_operation");
+}
+
+/// With a current restic, whereas the other tests use the distribution's.
+fn in_a_bucket(_: &Cluster) {
+    let profile = format!(
+        "export PATH={ROOT}/target/s3/bin:$PATH AWS_ACCESS_KEY_ID=key-id AWS_SECRET_ACCESS_KEY=secret-key
+        RKUBE_BACKUP_TO=http://{}:9000/bucket/site
+        test ! -e restored || RKUBE_BACKUP_SCHEDULE='* * * * *'
+        serve() {{ mkdir -p store/bucket; setsid -f rclone serve s3 store --auth-key key-id,secret-key --addr :9000 >rclone.log 2>&1; }}",
+        Machines::address('a')
+    );
+    let mut machines = start(1, &profile);
+    for script in ["serve; start_shop", "postgres", "rkube backup create $RKUBE_BACKUP_TO"] {
+        step(&machines, 'a', script);
+    }
+    Machines::ALL.into_iter().for_each(|name| machines.power_off(name));
+    machines.boot('a');
+    step(
+        &machines,
+        'a',
+        "rm -rf a b c; touch restored; serve; retry 'rkube backup list $RKUBE_BACKUP_TO'",
+    );
+    step(&machines, 'a', "rkube backup restore $(rkube backup list $RKUBE_BACKUP_TO | tail -1)");
+    machines.start_rkube('a');
+    step(&machines, 'a', "retry 'k get --raw /api/v1/nodes/a/proxy/images'; restore_shop");
+}
