@@ -37,6 +37,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     args.network.check()?;
     let config = api_config(&args, advertise_address(&args).await?);
     let backups = backup::Scheduled::of(&args.backup)?;
+    let member = config.member_name.clone();
+    let volume_backups = backup::volumes::Settings::of(&args.backup, &member)?;
     member_join::ensure_member(&args.peers, &config).await?;
     dir::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("failed to start the API server")?;
@@ -72,13 +74,15 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         let keep = backups.run(Arc::clone(&server), local_client(&server, "rkube-backup"));
         tasks.spawn(components.clone().run_until_cancelled_owned(keep));
     }
-    let member = host::name(&args.node.kubelet.node_name);
-    let publish = backup::volumes::publish(
-        local_client(&server, "rkube-backup"),
-        args.backup.clone(),
-        member,
-    );
-    tasks.spawn(components.clone().run_until_cancelled_owned(publish));
+    let publish =
+        backup::volumes::publish(local_client(&server, "rkube-backup"), volume_backups, member);
+    let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
+    let operations = rkube_volumes::serve(volume_clients(&server), server.volume_sessions());
+    tasks.spawn(components.clone().run_until_cancelled_owned(async {
+        // A command that follows `rkube install` should find the new settings.
+        let _ = tokio::time::timeout(Duration::from_secs(15), published).await;
+        operations.await;
+    }));
     let serving = CancellationToken::new();
     let serve = tokio::spawn({
         let (server, serving) = (server.clone(), serving.clone());
@@ -171,6 +175,10 @@ fn local_client(server: &Arc<ApiServer>, name: &str) -> kube::Client {
     kube::Client::new(server.local(Identity::component(name)), "default")
 }
 
+fn volume_clients(server: &Arc<ApiServer>) -> rkube_volumes::Cluster {
+    rkube_volumes::Cluster::new(local_client(server, "rkube-volumes"), server.kubelets())
+}
+
 /// The controllers to enable.
 fn controllers(load_balancer: LoadBalancer) -> Vec<String> {
     match load_balancer {
@@ -193,10 +201,6 @@ fn start_components(
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
     let backup_times = rkube_volumes::BackupTimes::register(&mut registry);
     server.diagnostics().add_metrics(registry);
-    let volumes =
-        rkube_volumes::Cluster::new(local_client(server, "rkube-volumes"), server.kubelets());
-    let operations = rkube_volumes::serve(volumes.clone(), server.volume_sessions());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(operations));
     let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
     let components = Components {
         server: Arc::clone(server),
@@ -213,7 +217,6 @@ fn start_components(
         tasks: server.diagnostics().tasks().clone(),
         metrics,
         scheduler_metrics,
-        volumes,
         backup_times,
     };
     if !args.disable_plans {
@@ -236,7 +239,6 @@ struct Components {
     tasks: Tasks,
     metrics: Metrics,
     scheduler_metrics: rkube_scheduler::Metrics,
-    volumes: rkube_volumes::Cluster,
     backup_times: rkube_volumes::BackupTimes,
 }
 
@@ -257,7 +259,12 @@ impl Components {
         );
         let _end = caches.end_on_drop();
         let volumes = || {
-            rkube_volumes::lead(self.volumes.clone(), &caches, &self.metrics, &self.backup_times)
+            rkube_volumes::lead(
+                volume_clients(&self.server),
+                &caches,
+                &self.metrics,
+                &self.backup_times,
+            )
         };
         let volumes =
             term.lost.run_until_cancelled(self.tasks.supervise("volume-backups", volumes));

@@ -29,6 +29,7 @@ mod scale;
 mod scheduler;
 mod services;
 mod up;
+mod volumes;
 mod workloads;
 
 use rkube_testing::ports;
@@ -131,6 +132,7 @@ const GROUPS: &[Group] = &[
     group("failover", true, || show(failover::power_failures())),
     group("failover-overload", true, || show(failover::overload())),
     group("failover-idle", true, || show(failover::idle_cost())),
+    group("volumes", true, || show(volumes::backups())),
     group("builds", true, || show(builds::all())),
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("idle", true, || show(node::idle())),

@@ -44,6 +44,7 @@ fn step(machines: &Machines, on: char, script: &str) -> String {
 fn in_a_directory(_: &Cluster) {
     let machines = start(1, "");
     for name in [
+        "from_docker",
         "files",
         "tenants",
         "sqlite",
@@ -75,12 +76,8 @@ const INTERRUPTIONS: &[(&str, &str, &[Victim], &[Victim])] = {
         ("backup left", "shows copying", &[], &[Agent, Leader]),
         ("backup left", "is_frozen", &[Agent, HungAgent], &[Leader]),
         ("backup left", "shows uploading && is_locked", &[Restic], &[Agent, Leader]),
-        (
-            "backup left",
-            "shows \"deleting old backups\" && pgrep -f \"^restic forget\"",
-            &[],
-            &[Restic, Agent, Leader],
-        ),
+        ("backup left", "pgrep -f \"^restic forget\"", &[], &[Restic, Agent]),
+        ("backup left", "shows \"deleting.*\"", &[], &[Leader]),
         ("restore left --yes", "pgrep -f \"^restic restore --json\"", &[Restic], &[]),
         ("restore left --yes", "shows downloading", &[], &[Agent, Leader]),
         ("restore left --yes", "shows \"stopping.*\"", &[], &[Agent, Leader]),

@@ -90,6 +90,31 @@ alone() {
     RESTIC_PASSWORD=$(rkube backup volume-password --passphrase-file passphrase "$repository") restic --no-cache -r "$repository" "$@"
 }
 
+# The manual's procedure, then a move with a finished pod, a running container and a stopped one.
+from_docker() {
+    echo 'services:
+      web: &web {image: "registry.rkube.local/web:1", stop_grace_period: 1s, volumes: [data:/data, ./uploads:/uploads]}
+      idle: *web
+volumes: {data: {}}' >compose.yaml
+    export COMPOSE_PROJECT_NAME=old
+    k compose up --no-start
+    tar -c passphrase | volume import -n old data --yes
+    prints 'backups do not include .*/uploads' k compose up -d
+    k compose stop idle
+    k run -n old once --restart=Never --image=registry.rkube.local/web:1 --overrides='{"spec": {"containers": [{"name": "c",
+        "image": "registry.rkube.local/web:1", "command": ["sh", "-c", "until rm /data/end; do sleep 0.2; done"],
+        "volumeMounts": [{"name": "d", "mountPath": "/data"}]}], "volumes": [{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]}}'
+    k wait -n old pod/once --for=condition=Ready --timeout=2m
+    rejects 'pod once .*no controller' volume move -n old data
+    k compose exec -T web touch /data/end
+    k wait -n old pod/once --for=jsonpath='{.status.phase}'=Succeeded --timeout=2m
+    volume move -n old data
+    retry 'k compose exec -T web grep horse /data/passphrase'
+    is web "$(k compose ps --services)"
+    k delete -n old pod/once
+    k compose down -v
+}
+
 files() {
     mkdir -p original/sub original/empty
     (cd original; echo text >sub/file; ln sub/file hard; ln -s /etc link; mkfifo fifo; truncate -s 50M sparse; echo end >>sparse
@@ -156,10 +181,6 @@ commands_and_failures() {
     prints '^[01]$' echo $(($(alone left dump latest /data/log | tail -1) - $(alone right dump latest /data/log | tail -1)))
     prints 'its last backup is' k why pvc/left
     prints 'shared .*not covered: a hostPath' volume list
-
-    echo 'services: {web: {image: "registry.rkube.local/web:1", volumes: ["./uploads:/uploads"]}}' >bound.yaml
-    prints 'backups do not include .*/uploads' k compose -f bound.yaml -p bound up -d
-    k compose -p bound down -t 0
 
     mv backups unmounted
     rejects 'mount the same backup directory' volume backup left

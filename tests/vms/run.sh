@@ -22,14 +22,16 @@ trap 'exit 130' INT TERM
 log() { printf '\n[%4d s] %s\n' $SECONDS "$*"; }
 
 # Runs the lines of a manual page that begin with a VM's prompt, indented or not. TOKEN stands for the last token printed.
+# A second argument selects a part of the page, as an address of sed.
 run_page() {
     local line token
     while read -r line <&3; do
         log "$line"
         token=$(grep -os '[a-z0-9.]*:sha256:[0-9a-f]*' "$work/printed" | tail -1) || true
         line=${line//TOKEN/$token}
-        on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive; ${line#*\$ }" </dev/null | tee -a "$work/printed"
-    done 3< <(grep '^ *[abc]\$ ' "$root/docs/$1.md")
+        line=${line//https:\/\/HOST\/BUCKET\/PREFIX/http://192.168.77.1:9000/bucket/site}
+        on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive ${credentials:-}; ${line#*\$ }" </dev/null | tee -a "$work/printed"
+    done 3< <(sed -n "${2:-}p" "$root/docs/$1.md" | grep '^ *[abc]\$ ')
 }
 
 # Lists the host state that rkube may change.
@@ -56,13 +58,16 @@ if [ "$1" = node ]; then
     log "passed"
     exit
 fi
+boot_all() {
+    for machine in a b c; do power_on $machine; done
+    for machine in a b c; do
+        within 600 on $machine systemctl is-system-running --wait
+        scp -F "$work/ssh" -q "$root"/target/package/*.deb "$work/web.tar" $machine:
+        inventory $machine >"$work/$machine.before"
+    done
+}
 wire a b c
-for machine in a b c; do power_on $machine; done
-for machine in a b c; do
-    within 600 on $machine systemctl is-system-running --wait
-    scp -F "$work/ssh" -q "$root"/target/package/*.deb "$work/web.tar" $machine:
-    inventory $machine >"$work/$machine.before"
-done
+boot_all
 run_page install
 run_page tutorial
 run_page high-availability

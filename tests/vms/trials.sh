@@ -71,6 +71,8 @@ within 300 is_healthy
 run_page backup
 within 300 is_healthy
 
+. "$root/tests/vms/disaster.sh"
+
 run_page uninstall
 for machine in a b c; do
     log "$machine is back in its original state"

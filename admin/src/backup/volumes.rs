@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 const FIELD: &str = "settings.v1.json";
 /// Variables with this prefix replace the bucket's credentials for volumes.
 const OWN_CREDENTIALS: &str = "RKUBE_VOLUMES_";
-const MARKER_PREFIX: &str = "rkube-location-";
+/// No namespace has such a name.
+const MARKER_PREFIX: &str = "location_";
 
 /// The source of all passwords. Existing repositories depend on its derivation.
 #[derive(Clone, Deserialize, Serialize)]
@@ -101,33 +102,45 @@ impl Settings {
         Location::with_credentials(&dir, |name| self.credentials.get(name).cloned())?.list().await
     }
 
-    async fn of(args: &BackupSchedule, member: &str) -> Result<Option<Self>> {
+    /// The settings in a member's flags. A directory still lacks its marker.
+    pub fn of(args: &BackupSchedule, member: &str) -> Result<Option<Self>> {
         let (true, Some(place), Some(file)) =
             (args.backup_volumes, &args.backup_to, &args.backup_passphrase_file)
         else {
             return Ok(None);
         };
-        let (location, passphrase) = (Location::parse(place)?, Passphrase::read(file)?);
-        let key = tokio::task::spawn_blocking(move || Key::of(&passphrase)).await?;
-        let (place, credentials, marker) = match &location {
-            Location::Bucket(bucket) => {
-                (bucket.url.clone(), credentials(|name| std::env::var(name).ok())?, None)
-            }
+        let (place, credentials) = match Location::parse(place)? {
+            Location::Bucket(bucket) => (bucket.url, credentials(|name| std::env::var(name).ok())?),
             Location::Dir(dir) => {
-                let existing =
-                    location.list().await?.into_iter().find(|name| name.starts_with(MARKER_PREFIX));
-                let name = existing
-                    .unwrap_or_else(|| format!("{MARKER_PREFIX}{:016x}", rand::random::<u64>()));
-                location
-                    .put(&name, b"Nodes recognize the backup directory by this file.\n".into())
-                    .await?;
-                let dir = std::path::absolute(dir)?.display().to_string();
-                (dir.clone(), BTreeMap::new(), Some(format!("{dir}/{name}")))
+                (std::path::absolute(dir)?.display().to_string(), BTreeMap::new())
             }
         };
+        let key = Key::of(&Passphrase::read(file)?);
         let root = format!("{place}/volumes/{}", key.digest("the key"));
         let (schedule, keep) = (Some(args.backup_schedule.clone()), args.backup_keep.get());
-        Ok(Some(Settings { member: member.into(), root, key, credentials, marker, schedule, keep }))
+        Ok(Some(Settings {
+            member: member.into(),
+            root,
+            key,
+            credentials,
+            marker: None,
+            schedule,
+            keep,
+        }))
+    }
+
+    /// Finds or creates the marker of a directory.
+    async fn marked(mut self) -> Result<Self> {
+        if self.root.starts_with('/') {
+            let dir = Location::parse(&self.root)?;
+            let existing =
+                dir.list().await?.into_iter().find(|name| name.starts_with(MARKER_PREFIX));
+            let name = existing
+                .unwrap_or_else(|| format!("{MARKER_PREFIX}{:016x}", rand::random::<u64>()));
+            dir.put(&name, b"Nodes recognize the backup directory by this file.\n".into()).await?;
+            self.marker = Some(format!("{dir}/{name}"));
+        }
+        Ok(self)
     }
 }
 
@@ -154,9 +167,9 @@ fn credentials(variable: impl Fn(&str) -> Option<String>) -> Result<BTreeMap<Str
 }
 
 /// Publishes a member's settings, or ends the schedule that it published earlier.
-pub async fn publish(client: kube::Client, args: BackupSchedule, member: String) {
+pub async fn publish(client: kube::Client, own: Option<Settings>, member: String) {
     let attempt = async || {
-        let settings = match (Settings::of(&args, &member).await?, Settings::read(&client).await) {
+        let settings = match (own.clone(), Settings::read(&client).await) {
             (Some(new), old) => {
                 if let Some(old) = old.ok().flatten().filter(|old| old.root != new.root) {
                     tracing::warn!(
@@ -165,7 +178,7 @@ pub async fn publish(client: kube::Client, args: BackupSchedule, member: String)
                         "the location or passphrase of volume backups has changed; rkube no longer lists or deletes the old ones"
                     );
                 }
-                new
+                new.marked().await?
             }
             (None, old) => {
                 match old?.filter(|old| old.member == member && old.schedule.is_some()) {
@@ -190,7 +203,7 @@ pub async fn publish(client: kube::Client, args: BackupSchedule, member: String)
     // The first attempts may precede the election of a leader.
     let mut delay = MINUTE / 64;
     while let Err(error) = attempt().await {
-        if args.backup_volumes {
+        if own.is_some() {
             tracing::warn!("failed to enable backups of volumes, will retry: {error:#}");
         }
         tokio::time::sleep(delay).await;

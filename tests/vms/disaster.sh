@@ -1,0 +1,50 @@
+# Backs up a Compose project, destroys all machines, and restores it. Sourced by trials.sh.
+
+log "a Compose project writes to its volume"
+mkdir -p "$work/store/bucket"
+"$root/target/s3/bin/rclone" serve s3 "$work/store" --auth-key key-id,secret-key --addr 192.168.77.1:9000 >"$work/rclone.log" 2>&1 &
+credentials='AWS_ACCESS_KEY_ID=key-id AWS_SECRET_ACCESS_KEY=secret-key'
+set_credentials() { on a "mkdir -p /etc/rkube; printf '%s\n' $credentials >/etc/rkube/environment"; }
+set_credentials
+on a 'cat >compose.yaml; rkubectl cordon a c && rkubectl compose up -d && rkubectl uncordon a c' <<'END'
+name: shop
+services:
+  db:
+    image: web:1
+    entrypoint: [sh, -c, "while sleep 1; do echo >>/data/hot; done"]
+    stop_grace_period: 1s
+    volumes: [data:/data]
+volumes:
+  data:
+END
+in_shop() { on a "rkubectl compose -p shop exec -T db sh -c '$1'"; }
+sum=$(in_shop 'dd if=/dev/zero of=/data/hot bs=1M count=30; head -c 100000 /dev/urandom | tee /data/orders | sha256sum')
+has_orders() { [ "$(in_shop 'sha256sum </data/orders')" = "$sum" ]; }
+run_page volume-backup '1,/^## Restore after/'
+within 120 has_orders
+
+log "the agent is killed while the pod is frozen under cgroup v2"
+is_frozen='grep -qs "frozen 1" $events'
+events='events=$(find /sys/fs/cgroup -path "*pod*" -name cgroup.events)'
+on a 'sleep 5; rkubectl volume backup -n shop data' &
+on b "$events; agent=\$(pgrep -x rkube); until $is_frozen; do ((SECONDS < 180)) || exit 1; done; kill -KILL \$agent"
+within 20 on b "$events; ! $is_frozen"
+wait $! || true
+within 300 is_healthy
+
+log "all machines are destroyed"
+on a "$credentials rkube backup create http://192.168.77.1:9000/bucket/site --passphrase-file /root/passphrase"
+passphrase=$(on a cat /root/passphrase)
+for machine in a b c; do
+    power_off $machine
+    cp --remove-destination --sparse=always "$image/disk" "$work/$machine.disk"
+done
+within 60 eval '! ip link show master switch | grep LOWER_UP'
+boot_all
+for machine in a b c; do on $machine 'DEBIAN_FRONTEND=noninteractive apt-get install -y ./rkube_*.deb'; done
+on a 'cat >/root/passphrase' <<<"$passphrase"
+set_credentials
+run_page volume-backup '/^## Restore after/,$'
+within 400 has_orders
+within 400 is_healthy
+on a 'rkubectl compose -p shop down --volumes && rm /etc/rkube/environment'
