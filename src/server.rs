@@ -348,6 +348,7 @@ mod tests {
                 tasks: Tasks::default(),
                 metrics: Metrics::default(),
                 scheduler_metrics: rkube_scheduler::Metrics::default(),
+                backup_times: rkube_volumes::BackupTimes::default(),
             };
             let (ended, tasks) = (stop.clone(), components.tasks.clone());
             tokio::spawn(async move { components.lead(&scope, &ended).await });

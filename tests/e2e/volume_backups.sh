@@ -4,7 +4,7 @@ k() { rkubectl "$@"; }
 volume() { rkubectl volume "$@"; }
 
 retry() {
-    end=$(($(date +%s) + ${TRY:-120}))
+    end=$(($(date +%s) + 120))
     until eval "$1" >tried.$$ 2>&1; do
         [ "$(date +%s)" -lt $end ] || { cat tried.$$; k get pods -A -o wide; k why -A; echo "timed out: $1"; exit 1; } >&2
         sleep 0.3
@@ -353,4 +353,6 @@ restore_shop() {
     is second "$(in_database cat /site/page)"
     retry 'volume backups -n shop data | grep scheduled'
     retry "k get --raw /metrics | grep '^rkube_volume_backup_timestamp_seconds.*data.* [1-9]'"
+    compose down -v
+    prints 'manual +deleted' volume backups -n shop data
 }

@@ -24,11 +24,11 @@ run_page volume-backup '1,/^## Restore after/'
 within 120 has_orders
 
 log "the agent is killed while the pod is frozen under cgroup v2"
-is_frozen='grep -qs "frozen 1" $events'
-events='events=$(find /sys/fs/cgroup -path "*pod*" -name cgroup.events)'
-on a 'sleep 5; rkubectl volume backup -n shop data' &
-on b "$events; agent=\$(pgrep -x rkube); until $is_frozen; do ((SECONDS < 180)) || exit 1; done; kill -KILL \$agent"
-within 20 on b "$events; ! $is_frozen"
+# Under emulation, starting a process can take as long as the pause.
+is_frozen='[[ $(for file in /sys/fs/cgroup/rkube/pod*/cgroup.events; do read -rd "" <$file; echo $REPLY; done) = *"frozen 1"* ]]'
+on a 'while rkubectl volume backup -n shop data; do :; done' &
+on b "agent=\$(pgrep -x rkube); until $is_frozen; do ((SECONDS < 180)) || exit 1; done; kill -KILL \$agent"
+within 20 on b "! $is_frozen"
 wait $! || true
 within 300 is_healthy
 

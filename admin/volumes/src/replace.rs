@@ -223,7 +223,8 @@ impl<'a> Switch<'a> {
     }
 
     async fn connect(&self, node: &str) -> Result<Node<'a>> {
-        let advice = "if it is lost for good, delete it and run `rkubectl volume restore --lost`";
+        let advice =
+            "if it is permanently lost, delete it and run `rkubectl volume restore --lost`";
         ensure!(self.all.is_ready(node), "node {node} is not ready; {advice}");
         Node::connect(self.cluster, node).await
     }
@@ -366,14 +367,14 @@ impl<'a> Switch<'a> {
             let Activated { path, replaced } =
                 target.run(Task::Activate { volume: volume.name_any() }).await?;
             paths.insert(volume.name_any(), path);
-            let keeper = former.filter(|former| *former != node).or(replaced.then_some(&node));
-            let kept =
-                keeper.map(|node| format!("; the previous data stays on node {node} for a day"));
-            lines.push(format!(
-                "persistentvolumeclaim/{} {done}{}",
-                claim.name_any(),
-                kept.unwrap_or_default()
-            ));
+            let keepers = former
+                .filter(|former| *former != node)
+                .into_iter()
+                .chain(replaced.then_some(&*node));
+            let kept = String::from_iter(
+                keepers.map(|node| format!("; the previous data stays on node {node} for a day")),
+            );
+            lines.push(format!("persistentvolumeclaim/{} {done}{kept}", claim.name_any()));
         }
         let affinity = claims::affinity_to(&self.all.nodes[&node].metadata);
         self.operation

@@ -1,6 +1,6 @@
 //! Authorizes the operations of [`rkube_report::volumes`].
 //!
-//! They have no permission of their own. Each requires those with which the user could get the same effect: whoever may
+//! They have no permission of their own. Each requires those with which the user could get the same effect: a user who may
 //! create pods in a namespace can read and replace the files of its claims.
 
 use crate::authz::Attributes;

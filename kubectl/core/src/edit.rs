@@ -18,7 +18,9 @@ const SERVER_METADATA: [&str; 7] = [
     "managedFields",
 ];
 /// The starts of annotations in which controllers keep their state.
-const CONTROLLER_ANNOTATIONS: [&str; 9] = [
+const CONTROLLER_ANNOTATIONS: [&str; 11] = [
+    rkube_api::claims::OPERATION,
+    rkube_api::claims::SWITCHING,
     rkube_report::volumes::STATUS,
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",

@@ -232,13 +232,7 @@ pub const UNDO: &str = "Examples:
 
 pub const VOLUME: &str = "Examples:
   # Show the use and the last backup of all volumes
-  rkubectl volume list -A
-
-  # Restore the newest backup of the claim data into a new claim
-  rkubectl volume restore data --into data-copy
-
-  # Move a volume and its pods to another node
-  rkubectl volume move data --to b";
+  rkubectl volume list -A";
 
 pub const BUILD: &str = "Examples:
   # Build the Dockerfile of the current directory, for pods that name the image shop:1

@@ -26,8 +26,14 @@ pub enum VolumeCommand {
         output: tables::Output,
     },
     /// Back up a claim now, together with the other volumes of its pods
+    #[command(after_help = "Examples:
+  # Back up the claim data of the namespace shop
+  rkubectl volume backup -n shop data")]
     Backup(Claim),
     /// List the backups of a claim, the newest last
+    #[command(after_help = "Examples:
+  # Show the IDs that `restore --from` accepts
+  rkubectl volume backups data")]
     Backups {
         #[command(flatten)]
         claim: Claim,
@@ -35,8 +41,14 @@ pub enum VolumeCommand {
         output: tables::Output,
     },
     /// Replace the data of a claim with a backup
+    #[command(after_help = "Examples:
+  # Restore the newest backup into a new claim
+  rkubectl volume restore data --into data-copy")]
     Restore(RestoreArgs),
     /// Replace the data of a claim with a tar archive from stdin, which may be compressed with gzip
+    #[command(after_help = "Examples:
+  # Replace the data of a claim with the archive on stdin
+  rkubectl volume import data --yes")]
     Import {
         #[command(flatten)]
         claim: Claim,
@@ -45,8 +57,14 @@ pub enum VolumeCommand {
         yes: bool,
     },
     /// Write a consistent copy of a claim's data to stdout as a tar archive
+    #[command(after_help = "Examples:
+  # List the files of a claim
+  rkubectl volume export data | tar -t")]
     Export(Claim),
     /// Move a claim's data to another node, together with its pods and their other volumes
+    #[command(after_help = "Examples:
+  # Move a volume and its pods to the node b
+  rkubectl volume move data --to b")]
     Move {
         #[command(flatten)]
         claim: Claim,
@@ -200,7 +218,7 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
                     .map(|error| Error::msg(format!("{namespace}/{name}: {}", error.unprefixed()))),
             );
         } else if let (Some(node), None) = (node, used_bytes) {
-            ctx.io.warn(&format!("skipped {namespace}/{name}: node {node} did not report on it. If the node is lost for good, delete it and repeat this command"));
+            ctx.io.warn(&format!("skipped {namespace}/{name}: node {node} did not report on it. If the node is permanently lost, delete it and repeat this command"));
         }
     }
     if !rows.iter().any(|row| row.lost) {

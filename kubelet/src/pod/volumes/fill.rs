@@ -119,8 +119,7 @@ mod tests {
     use crate::files::names;
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     use std::collections::BTreeSet;
-    use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
-    use std::path::PathBuf;
+    use std::os::unix::fs::{MetadataExt, symlink};
     use std::time::{Duration, UNIX_EPOCH};
 
     /// `cap_net_raw=ep`.
