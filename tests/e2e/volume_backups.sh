@@ -290,7 +290,7 @@ in_database() { compose exec -T db "$@"; }
 
 load_database_image() {
     [ -e database.tar ] || skopeo copy -q "oci:$IMAGES/database_1" docker-archive:database.tar:registry.rkube.local/database:1
-    rkube image load --nodes "$1" database.tar
+    for one; do rkube image load --nodes "$one" database.tar; done
 }
 
 start_shop() {
@@ -307,7 +307,7 @@ volumes:
   data:
   cache:
 END
-    load_database_image b
+    load_database_image a b c
     k cordon a c
     compose up -d
     echo '    labels: {rkube.dev/backup: none}' >>compose.yaml
