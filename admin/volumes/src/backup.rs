@@ -36,10 +36,8 @@ pub fn status_at(claim: &PersistentVolumeClaim, destination: &str) -> Status {
 /// Backs up a claim together with the other volumes of its pods, and records the outcome on each.
 pub async fn create(cluster: &Cluster, all: &Inventory, name: &str) -> Result<Vec<String>> {
     let (settings, own) = (cluster.settings().await?, all.local(name)?);
-    let mut group = Vec::from_iter(all.tied(name).iter().filter_map(|name| all.local(name).ok()));
-    group.retain(|other| {
-        other.claim == own.claim || other.node() == own.node() && mode(other.claim) != Mode::None
-    });
+    let mut group = all.group(own);
+    group.retain(|other| other.claim == own.claim || mode(other.claim) != Mode::None);
     let operation = Operation::new(cluster, "backup", group.iter().map(|local| local.volume));
     let work = async {
         let saved =

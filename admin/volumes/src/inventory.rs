@@ -175,6 +175,14 @@ impl Inventory {
         }
     }
 
+    /// The volumes of [`Self::tied`] that are on this one's node.
+    pub fn group(&self, own: Local) -> Vec<Local<'_>> {
+        let tied = self.tied(&own.claim.name_any()).into_iter();
+        tied.filter_map(|name| self.local(&name).ok())
+            .filter(|other| other.node() == own.node())
+            .collect()
+    }
+
     /// Why the pods that use some claims could not follow them to a node.
     pub fn obstacle(&self, claims: &BTreeSet<String>, name: &str) -> Option<String> {
         let Some(node) = self.nodes.get(name) else {

@@ -112,11 +112,7 @@ pub async fn relocate(
     if let Some(obstacle) = all.obstacle(&tied, to) {
         bail!(obstacle);
     }
-    let group = tied
-        .iter()
-        .filter_map(|name| all.local(name).ok())
-        .filter(|other| other.node() == own.node());
-    let switch = Switch::new(cluster, all, "move", group.collect());
+    let switch = Switch::new(cluster, all, "move", all.group(own));
     switch.pods(all)?;
     let (mut source, mut target) = (switch.connect(own.node()).await?, switch.connect(to).await?);
     let work = async {
