@@ -54,7 +54,7 @@ Release: 1
 Summary: $summary
 License: Apache-2.0
 Requires: containerd runc containernetworking-plugins nftables iproute
-Recommends: crun iptables e2fsprogs restic tar
+Recommends: crun iptables e2fsprogs btrfs-progs restic tar
 AutoReqProv: no
 %define _build_id_links none
 %define __os_install_post %{nil}
@@ -84,7 +84,7 @@ Architecture: $architecture
 Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
 Depends: containerd | containerd.io, runc | containerd.io, containernetworking-plugins, nftables, iproute2
-Recommends: crun, iptables, e2fsprogs, restic, ca-certificates, apparmor
+Recommends: crun, iptables, e2fsprogs, btrfs-progs, restic, ca-certificates, apparmor
 Suggests: bash-completion
 Section: admin
 Priority: optional

@@ -9,7 +9,7 @@ out=$(realpath "$1")
 binaries=$(realpath "${2:?$usage}")
 cache=$(realpath "$(dirname "$0")/..")/target/image
 packages="containerd runc crun containernetworking-plugins nftables iptables iproute2 netbase mount kmod procps
-    e2fsprogs restic ca-certificates tini"
+    e2fsprogs btrfs-progs restic ca-certificates tini"
 # On Debian the image has the host's release, so that dynamically linked binaries also run in it.
 release=$(. /etc/os-release && [ "$ID" = debian ] && echo "$VERSION_CODENAME" || echo bookworm)
 version=$("$binaries/rkube" --version)

@@ -27,7 +27,7 @@ provision:
         export DEBIAN_FRONTEND=noninteractive
         apt-get update
         apt-get install --yes --no-install-recommends containerd runc crun containernetworking-plugins nftables \
-            iptables iproute2 e2fsprogs restic apparmor ca-certificates curl
+            iptables iproute2 e2fsprogs btrfs-progs restic apparmor ca-certificates curl
         curl --fail --location --output /root/install.sh "$RKUBE_REPOSITORY/releases/latest/download/install.sh"
         sh /root/install.sh
         /usr/local/bin/rkube install server

@@ -199,7 +199,7 @@ fn start_components(
     let mut registry = Registry::default();
     let metrics = Metrics::register(&mut registry);
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
-    let backup_times = rkube_volumes::BackupTimes::register(&mut registry);
+    let claim_metrics = rkube_volumes::ClaimMetrics::register(&mut registry);
     server.diagnostics().add_metrics(registry);
     let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
     let components = Components {
@@ -217,7 +217,7 @@ fn start_components(
         tasks: server.diagnostics().tasks().clone(),
         metrics,
         scheduler_metrics,
-        backup_times,
+        claim_metrics,
     };
     if !args.disable_plans {
         let Components { controllers, scheduler, .. } = components.clone();
@@ -239,7 +239,7 @@ struct Components {
     tasks: Tasks,
     metrics: Metrics,
     scheduler_metrics: rkube_scheduler::Metrics,
-    backup_times: rkube_volumes::BackupTimes,
+    claim_metrics: rkube_volumes::ClaimMetrics,
 }
 
 impl Components {
@@ -263,7 +263,7 @@ impl Components {
                 volume_clients(&self.server),
                 &caches,
                 &self.metrics,
-                &self.backup_times,
+                &self.claim_metrics,
             )
         };
         let volumes =
@@ -348,7 +348,7 @@ mod tests {
                 tasks: Tasks::default(),
                 metrics: Metrics::default(),
                 scheduler_metrics: rkube_scheduler::Metrics::default(),
-                backup_times: rkube_volumes::BackupTimes::default(),
+                claim_metrics: rkube_volumes::ClaimMetrics::default(),
             };
             let (ended, tasks) = (stop.clone(), components.tasks.clone());
             tokio::spawn(async move { components.lead(&scope, &ended).await });

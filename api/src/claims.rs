@@ -180,6 +180,13 @@ pub fn is_block(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))
 }
 
+/// Whether a claim was created for a generic ephemeral volume.
+pub fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    let name = claim.metadata.name.as_deref().unwrap_or_default();
+    crate::object::typed::controller_of(&claim.metadata)
+        .is_some_and(|owner| owner.kind == "Pod" && name.starts_with(&format!("{}-", owner.name)))
+}
+
 /// Whether a volume has the `volumeMode` that the claim requests.
 pub fn is_of_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());

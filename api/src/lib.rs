@@ -37,6 +37,7 @@ pub mod reachability;
 pub mod registry;
 pub mod schema;
 pub mod selector;
+pub mod standby;
 pub mod sysctl;
 pub mod terminal;
 pub mod text;

@@ -21,6 +21,7 @@ use crate::pause::Pauses;
 use crate::pod::env::Placement;
 use crate::pod::prober::Prober;
 use crate::recorder::Recorder;
+use crate::standby::state::Replicas;
 use crate::starts::Starts;
 use crate::tails::Tails;
 use crate::user_namespaces::UserNamespaces;
@@ -116,6 +117,8 @@ pub struct Context {
     pub cgroups: Cgroups,
     /// Local persistent volumes.
     pub volumes: Arc<Volumes>,
+    /// The roles of the volumes that have standby copies.
+    pub replicas: Arc<Replicas>,
     /// Held while the agent writes files into a volume or a container.
     pub writing: KeyedLocks,
     /// The pods that are frozen for a copy of their volumes.
@@ -180,6 +183,7 @@ impl Context {
                 _ => Cgroups::detect(),
             },
             volumes: Arc::new(Volumes::new(&config)),
+            replicas: Arc::new(Replicas::load(&config)),
             writing: KeyedLocks::default(),
             pauses: Pauses::default(),
             builds: Builds::new(&config),

@@ -8,6 +8,7 @@ mod addresses;
 mod allocations;
 mod build_node;
 mod builds;
+mod caller;
 mod calls;
 mod cgroup;
 mod cni_results;
@@ -49,6 +50,7 @@ mod rooted;
 pub mod server;
 mod sharing;
 pub mod shutdown;
+mod standby;
 mod starts;
 mod tails;
 mod transfers;
@@ -183,6 +185,8 @@ async fn run_node(
     let _catalog = tasks.spawn("image-catalog", move || sharing::upkeep::watch(followed.clone()));
     let deleted_logs = deleted_logs::DeletedLogs::new(&context.config);
     let _deleted_logs = tasks.spawn("deleted-logs", move || deleted_logs.clone().run());
+    let replicated = context.clone();
+    let _standby = tasks.spawn("standby-volumes", move || standby::upkeep::run(replicated.clone()));
     let status_context = context.clone();
     let _node = tasks
         .spawn("node-status", move || node::register::run(status_context.clone(), machine.clone()));

@@ -85,6 +85,15 @@ fn below(path: &Path) -> io::Result<Vec<(PathBuf, String)>> {
     Ok(mounts.filter(|(target, _)| target.starts_with(path)).collect())
 }
 
+/// The `major:minor` of the filesystem that is mounted on a path, according to the text of `mountinfo`.
+pub fn device_of<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
+    mounts.lines().rev().find_map(|line| {
+        let mut fields = line.split(' ');
+        let device = fields.nth(2)?;
+        (unescape(fields.nth(1)?) == path).then_some(device)
+    })
+}
+
 /// Whether a path is in a mount with shared propagation.
 pub fn is_shared(path: &Path) -> io::Result<bool> {
     Ok(shares(&fs::read_to_string("/proc/thread-self/mountinfo")?, path))

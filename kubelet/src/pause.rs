@@ -1,7 +1,7 @@
 //! Freezes pods for a limited time, whatever happens to the agent.
 
 use crate::cgroup::Freezer;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -16,9 +16,13 @@ const RECORD_TTL: Duration = Duration::from_secs(3600);
 const WATCHDOG: &str = r#"trap '' HUP INT TERM; timeout -s KILL "$1" cat; shift
 while [ $# -gt 0 ]; do echo "$1" >"$2"; shift 2; done"#;
 
-/// The end of each pod's last pause, by UID.
 #[derive(Default)]
-pub struct Pauses(Mutex<HashMap<String, Instant>>);
+pub struct Pauses {
+    /// The end of each pod's last pause, by UID.
+    ends: Mutex<HashMap<String, Instant>>,
+    /// Held during a pause, whose end would otherwise thaw the pods of another.
+    turn: Mutex<()>,
+}
 
 /// Thaws its pods when dropped.
 pub struct Pause<'a> {
@@ -26,23 +30,24 @@ pub struct Pause<'a> {
     pods: &'a BTreeMap<String, Freezer>,
     watchdog: Child,
     pub start: Instant,
+    _turn: MutexGuard<'a, ()>,
 }
 
 impl Pauses {
     pub fn was_paused_since(&self, uid: &str, time: Instant) -> bool {
-        self.0.lock().get(uid).is_some_and(|end| *end >= time)
+        self.ends.lock().get(uid).is_some_and(|end| *end >= time)
     }
 
     /// Returns once all processes of these pods are frozen.
     pub fn begin<'a>(&'a self, pods: &'a BTreeMap<String, Freezer>) -> io::Result<Pause<'a>> {
-        let start = Instant::now();
+        let (_turn, start) = (self.turn.lock(), Instant::now());
         let mut watchdog = Command::new("sh");
         watchdog.args(["-c", WATCHDOG, "rkube-thaw", &MAX_PAUSE.as_secs().to_string()]);
         for freezer in pods.values() {
             watchdog.arg(freezer.thawed()).arg(&freezer.control);
         }
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
-        let mut pause = Pause { record: self, pods, watchdog: watchdog.spawn()?, start };
+        let mut pause = Pause { record: self, pods, watchdog: watchdog.spawn()?, start, _turn };
         pause.record_end(start + MAX_PAUSE);
         pods.values().try_for_each(Freezer::freeze)?;
         for freezer in pods.values() {
@@ -82,7 +87,7 @@ impl Pause<'_> {
     }
 
     fn record_end(&self, end: Instant) {
-        let mut ends = self.record.0.lock();
+        let mut ends = self.record.ends.lock();
         ends.retain(|_, end| end.elapsed() < RECORD_TTL);
         ends.extend(self.pods.keys().map(|uid| (uid.clone(), end)));
     }

@@ -54,6 +54,12 @@ async fn examine_for_containers(setup: &Setup) -> Vec<Finding> {
         findings.extend(features.into_iter().chain(firewall));
     }
     findings.extend(kernel::inotify());
+    // The feature is optional, so its absence is no warning.
+    let standby = match rkube_kubelet::local::check_btrfs() {
+        Ok(()) => "can store volumes of the class standby".into(),
+        Err(error) => format!("cannot store volumes of the class standby: {error}"),
+    };
+    findings.extend((!setup.is_rootless()).then(|| Finding::ok("btrfs", standby)));
     findings
 }
 

@@ -9,11 +9,14 @@ use kube::api::{Api, ListParams};
 use rkube_api::claims::{self, LOCAL_FREE, LOCAL_NODE, annotation};
 use rkube_api::docker::VOLUME_GROUP;
 use rkube_api::images::is_ready;
-use rkube_api::object::typed::{controller_of, is_finished};
+use rkube_api::object::typed::is_finished;
+use rkube_api::standby::{NODE_LABEL, Policy, Record};
 use rkube_api::toleration::tolerates;
-use rkube_report::volumes::{MODE, Mode, STATUS, Status};
+use rkube_report::volumes::{MODE, Mode, STATUS, Status, standby};
+use rkube_runtime::{Cached, Caches, Index, ObjectKey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 const EPHEMERAL: &str = "an ephemeral volume";
 
@@ -21,11 +24,11 @@ pub struct Inventory {
     /// Empty for all.
     pub namespace: String,
     pub claims: Vec<PersistentVolumeClaim>,
-    pub volumes: BTreeMap<String, PersistentVolume>,
+    pub volumes: BTreeMap<String, Arc<PersistentVolume>>,
     /// Those that have not finished.
     pub pods: Vec<Pod>,
-    pub nodes: BTreeMap<String, Node>,
-    classes: BTreeMap<String, StorageClass>,
+    pub nodes: BTreeMap<String, Arc<Node>>,
+    classes: BTreeMap<String, Arc<StorageClass>>,
 }
 
 /// A claim with its built-in file system volume.
@@ -47,12 +50,7 @@ impl<'a> Local<'a> {
             .filter(|spec| spec.claim_ref.as_ref().is_some_and(|to| to.uid == claim.metadata.uid));
         match volume.zip(spec).ok_or("not bound")? {
             _ if claims::is_block(claim) => Err("a block volume"),
-            _ if controller_of(&claim.metadata).is_some_and(|owner| {
-                owner.kind == "Pod" && claim.name_any().starts_with(&format!("{}-", owner.name))
-            }) =>
-            {
-                Err(EPHEMERAL)
-            }
+            _ if claims::is_ephemeral(claim) => Err(EPHEMERAL),
             (volume, _) if claims::is_built_in(volume) => Ok(Local { claim, volume }),
             (_, spec) if spec.csi.is_some() => Err("a CSI volume"),
             (_, spec) if spec.nfs.is_some() => Err("an NFS volume"),
@@ -80,6 +78,10 @@ pub fn status(claim: &PersistentVolumeClaim) -> Status {
     Status::parse(annotation(&claim.metadata, STATUS), identity(claim).2)
 }
 
+pub fn standby_status(claim: &PersistentVolumeClaim) -> Option<standby::Status> {
+    standby::Status::parse(annotation(&claim.metadata, standby::STATUS), identity(claim).2)
+}
+
 pub fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| claims::claim_name(&pod.metadata, volume))
@@ -89,7 +91,7 @@ pub fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
 
-async fn by_name<K>(api: Api<K>) -> Result<BTreeMap<String, K>>
+async fn by_name<K>(api: Api<K>) -> Result<BTreeMap<String, Arc<K>>>
 where
     K: kube::Resource + Clone + serde::de::DeserializeOwned + std::fmt::Debug,
 {
@@ -97,11 +99,37 @@ where
         .list(&ListParams::default())
         .await?
         .into_iter()
-        .map(|one| (one.name_any(), one))
+        .map(|one| (one.name_any(), Arc::new(one)))
         .collect())
 }
 
+fn cached_by_name<K: Cached + ResourceExt>(caches: &Caches) -> BTreeMap<String, Arc<K>> {
+    caches.store::<K>().list().into_iter().map(|one| (one.name_any(), one)).collect()
+}
+
 impl Inventory {
+    /// From the leader's caches, with only the pods that use claims.
+    pub fn cached(caches: &Caches, namespace: &str) -> Self {
+        let claims = caches.store::<PersistentVolumeClaim>().in_namespace(namespace);
+        let (pods, volumes) =
+            (caches.store::<rkube_runtime::Pod>(), caches.store::<PersistentVolume>());
+        let pods = claims.iter().flat_map(|claim| {
+            pods.by_index(Index::Claim, &ObjectKey::of(&claim.metadata).to_string())
+        });
+        let pods = pods.filter(|pod| !is_finished(pod.status.as_ref()));
+        let pods = BTreeMap::from_iter(pods.map(|pod| (pod.metadata.name.clone(), pod)));
+        let volumes =
+            claims.iter().filter_map(|claim| volumes.named("", claims::volume_name(claim)));
+        Inventory {
+            namespace: namespace.into(),
+            volumes: volumes.map(|volume| (volume.name_any(), volume)).collect(),
+            claims: claims.into_iter().map(Arc::unwrap_or_clone).collect(),
+            pods: pods.into_values().map(|pod| Arc::unwrap_or_clone(pod).into()).collect(),
+            nodes: cached_by_name(caches),
+            classes: cached_by_name(caches),
+        }
+    }
+
     pub async fn read(cluster: &Cluster, namespace: &str) -> Result<Self> {
         let (client, all) = (|| cluster.client.clone(), &ListParams::default());
         let (claims, pods): (_, Api<Pod>) = match namespace {
@@ -137,7 +165,7 @@ impl Inventory {
         &'a self,
         claim: &'a PersistentVolumeClaim,
     ) -> Result<Local<'a>, &'static str> {
-        Local::of(claim, self.volumes.get(claims::volume_name(claim)))
+        Local::of(claim, self.volumes.get(claims::volume_name(claim)).map(Arc::as_ref))
     }
 
     pub fn local(&self, name: &str) -> Result<Local<'_>> {
@@ -146,12 +174,26 @@ impl Inventory {
 
     pub fn class(&self, claim: &PersistentVolumeClaim) -> Result<&StorageClass> {
         let name = claims::class_of_claim(claim).unwrap_or_default();
-        claims::find_class(name, |name| self.classes.get(name))
+        claims::find_class(name, |name| self.classes.get(name).map(Arc::as_ref))
             .with_context(|| format!("the StorageClass {name:?} does not exist"))
     }
 
     pub fn is_ready(&self, node: &str) -> bool {
-        self.nodes.get(node).is_some_and(is_ready)
+        self.nodes.get(node).is_some_and(|node| is_ready(node))
+    }
+
+    /// Whether a node does not exist or has stopped reporting.
+    pub fn is_silent(&self, node: &str) -> bool {
+        self.nodes.get(node).is_none_or(|node| {
+            let mut all = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+            all.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+        })
+    }
+
+    /// Whether a claim's class or volume has standby copies.
+    pub fn is_replicated(&self, claim: &PersistentVolumeClaim) -> bool {
+        self.class(claim).ok().and_then(Policy::of).is_some()
+            || self.classify(claim).is_ok_and(|local| Record::of(local.volume).is_some())
     }
 
     pub fn users<'a>(&'a self, claims: &BTreeSet<String>) -> Vec<&'a Pod> {
@@ -191,6 +233,11 @@ impl Inventory {
         let spec = node.spec.clone().unwrap_or_default();
         if !is_ready(node) || spec.unschedulable == Some(true) {
             return Some(format!("node {name} is cordoned or not ready"));
+        }
+        let needs_btrfs =
+            |claim: &String| self.claim(claim).is_ok_and(|own| self.is_replicated(own));
+        if !node.labels().contains_key(NODE_LABEL) && claims.iter().any(needs_btrfs) {
+            return Some(format!("node {name} has no btrfs; run `rkube doctor` there"));
         }
         let taints =
             || spec.taints.iter().flatten().filter(|taint| taint.effect != "PreferNoSchedule");

@@ -1,20 +1,23 @@
 //! The control plane's part of backups, restores, imports, exports and moves of built-in volumes.
 //!
 //! The member that receives a request executes it ([`serve`]), by sending tasks to nodes. The leader starts scheduled
-//! backups, and cleans up after members that died in an operation ([`lead`]).
+//! backups, manages standby copies, and cleans up after members that died in an operation ([`lead`]).
 
 mod backup;
 mod cluster;
 mod inventory;
 mod janitor;
 mod list;
+mod metrics;
 mod node;
 mod operation;
 mod replace;
 mod schedule;
+mod standby;
+mod switch;
 
 pub use cluster::Cluster;
-pub use schedule::BackupTimes;
+pub use metrics::ClaimMetrics;
 
 use anyhow::{Result, ensure};
 use futures::future::BoxFuture;
@@ -25,6 +28,7 @@ use rkube_report::volumes::{Action, Request};
 use rkube_runtime::{Caches, Metrics};
 use rkube_streaming::link::{self, Frame, Receiver};
 use serde_json::{Value, json};
+use standby::{diverged, promote};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -83,6 +87,10 @@ async fn execute(
             json!(replace::replace(cluster, all, &claim, source, from).await?)
         }
         Action::Move(node) => json!(replace::relocate(cluster, all, &claim, node).await?),
+        Action::PlanPromotion => json!(promote::plan(cluster, all, &claim).await?),
+        Action::Promote(plan) => json!(promote::by_user(cluster, all, &claim, plan).await?),
+        Action::ExportDiverged(time) => json!(diverged::export(cluster, all, &claim, time).await?),
+        Action::DiscardDiverged => json!(diverged::discard(cluster, all, &claim).await?),
     })
 }
 
@@ -91,11 +99,12 @@ pub fn lead<'a>(
     cluster: Cluster,
     caches: &'a Caches,
     metrics: &'a Metrics,
-    times: &'a BackupTimes,
+    times: &'a ClaimMetrics,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         tokio::join!(
             schedule::run(cluster.clone(), caches, metrics, times),
+            standby::controller::run(cluster.clone(), caches, metrics),
             janitor::run(cluster, caches, metrics)
         );
     })

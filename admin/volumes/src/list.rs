@@ -1,7 +1,7 @@
 //! Lists persistent data, with its use and its backups.
 
 use crate::cluster::Cluster;
-use crate::inventory::{Inventory, mode, node_of, status};
+use crate::inventory::{Inventory, mode, node_of, standby_status, status};
 use crate::node::Node;
 use anyhow::Result;
 use futures::StreamExt;
@@ -38,7 +38,11 @@ async fn of_claim(
     is_enabled: bool,
 ) -> Row {
     let (status, local) = (status(claim), all.classify(claim));
-    let size = all.volumes.get(volume_name(claim)).and_then(capacity).map(|size| size.to_string());
+    let size = all
+        .volumes
+        .get(volume_name(claim))
+        .and_then(|volume| capacity(volume))
+        .map(|size| size.to_string());
     let not_covered = match local {
         Err(what) => Some(what),
         Ok(_) if !is_enabled => Some("--backup-volumes is not set"),
@@ -51,6 +55,7 @@ async fn of_claim(
         last_backup: status.last_time(),
         failure: status.failure.map(|failure| failure.message),
         not_covered: not_covered.map(String::from),
+        standby: standby_status(claim),
         ..Row::default()
     };
     let Ok(local) = local else { return row };

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Resource, ResourceExt};
 use rkube_api::claims::{LOCAL_NODE, OPERATION, SELECTED_NODE, SWITCHING, annotation, capacity};
+use rkube_api::standby::{RECORD, Record};
 use rkube_streaming::link::Frame;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -225,8 +226,11 @@ fn released(volume: &PersistentVolume, decision: Option<&Decision>) -> Value {
     let Some(Decision { node, affinity, paths, retires_former }) = decision else {
         return json!({"metadata": {"annotations": {OPERATION: null, SWITCHING: null}}});
     };
-    let former = retires_former.then(|| annotation(&volume.metadata, LOCAL_NODE));
-    json!({
+    // The former primary of a volume with a record becomes its standby.
+    let record = Record::of(volume).map(|record| record.switched_to(node).text());
+    let former = Some(annotation(&volume.metadata, LOCAL_NODE))
+        .filter(|former| *retires_former && (record.is_none() || former == node));
+    let mut patch = json!({
         "metadata": {"annotations": {
             OPERATION: null,
             SWITCHING: null,
@@ -235,5 +239,9 @@ fn released(volume: &PersistentVolume, decision: Option<&Decision>) -> Value {
             STALE_COPIES: with_copies(volume, former, node),
         }},
         "spec": {"nodeAffinity": affinity, "local": {"path": paths.get(&volume.name_any())}},
-    })
+    });
+    if let Some(record) = record {
+        patch["metadata"]["annotations"][RECORD] = record.into();
+    }
+    patch
 }

@@ -1,29 +1,25 @@
 //! Restores, imports and moves: each fills replacements on one node, stops the pods, and switches the volumes.
 
 use crate::cluster::Cluster;
-use crate::inventory::{Inventory, Local, identity, node_of};
+use crate::inventory::{Inventory, Local, identity, standby_status};
 use crate::node::Node;
-use crate::operation::{Decision, Operation, PREVIOUS_NODE, STALE_COPIES, with_copies};
+use crate::operation::PREVIOUS_NODE;
+use crate::standby::observe::{Group, update_record};
+use crate::switch::{Budgets, Switch, WAIT_TIMEOUT, wait_while};
 use crate::{backup, janitor};
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use kube::api::{Api, DeleteParams, EvictParams, Preconditions};
-use rkube_api::claims::{
-    self, LOCAL_NODE, LOCAL_PROVISIONER, SELECTED_NODE, SWITCHING, annotation,
-};
-use rkube_api::object::typed::{controller_of, is_finished};
+use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
+use rkube_api::standby::Record;
 use rkube_report::volumes::Source;
-use rkube_report::volumes::tasks::{Activated, Task};
-use rkube_runtime::list_watch::{Event, ListWatch};
-use rkube_runtime::{Caches, EventType, ObjectKey};
+use rkube_report::volumes::tasks::Task;
 use rkube_streaming::link::{Frame, Receiver};
-use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long provisioning may take, and the termination of a pod beyond its grace period.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+/// The kind of operation.
+pub const MOVE: &str = "move";
 /// A copy that took longer is updated once more before the pods stop.
 const MAX_SHORT_COPY: Duration = Duration::from_secs(5);
 
@@ -59,6 +55,17 @@ pub async fn replace(
         _ if all.nodes.contains_key(local.node()) => local.node(),
         _ => all.choose_node(local.claim, None)?,
     };
+    let standby = standby_status(local.claim).unwrap_or_default();
+    ensure!(
+        standby.copied_at.is_none() || !matches!(source, Source::BackupIfLost),
+        "the claim has a standby copy, which may be newer than its backup; run `rkubectl volume promote {name}`, or \
+         choose the backup with `rkubectl volume restore {name}`"
+    );
+    ensure!(
+        standby.diverged.iter().all(|diverged| diverged.node != node),
+        "the claim's diverged data on node {node} would be replaced too; save it with `rkubectl volume export {name} \
+         --diverged`, and run `rkubectl volume discard-diverged {name}`"
+    );
     let switch = Switch::new(cluster, all, "restore", vec![local]);
     let mut target = switch.connect(node).await?;
     let work = async {
@@ -77,13 +84,13 @@ pub async fn replace(
         } else if let Some((claim, backup)) = backup {
             let repository =
                 cluster.settings().await?.repository(&all.namespace, claim, &backup.claim_uid);
-            target.run::<()>(Task::Prepare { volume: volume(), bytes }).await?;
+            target.run::<()>(prepare(all, local)?).await?;
             target
                 .run::<()>(Task::Restore { volume: volume(), repository, id: backup.id.clone() })
                 .await?;
             format!("restored from backup {} of {:.0}", backup.id, backup.time)
         } else {
-            target.run::<()>(Task::Prepare { volume: volume(), bytes }).await?;
+            target.run::<()>(prepare(all, local)?).await?;
             target.feed(Task::Import { volume: volume() }, user).await?;
             "imported".into()
         };
@@ -92,7 +99,7 @@ pub async fn replace(
         if has_data {
             switch.stop_pods(Budgets::Ignore).await?;
         }
-        switch.commit(&mut target, "Restored", &done).await
+        switch.commit(&mut target, BTreeMap::new(), "Restored", &done).await
     };
     switch.run(node, work).await
 }
@@ -105,6 +112,9 @@ pub async fn relocate(
     to: Option<String>,
 ) -> Result<Vec<String>> {
     let (own, tied) = (all.local(name)?, all.tied(name));
+    let mut replicated = Group::of(all, own);
+    let standby = replicated.0.iter().find_map(|(_, record)| record.standby.clone());
+    let to = to.or(standby.filter(|node| all.obstacle(&tied, node).is_none()));
     let to = to.as_deref().map_or_else(|| all.choose_node(own.claim, Some(own.node())), Ok)?;
     if to == own.node() {
         return Ok(vec![format!("persistentvolumeclaim/{name} is already on node {to}")]);
@@ -112,29 +122,74 @@ pub async fn relocate(
     if let Some(obstacle) = all.obstacle(&tied, to) {
         bail!(obstacle);
     }
-    let switch = Switch::new(cluster, all, "move", all.group(own));
+    let switch = Switch::new(cluster, all, MOVE, all.group(own));
     switch.pods(all)?;
     let (mut source, mut target) = (switch.connect(own.node()).await?, switch.connect(to).await?);
+    let plain = Vec::from_iter(switch.group.iter().filter(|own| Record::of(own.volume).is_none()));
+    let (files, snapshots) =
+        (Vec::from_iter(plain.iter().map(|local| local.volume.name_any())), replicated.volumes());
     let work = async {
-        for local in &switch.group {
-            target
-                .run::<()>(Task::Prepare {
-                    volume: local.volume.name_any(),
-                    bytes: size(all, *local)?,
-                })
-                .await?;
+        for local in &plain {
+            target.run::<()>(prepare(all, **local)?).await?;
         }
+        make_standby(cluster, all, &mut replicated, to).await?;
         let start = tokio::time::Instant::now();
-        switch.copy(&mut source, &mut target, false).await?;
+        copy(&mut source, &mut target, (&files, &snapshots), false).await?;
         if start.elapsed() > MAX_SHORT_COPY {
-            switch.copy(&mut source, &mut target, false).await?;
+            copy(&mut source, &mut target, (&files, &snapshots), false).await?;
         }
         switch.hold().await?;
         switch.stop_pods(Budgets::Obey).await?;
-        switch.copy(&mut source, &mut target, true).await?;
-        switch.commit(&mut target, "Moved", &format!("moved to node {to}")).await
+        copy(&mut source, &mut target, (&files, &snapshots), true).await?;
+        let paths = replicated.confirm(cluster, all, to).await?;
+        switch.commit(&mut target, paths, "Moved", &format!("moved to node {to}")).await
     };
     switch.run(to, work).await
+}
+
+/// Makes a node the standby of volumes, and tells it and the primary.
+async fn make_standby(
+    cluster: &Cluster,
+    all: &Inventory,
+    group: &mut Group<'_>,
+    node: &str,
+) -> Result<()> {
+    for (local, record) in &mut group.0 {
+        let name = local.volume.name_any();
+        let change = |old: Record| {
+            (old.standby.as_deref() != Some(node)).then(|| old.with_roles(&old.primary, Some(node)))
+        };
+        update_record(cluster, &name, change).await?;
+        *record =
+            Record::of(&cluster.volumes().get(&name).await?).context("the volume has no record")?;
+    }
+    group.observe(cluster, all).await;
+    Ok(())
+}
+
+/// Updates the target: its replacements of the first volumes, and its standby copies of the second.
+async fn copy(
+    source: &mut Node<'_>,
+    target: &mut Node<'_>,
+    (files, snapshots): (&[String], &[String]),
+    last: bool,
+) -> Result<()> {
+    for volume in files {
+        target.copy_from(source, volume, last).await?;
+    }
+    if !snapshots.is_empty() {
+        source.run::<()>(Task::Replicate { volumes: snapshots.to_vec(), last }).await?;
+    }
+    Ok(())
+}
+
+/// The task that creates an empty replacement.
+fn prepare(all: &Inventory, local: Local) -> Result<Task> {
+    let volume = local.volume.name_any();
+    Ok(match (size(all, local)?, Record::of(local.volume)) {
+        (Some(bytes), Some(_)) => Task::PrepareReplicated { volume, bytes },
+        (bytes, _) => Task::Prepare { volume, bytes },
+    })
 }
 
 /// The size of a replacement; `None` if it is unlimited.
@@ -165,220 +220,4 @@ async fn provision(
         claims::volume_name(claim).is_empty()
     });
     bound.await.with_context(|| format!("the claim got no volume; see `rkubectl why pvc/{name}`"))
-}
-
-/// Waits while an object exists and satisfies a condition. `None` at the timeout.
-async fn wait_while<K>(
-    api: Api<K>,
-    name: &str,
-    limit: Duration,
-    holds: impl Fn(&K) -> bool,
-) -> Option<()>
-where
-    K: kube::Resource + Clone + serde::de::DeserializeOwned + std::fmt::Debug + Send + 'static,
-{
-    let mut watch = ListWatch::new(api).fields(&format!("metadata.name={name}"));
-    let deadline = tokio::time::Instant::now() + limit;
-    loop {
-        match tokio::time::timeout_at(deadline, watch.next()).await.ok()? {
-            Event::Listed { items, .. } if !items.iter().any(&holds) => return Some(()),
-            Event::Applied(object) if !holds(&object) => return Some(()),
-            Event::Deleted(_) => return Some(()),
-            _ => {}
-        }
-    }
-}
-
-/// Whether a PodDisruptionBudget can prevent the operation.
-#[derive(Clone, Copy, PartialEq)]
-enum Budgets {
-    Obey,
-    Ignore,
-}
-
-/// The steps that all replacements share.
-struct Switch<'a> {
-    cluster: &'a Cluster,
-    all: &'a Inventory,
-    /// Volumes of one node.
-    group: Vec<Local<'a>>,
-    claims: BTreeSet<String>,
-    operation: Operation<'a>,
-}
-
-impl<'a> Switch<'a> {
-    fn new(cluster: &'a Cluster, all: &'a Inventory, kind: &str, group: Vec<Local<'a>>) -> Self {
-        let operation = Operation::new(cluster, kind, group.iter().map(|local| local.volume));
-        Switch {
-            cluster,
-            all,
-            claims: group.iter().map(|local| local.claim.name_any()).collect(),
-            group,
-            operation,
-        }
-    }
-
-    async fn connect(&self, node: &str) -> Result<Node<'a>> {
-        let advice =
-            "if it is permanently lost, delete it and run `rkubectl volume restore --lost`";
-        ensure!(self.all.is_ready(node), "node {node} is not ready; {advice}");
-        Node::connect(self.cluster, node).await
-    }
-
-    async fn run(
-        &self,
-        node: &str,
-        work: impl Future<Output = Result<Vec<String>>>,
-    ) -> Result<Vec<String>> {
-        let lines = self.operation.run(work).await?;
-        // These pods were bound before the scheduler saw the hold, or belong to a deleted node.
-        let now = Inventory::read(self.cluster, &self.all.namespace).await?;
-        for pod in now.users(&self.claims) {
-            if let Some(other) = node_of(pod)
-                .filter(|other| *other != node && controller_of(&pod.metadata).is_some())
-            {
-                let warning = format!(
-                    "replacing pod {}, which is bound to node {other}; remove any nodeName from its template",
-                    pod.name_any()
-                );
-                self.evict(pod, Budgets::Ignore).await?;
-                if now.nodes.contains_key(other) {
-                    self.cluster.report(Frame::Warning(warning)).await?;
-                }
-            }
-        }
-        Ok(lines)
-    }
-
-    async fn copy(&self, source: &mut Node<'_>, target: &mut Node<'_>, last: bool) -> Result<()> {
-        for local in &self.group {
-            target.copy_from(source, &local.volume.name_any(), last).await?;
-        }
-        Ok(())
-    }
-
-    /// The pods that must stop. Fails if something would be lost with them.
-    fn pods<'b>(&self, all: &'b Inventory) -> Result<Vec<&'b Pod>> {
-        for name in &self.claims {
-            let is_deleted = all.claim(name)?.metadata.deletion_timestamp.is_some();
-            ensure!(
-                !is_deleted,
-                "claim {name} is being deleted, so stopping its pods would delete the data; see `rkubectl why pvc/{name}`"
-            );
-        }
-        let mut pods = all.users(&self.claims);
-        pods.retain(|pod| node_of(pod).is_some());
-        let is_bare = |pod: &&&Pod| {
-            controller_of(&pod.metadata).is_none() && pod.metadata.deletion_timestamp.is_none()
-        };
-        if let Some(pod) = pods.iter().find(is_bare) {
-            bail!(
-                "pod {} uses the volume, and no controller would create it again; delete it first",
-                pod.name_any()
-            );
-        }
-        Ok(pods)
-    }
-
-    /// Keeps further pods from starting. A node reads the volume before each mount, so it cannot miss this.
-    async fn hold(&self) -> Result<()> {
-        self.operation.annotate(|_| json!({SWITCHING: "true"})).await
-    }
-
-    async fn stop_pods(&self, budgets: Budgets) -> Result<()> {
-        let now = Inventory::read(self.cluster, &self.all.namespace).await?;
-        let pods = self.pods(&now)?;
-        for pod in &pods {
-            self.cluster
-                .report(Frame::Progress(format!("stopping pod {}", pod.name_any())))
-                .await?;
-            self.evict(pod, budgets)
-                .await
-                .with_context(|| format!("failed to stop pod {}", pod.name_any()))?;
-        }
-        for pod in pods {
-            let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-            let limit =
-                WAIT_TIMEOUT + Duration::from_secs(grace.unwrap_or(0).unsigned_abs().min(3600));
-            let runs = |now: &Pod| now.uid() == pod.uid() && !is_finished(now.status.as_ref());
-            let name = pod.name_any();
-            wait_while(self.api(), &name, limit, runs)
-                .await
-                .with_context(|| format!("pod {name} does not terminate"))?;
-        }
-        Ok(())
-    }
-
-    fn api(&self) -> Api<Pod> {
-        Api::namespaced(self.cluster.client.clone(), &self.all.namespace)
-    }
-
-    /// Both ways mark the pod as disrupted, so that a Job need not count it as failed.
-    async fn evict(&self, pod: &Pod, budgets: Budgets) -> Result<()> {
-        let uid = pod.uid().unwrap_or_default();
-        if budgets == Budgets::Ignore {
-            let client = rkube_runtime::Client::new(
-                self.cluster.client.clone(),
-                Caches::offline(),
-                "rkube-volumes",
-            );
-            let reason = ("VolumeReplaced", "the data of a volume is being replaced");
-            return Ok(rkube_runtime::evict(
-                &client,
-                (&ObjectKey::of(&pod.metadata), &uid),
-                reason,
-                jiff::Timestamp::now(),
-            )
-            .await?);
-        }
-        let same = DeleteParams::default()
-            .preconditions(Preconditions { uid: Some(uid), resource_version: None });
-        match self
-            .api()
-            .evict(
-                &pod.name_any(),
-                &EvictParams { delete_options: Some(same), ..EvictParams::default() },
-            )
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            result => Ok(result.map(drop)?),
-        }
-    }
-
-    /// Activates the replacements. On the volume's own node that takes effect at once, elsewhere with the decision.
-    async fn commit(&self, target: &mut Node<'_>, reason: &str, done: &str) -> Result<Vec<String>> {
-        let node = target.name.clone();
-        let former = self
-            .group
-            .first()
-            .map(|local| local.node())
-            .filter(|former| self.all.nodes.contains_key(*former));
-        // If the operation is aborted from here on, the leader retires the target's copy.
-        self.operation
-            .annotate(|volume| json!({STALE_COPIES: with_copies(volume, Some(&node), annotation(&volume.metadata, LOCAL_NODE))}))
-            .await?;
-        let (mut paths, mut lines) = (BTreeMap::new(), Vec::new());
-        for Local { claim, volume } in &self.group {
-            let Activated { path, replaced } =
-                target.run(Task::Activate { volume: volume.name_any() }).await?;
-            paths.insert(volume.name_any(), path);
-            let keepers = former
-                .filter(|former| *former != node)
-                .into_iter()
-                .chain(replaced.then_some(&*node));
-            let kept = String::from_iter(
-                keepers.map(|node| format!("; the previous data stays on node {node} for a day")),
-            );
-            lines.push(format!("persistentvolumeclaim/{} {done}{kept}", claim.name_any()));
-        }
-        let affinity = claims::affinity_to(&self.all.nodes[&node].metadata);
-        self.operation
-            .commit(&Decision { node, affinity, paths, retires_former: former.is_some() })
-            .await?;
-        self.group
-            .iter()
-            .for_each(|local| self.cluster.event(local.claim, EventType::Normal, reason, done));
-        Ok(lines)
-    }
 }

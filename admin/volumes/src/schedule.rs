@@ -3,18 +3,17 @@
 use crate::backup::{self, status_at};
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, Local, identity, mode, status};
+use crate::metrics::ClaimMetrics;
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
-use prometheus_client::metrics::{family::Family, gauge::Gauge};
-use prometheus_client::registry::Registry;
 use rkube_admin::backup::volumes::Settings;
 use rkube_api::claims::{LOCAL_NODE, annotation, volume_name};
 use rkube_api::cron::Schedule;
 use rkube_report::volumes::{Mode, SECRET, STATUS, Status};
 use rkube_runtime::{
-    ActError, Caches, Change, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
+    ActError, Caches, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };
 use serde_json::json;
 use std::sync::Arc;
@@ -27,37 +26,9 @@ const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
 /// The wall clock may jump, and timers stop while a laptop sleeps.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 
-/// The metric of the claims that have scheduled backups.
-#[derive(Clone, Default)]
-pub struct BackupTimes(Family<[(&'static str, String); 2], Gauge>);
-
-impl BackupTimes {
-    pub fn register(registry: &mut Registry) -> Self {
-        let (times, help) =
-            (Self::default(), "Time of a claim's latest backup, in seconds since the Unix epoch");
-        registry.register("rkube_volume_backup_timestamp_seconds", help, times.0.clone());
-        times
-    }
-
-    fn observe(&self, change: &Change<PersistentVolumeClaim>) {
-        let labels = [
-            ("namespace", change.key.namespace.to_string()),
-            ("persistentvolumeclaim", change.key.name.clone()),
-        ];
-        match change.new.as_deref().map(status).filter(|status| status.due.is_some()) {
-            Some(status) => drop(
-                self.0
-                    .get_or_create(&labels)
-                    .set(status.last_time().unwrap_or_default().as_second()),
-            ),
-            None => drop(self.0.remove(&labels)),
-        }
-    }
-}
-
 struct Scheduler {
     cluster: Cluster,
-    times: BackupTimes,
+    times: ClaimMetrics,
     claims: Store<PersistentVolumeClaim>,
     volumes: Store<PersistentVolume>,
     secrets: Store<Secret>,
@@ -66,11 +37,11 @@ struct Scheduler {
 /// A former leader must not report outdated times.
 impl Drop for Scheduler {
     fn drop(&mut self) {
-        self.times.0.clear();
+        self.times.clear();
     }
 }
 
-pub async fn run(cluster: Cluster, caches: &Caches, metrics: &Metrics, times: &BackupTimes) {
+pub async fn run(cluster: Cluster, caches: &Caches, metrics: &Metrics, times: &ClaimMetrics) {
     let secrets =
         caches.selected(&format!("metadata.namespace={},metadata.name={}", SECRET.0, SECRET.1));
     let this = Scheduler {

@@ -3,6 +3,7 @@
 //! A [`Diff`] is meant for people: values are text, the server's bookkeeping is left out, the size is bounded, and the
 //! values of a Secret never enter it.
 
+use crate::volumes::standby;
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::terminal::escape;
 use serde::{Deserialize, Serialize};
@@ -152,7 +153,9 @@ impl Walk {
         match path {
             "" => matches!(key, "apiVersion" | "kind") || key == "status" && !self.with_status,
             "metadata" => SERVER_METADATA.contains(&key),
-            "metadata.annotations" => key == LAST_APPLIED || key.starts_with(VERDICT_PREFIX),
+            "metadata.annotations" => {
+                [LAST_APPLIED, standby::STATUS].contains(&key) || key.starts_with(VERDICT_PREFIX)
+            }
             _ => false,
         }
     }

@@ -7,8 +7,9 @@ use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names};
-use crate::claims::DEFAULT_CLASS;
+use crate::claims::{DEFAULT_CLASS, LOCAL_PROVISIONER};
 use crate::error::FieldError;
+use crate::standby::Policy;
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
@@ -102,6 +103,24 @@ fn check_class(errors: &mut ErrorList, class: &Value) {
         BINDING_MODES,
     );
     topologies(errors, class);
+    if text(class, "provisioner") == LOCAL_PROVISIONER {
+        standby_parameters(errors, class);
+    }
+}
+
+fn standby_parameters(errors: &mut ErrorList, class: &Value) {
+    const KNOWN: [&str; 5] = ["standby", "interval", "failover", "maxDataLoss", "unlimited"];
+    let all = &class["parameters"];
+    let (key, detail) = match Policy::parse(|key| all[key].as_str()) {
+        Err(invalid) => invalid,
+        Ok(policy) => match fields(all).find(|(key, _)| !KNOWN.contains(&key.as_str())) {
+            Some((key, _)) if policy.is_some() => {
+                (key.as_str(), "unknown parameter; use interval, failover or maxDataLoss")
+            }
+            _ => return,
+        },
+    };
+    errors.invalid(&Path::root("parameters").key(key), text(all, key), detail);
 }
 
 /// Validates a provisioner or driver name: a case-insensitive qualified name.

@@ -1,5 +1,5 @@
 //! The cluster-scoped default objects: the mandatory priority levels and flow schemas, the default ServiceCIDR, the
-//! StorageClass for local volumes, and the IngressClass of the built-in proxy.
+//! StorageClasses for local volumes, and the IngressClass of the built-in proxy.
 
 use crate::admission::{default_ingress_class, default_storage_class};
 use crate::core::Core;
@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use rkube_api::ApiError;
 use rkube_api::claims::{DEFAULT_CLASS, LOCAL_CLASS, LOCAL_PROVISIONER};
 use rkube_api::family::{Dual, Family};
-use rkube_api::ingress;
+use rkube_api::{ingress, standby};
 use rkube_store::{Key, View};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -30,12 +30,13 @@ pub async fn create(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
         "spec": {"cidrs": Vec::from_iter(api.config.service_cidr.iter())}});
     let range = ensure(api, term, (NETWORKING_GROUP, "v1", "servicecidrs"), "", range);
     let is_default = default_storage_class(&api.storage.view()).is_none();
-    let class =
-        ensure(api, term, (STORAGE_GROUP, "v1", "storageclasses"), "", storage_class(is_default));
+    let classes = [storage_class(is_default), standby_class()]
+        .map(|class| ensure(api, term, (STORAGE_GROUP, "v1", "storageclasses"), "", class));
+    let classes = try_join_all(classes);
     let is_default = default_ingress_class(&api.storage.view()).is_none();
     let entrance = ingress_class(is_default);
     let entrance = ensure(api, term, (NETWORKING_GROUP, "v1", "ingressclasses"), "", entrance);
-    tokio::try_join!(try_join_all(levels), try_join_all(schemas), range, class, entrance)?;
+    tokio::try_join!(try_join_all(levels), try_join_all(schemas), range, classes, entrance)?;
     Ok(())
 }
 
@@ -62,6 +63,15 @@ fn storage_class(is_default: bool) -> Value {
         "metadata": {"name": LOCAL_CLASS, "annotations": {DEFAULT_CLASS[0]: is_default.to_string()}},
         "provisioner": LOCAL_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer",
         "reclaimPolicy": "Delete", "allowVolumeExpansion": true})
+}
+
+/// The StorageClass for local volumes with a copy on a second node.
+fn standby_class() -> Value {
+    let mut class = storage_class(false);
+    class["metadata"] = json!({"name": standby::CLASS});
+    class["parameters"] =
+        json!({"standby": "true", "interval": "1m", "failover": "automatic", "maxDataLoss": "5m"});
+    class
 }
 
 /// A mandatory flow control object, which ensures that no user is locked out.

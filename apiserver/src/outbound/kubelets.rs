@@ -7,18 +7,16 @@ use crate::http::body::BoxError;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::storage::Storage;
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use http::{Request, StatusCode, header};
 use http_body::Body as HttpBody;
-use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rkube_api::{ApiError, Reason};
 use rkube_process::tcp;
 use rkube_store::Key;
-use rkube_transport::http::handshake;
+use rkube_transport::http::{handshake, upgrade};
 use rustls::pki_types::ServerName;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
@@ -112,22 +110,11 @@ impl Kubelets {
         protocol: &str,
     ) -> Result<TokioIo<Upgraded>> {
         let kubelet = self.find(node).map_err(|e| anyhow!(e.message))?;
-        let mut sender = self
+        let sender = self
             .connect(&kubelet)
             .await
             .map_err(|why| anyhow!(unreachable(&kubelet, why).message))?;
-        let request = Request::builder()
-            .uri(path)
-            .header(header::HOST, kubelet.address.to_string())
-            .header(header::CONNECTION, "Upgrade")
-            .header(header::UPGRADE, protocol)
-            .body(Full::default())?;
-        let response = sender.send_request(request).await?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let body = response.into_body().collect().await?.to_bytes();
-            bail!("{}", String::from_utf8_lossy(&body).trim());
-        }
-        Ok(TokioIo::new(hyper::upgrade::on(response).await?))
+        upgrade(sender, (&kubelet.address.to_string(), path), protocol).await
     }
 
     async fn handshake(&self, kubelet: &Kubelet) -> std::io::Result<TlsStream<TcpStream>> {

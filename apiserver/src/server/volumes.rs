@@ -77,7 +77,12 @@ fn permissions(
         Action::List => vec![may("list", CLAIMS, ""), may("list", "pods", "")],
         Action::Backups => vec![may("list", CLAIMS, "")],
         Action::Backup => vec![write, stop],
-        Action::Export | Action::Replace(_) => vec![read, write, mount, stop],
+        Action::Export
+        | Action::Replace(_)
+        | Action::ExportDiverged(_)
+        | Action::DiscardDiverged
+        | Action::PlanPromotion
+        | Action::Promote(_) => vec![read, write, mount, stop],
         Action::Move(_) => {
             vec![Attributes { namespace: "", ..may("patch", "persistentvolumes", "") }, stop]
         }

@@ -25,6 +25,8 @@ pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 
 /// On pods that must run on one node because of their volumes, if the volumes do not hold them there.
 pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
+/// An annotation of a claim: which of `class` and `size` its volume's `x-rkube` determines.
+pub const REQUESTED: &str = "compose.rkube.dev/requested";
 
 /// On a claim: [`NAMED`], [`ANONYMOUS`], [`DANGLING`] or [`UPLOAD`].
 pub const VOLUME: &str = "compose.rkube.dev/volume";

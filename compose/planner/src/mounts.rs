@@ -1,11 +1,13 @@
 //! Resolves a service's volumes, bind mounts and tmpfs mounts to the sources that Kubernetes has.
 
-use crate::model::{Mount, MountKind, Volume, is_engine_socket};
+use crate::model::{Mount, MountKind, Volume, VolumeExtension, is_engine_socket};
 use crate::object::{bytes, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, names};
+use rkube_api::docker::DIRECTORY_CLASS;
+use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -153,10 +155,11 @@ impl Planner<'_> {
         let claim = |claim_name: String, purpose| {
             Source::Claim(Claim { name: claim_name, origin: volume.name.clone(), purpose }).into()
         };
+        let definition = self.root.at("volumes").at(name);
+        self.check_extension(volume, &definition.at("x-rkube"));
         if volume.external {
             return claim(names::external(&volume.name), Purpose::External);
         }
-        let definition = self.root.at("volumes").at(name);
         if volume.driver.as_deref().is_some_and(|driver| driver != "local") {
             definition.at("driver").reject(
                 "volume plugins need Docker; create a claim with a CSI driver, and set `external: true`",
@@ -173,6 +176,24 @@ impl Planner<'_> {
         let short_name = self.model.short_name(name, &volume.name);
         let claim_name = self.claim_names.get(short_name).cloned();
         claim(claim_name.unwrap_or_else(|| names::label_value(name)), Purpose::Named(name.into()))
+    }
+
+    fn check_extension(&self, volume: &Volume, key: &Key) {
+        let VolumeExtension { class, size } = &volume.extension;
+        let is_size =
+            |size: &String| Quantity::parse(size).is_ok_and(|size| size.value() >= 1 << 20);
+        if (class.is_some() || size.is_some())
+            && (volume.external || !volume.driver_opts.is_empty())
+        {
+            key.reject("this volume gets no new claim, because it has `external` or `driver_opts`");
+        } else if !size.iter().all(is_size) {
+            key.at("size").reject("expected a size of at least 1Mi, such as 5Gi");
+        } else if size.is_some()
+            && class.as_deref().unwrap_or(self.storage_class()) == DIRECTORY_CLASS
+        {
+            key.at("size")
+                .reject("the default class has no size limit; set `class` to local or standby");
+        }
     }
 
     fn bind(&self, member: &Member, mount: &Mount, path: &str, key: &Key) -> Resolved {

@@ -118,7 +118,8 @@ impl Planner<'_> {
         }
 
         // A volume of another class may move between nodes, but is attached to one at a time.
-        let leader = group.claims.keys().next().filter(|_| self.storage_class() != DIRECTORY_CLASS);
+        let may_move = group.claims.values().any(|claim| self.class_of(claim) != DIRECTORY_CLASS);
+        let leader = group.claims.keys().next().filter(|_| may_move);
         let together = leader.map(|claim| {
             let value = names::label_value(claim);
             pod.metadata.labels.insert(labels::VOLUME_GROUP.into(), value.clone());

@@ -136,6 +136,7 @@ impl Planner<'_> {
     /// The object of a claim, unless the user creates it.
     pub fn claim_object(&self, claim: &Claim) -> Option<Value> {
         let mut metadata = self.metadata().annotation(labels::NAME, &claim.origin);
+        let mut spec = claim_spec(self.class_of(claim));
         let role = match &claim.purpose {
             Purpose::External => return None,
             Purpose::Anonymous { .. } => labels::ANONYMOUS,
@@ -150,6 +151,12 @@ impl Planner<'_> {
                         }
                     }
                     metadata = metadata.with_user_labels(&own, &key);
+                    if let Some(size) = &volume.extension.size {
+                        spec["resources"]["requests"]["storage"] = json!(size);
+                        metadata = metadata.annotation(labels::REQUESTED, "class,size");
+                    } else if volume.extension.class.is_some() {
+                        metadata = metadata.annotation(labels::REQUESTED, "class");
+                    }
                 }
                 labels::NAMED
             }
@@ -157,11 +164,16 @@ impl Planner<'_> {
         if role == labels::NAMED || claim.name == names::shared_upload(&claim.origin) {
             metadata = metadata.label(VOLUME_GROUP, &names::label_value(&self.model.name));
         }
-        let (metadata, body) = (
-            metadata.label(labels::VOLUME, role),
-            json!({"spec": claim_spec(self.storage_class())}),
-        );
+        let (metadata, body) = (metadata.label(labels::VOLUME, role), json!({"spec": spec}));
         Some(self.object("PersistentVolumeClaim", &claim.name, &metadata, body))
+    }
+
+    pub fn class_of(&self, claim: &Claim) -> &str {
+        let volume = match &claim.purpose {
+            Purpose::Named(name) => self.model.volumes.get(name),
+            _ => None,
+        };
+        volume.and_then(|volume| volume.extension.class.as_deref()).unwrap_or(self.storage_class())
     }
 
     pub fn storage_class(&self) -> &str {

@@ -11,6 +11,7 @@ use rkube_api::claims::{
     PROVISIONER, SELECTED_NODE, annotation, capacity, class_of_claim, class_of_volume, is_enough,
     is_of_mode, reaches, refers_to, requested, smallest, volume_name,
 };
+use rkube_api::standby;
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -177,12 +178,14 @@ fn unbound(view: &View) -> Vec<Action> {
 /// Requests a volume on the node of a pod that bypassed the scheduler.
 fn select_node(view: &View, node: &Node) -> Action {
     let provisioner = view.class.as_ref().map_or("", |class| &class.provisioner);
-    let free: i64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
+    let free: u64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
     let node = name(&node.metadata);
+    let is_replicated = view.class.as_deref().and_then(standby::Policy::of).is_some();
+    let needed = |bytes| if is_replicated { standby::image_size(bytes) } else { bytes };
     let problem = if provisioner.starts_with("kubernetes.io/") {
         "no available volume matches the claim".to_owned()
     } else if provisioner == LOCAL_PROVISIONER
-        && requested(&view.claim).is_some_and(|size| size.value() > free)
+        && requested(&view.claim).is_some_and(|size| needed(size.value().unsigned_abs()) > free)
     {
         // Otherwise the provisioner would remove the annotation again, in an endless loop.
         format!("only {} MiB are free for volumes", free >> 20)

@@ -42,6 +42,8 @@ pub enum VolumeKind {
     Limited,
     /// A plain directory.
     Unlimited,
+    /// A file system with snapshots, for a volume with a standby copy.
+    Replicated,
     Block,
 }
 
@@ -121,6 +123,7 @@ impl VolumeDirs for Agents {
         let body = match kind {
             VolumeKind::Limited => json!({"bytes": bytes}),
             VolumeKind::Unlimited => json!({"bytes": bytes, "unlimited": true}),
+            VolumeKind::Replicated => json!({"bytes": bytes, "replicated": true}),
             VolumeKind::Block => json!({"bytes": bytes, "block": true}),
         };
         let response = self.send(Method::PUT, node, volume, body.to_string().into_bytes()).await?;

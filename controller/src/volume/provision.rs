@@ -17,9 +17,10 @@ use k8s_openapi::api::{
 };
 use rkube_api::claims::{
     BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, affinity_to,
-    annotation, capacity, class_of_claim, is_block, is_built_in, is_unlimited, requested,
-    volume_name,
+    annotation, capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited,
+    requested, volume_name,
 };
+use rkube_api::standby::{Policy, RECORD, Record};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -92,7 +93,7 @@ fn is_ours(view: &View) -> bool {
 
 fn provision(view: &View, is_held: bool) -> Vec<Action> {
     let metadata = &view.claim.metadata;
-    if let Some(why) = unsupported(&view.claim).or_else(|| exceeded_quota(view)) {
+    if let Some(why) = unsupported(view).or_else(|| exceeded_quota(view)) {
         let class = class_of_claim(&view.claim).unwrap_or("");
         let message = format!("failed to provision volume with StorageClass {class:?}: {why}");
         return vec![Action::RecordEvent(EventType::Warning, "ProvisioningFailed", message)];
@@ -131,7 +132,7 @@ pub(super) fn requested_nodes(claim: &PersistentVolumeClaim) -> Vec<&str> {
 }
 
 /// Why this provisioner cannot satisfy a claim.
-fn unsupported(claim: &PersistentVolumeClaim) -> Option<String> {
+fn unsupported(View { claim, class, .. }: &View) -> Option<String> {
     let spec = claim.spec.as_ref()?;
     let mut modes = spec.access_modes.iter().flatten();
     if let Some(mode) = modes.find(|m| !["ReadWriteOnce", "ReadWriteOncePod"].contains(&m.as_str()))
@@ -144,6 +145,10 @@ fn unsupported(claim: &PersistentVolumeClaim) -> Option<String> {
         "dataSource is not supported: node-local volumes are created empty"
     } else if spec.selector.is_some() {
         "selector is not supported for dynamically provisioned volumes"
+    } else if (is_block(claim) || is_ephemeral(claim))
+        && class.as_deref().and_then(Policy::of).is_some()
+    {
+        "block volumes and ephemeral volumes cannot have a standby copy"
     } else {
         return None;
     };
@@ -155,6 +160,7 @@ pub(super) fn kind_of(view: &View) -> VolumeKind {
     match view.class.as_deref() {
         _ if is_block(&view.claim) => VolumeKind::Block,
         Some(class) if is_unlimited(class) => VolumeKind::Unlimited,
+        Some(class) if Policy::of(class).is_some() => VolumeKind::Replicated,
         _ => VolumeKind::Limited,
     }
 }
@@ -208,10 +214,14 @@ pub(super) fn volume_of(
 ) -> Result<PersistentVolume, serde_json::Error> {
     let node_name = name(&node.metadata);
     let spec = claim.spec.as_ref();
+    let mut annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER, NODE: node_name});
+    if let Some(policy) = Policy::of(class) {
+        annotations[RECORD] = Record::new(node_name, policy).text().into();
+    }
     serde_json::from_value(json!({
         "metadata": {
             "name": provisioned_name(claim),
-            "annotations": {PROVISIONED_BY: LOCAL_PROVISIONER, NODE: node_name},
+            "annotations": annotations,
             "finalizers": [VOLUME_FINALIZER],
         },
         "spec": {

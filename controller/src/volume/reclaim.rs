@@ -11,6 +11,7 @@ use crate::common::{annotation, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::{OPERATION, is_built_in};
+use rkube_api::standby::Record;
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -70,10 +71,16 @@ impl Reconcile for Reconciler {
             _ if is_terminating && !is_deleted => {
                 vec![Action::RecordRetained(kept(volume, node)), remove_finalizer()]
             }
-            _ if is_terminating && !view.has_node => {
-                vec![Action::ConfirmNodeGone(node.to_owned()), remove_finalizer()]
+            _ if is_terminating => {
+                // The primary comes first, because it would create the standby copy again.
+                let own = if view.has_node { Action::Remove } else { Action::ConfirmNodeGone };
+                let copies = copy_holders(volume).into_iter().map(Action::Remove);
+                [own(node.to_owned())]
+                    .into_iter()
+                    .chain(copies)
+                    .chain([remove_finalizer()])
+                    .collect()
             }
-            _ if is_terminating => vec![Action::Remove(node.to_owned()), remove_finalizer()],
             "Released" | "Failed" if is_deleted && is_held => vec![Action::Delete],
             "Released" | "Failed" if is_deleted => {
                 let mut holders = holders(volume);
@@ -83,6 +90,11 @@ impl Reconcile for Reconciler {
             _ => Vec::new(),
         })
     }
+}
+
+/// The other nodes that may have a copy of the volume.
+fn copy_holders(volume: &PersistentVolume) -> Vec<String> {
+    Record::of(volume).iter().flat_map(|record| record.holders().skip(1).cloned()).collect()
 }
 
 /// The volume's other finalizers.
@@ -95,10 +107,11 @@ fn holders(volume: &PersistentVolume) -> Vec<String> {
 fn kept(volume: &PersistentVolume, node: &str) -> String {
     let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
     let path = local.map(|local| local.path.as_str()).unwrap_or_default();
-    let volume = name(&volume.metadata);
+    let copies = copy_holders(volume).into_iter().map(|node| format!(", and the same for {node}"));
+    let (volume, copies) = (name(&volume.metadata), String::from_iter(copies));
     format!(
         "the reclaim policy is Retain: the data remains on node {node} in {path}. To remove it: kubectl \
-         delete --raw /api/v1/nodes/{node}/proxy/volumes/{volume}"
+         delete --raw /api/v1/nodes/{node}/proxy/volumes/{volume}{copies}"
     )
 }
 

@@ -8,6 +8,7 @@ mod args;
 mod attach;
 mod backups;
 mod binds;
+mod classes;
 mod conditions;
 mod config;
 mod control;

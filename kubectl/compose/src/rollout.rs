@@ -242,6 +242,7 @@ impl<'a> Rollout<'a> {
             let own = [existing.clone(), services, workloads(&live)].concat();
             let wanted = [planned.supporting.clone(), workloads(&planned.workloads)].concat();
             objects::check_ownership(session, &wanted, &own).await?;
+            super::classes::check(session, &planned.supporting, &existing).await?;
         }
         let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
         let steps = tracker

@@ -18,10 +18,11 @@ const SERVER_METADATA: [&str; 7] = [
     "managedFields",
 ];
 /// The starts of annotations in which controllers keep their state.
-const CONTROLLER_ANNOTATIONS: [&str; 11] = [
+const CONTROLLER_ANNOTATIONS: [&str; 12] = [
     rkube_api::claims::OPERATION,
     rkube_api::claims::SWITCHING,
     rkube_report::volumes::STATUS,
+    rkube_report::volumes::standby::STATUS,
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
     "pv.kubernetes.io/bind-completed",

@@ -39,7 +39,7 @@ pub struct DrainArgs {
     /// Also remove pods with emptyDir volumes, whose data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
-    /// First move the built-in volumes of the pods to other nodes; --timeout starts afterwards
+    /// First move all built-in volumes of the pods to other nodes, not only those with a standby copy; --timeout starts afterwards
     #[arg(long)]
     move_volumes: bool,
     /// Termination grace period of each pod in seconds; -1 uses the pod's own
@@ -187,13 +187,11 @@ pub async fn drain(ctx: &Context, args: &DrainArgs) -> Result<()> {
     let change = ChangeFlags { dry_run: args.dry_run, ..Default::default() };
     for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {
         let mut pods = begin(ctx, args, &node).await?;
-        if args.move_volumes {
-            volume::drain::move_away(ctx, &node.name, &pods, args.dry_run != DryRun::None).await?;
+        let mode = (args.move_volumes, args.dry_run != DryRun::None);
+        if volume::drain::move_away(ctx, &node.name, &pods, mode).await? {
             // A StatefulSet's pod now has the same name on another node.
             let left = pods_on(ctx, args, &node.name).await?;
             pods.retain(|pod| left.iter().any(|left| left.path() == pod.path()));
-        } else {
-            volume::drain::warn(ctx, &node.name, &pods).await;
         }
         evict_all(ctx, args, &pods).await?;
         change.report(ctx, &node, &node.object, "drained")?;

@@ -41,6 +41,9 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("BackupFailed", &[]),
     ("BackupOverdue", &[]),
     ("VolumeNodeDeleted", &[]),
+    ("VolumeDiverged", &[]),
+    ("VolumeNeedsPromotion", &[]),
+    ("VolumeUnprotected", &[]),
     ("VolumeSharedByReplicas", &["spec.replicas", "volumes"]),
     ("VolumeSharedInRollout", &["spec.strategy"]),
 ];

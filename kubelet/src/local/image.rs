@@ -59,13 +59,6 @@ impl Backend for Image {
     }
 
     fn open(&self, home: &Path) -> Result<()> {
-        if is_mount(&home.join("mount")).unwrap_or(false) {
-            return Ok(());
-        }
-        let image = file(home);
-        if !image.is_file() {
-            return Err(super::lost(&image));
-        }
         mount(home)
     }
 
@@ -88,6 +81,10 @@ impl Backend for Image {
                 grow_offline(home).map_err(|why| anyhow!("{online_error}; {why:#}"))
             }
         }
+    }
+
+    fn size_for(&self, bytes: u64) -> u64 {
+        size_for(bytes)
     }
 
     fn used(&self, home: &Path) -> u64 {
@@ -122,10 +119,21 @@ fn grow_offline(home: &Path) -> Result<()> {
 }
 
 fn mount(home: &Path) -> Result<()> {
-    let (image, target) = (file(home), home.join("mount"));
-    fs::create_dir_all(&target).with_context(|| target.display().to_string())?;
     // `discard` returns deleted data's space to the node. Inode tables in a sparse file are zero already.
-    let options = ["-t", "ext4", "-o", "loop,discard,noinit_itable"].map(OsString::from);
+    open(home, "ext4", "loop,discard,noinit_itable")
+}
+
+/// Mounts a volume's image, unless it is mounted.
+pub fn open(home: &Path, file_system: &str, options: &str) -> Result<()> {
+    let (image, target) = (file(home), home.join("mount"));
+    if is_mount(&target).unwrap_or(false) {
+        return Ok(());
+    }
+    if !image.is_file() {
+        return Err(super::lost(&image));
+    }
+    fs::create_dir_all(&target).with_context(|| target.display().to_string())?;
+    let options = ["-t", file_system, "-o", options].map(OsString::from);
     let arguments = options.into_iter().chain([image.clone().into(), target.into()]);
     run("mount", arguments)?;
     // Avoids double caching. Not every underlying filesystem supports it.
@@ -137,7 +145,7 @@ fn mount(home: &Path) -> Result<()> {
 }
 
 /// The loop device that is attached to a file.
-fn device(image: &Path) -> Result<String, ToolError> {
+pub fn device(image: &Path) -> Result<String, ToolError> {
     let options = ["--noheadings", "--output", "NAME", "--associated"].map(OsStr::new);
     let found = run("losetup", options.into_iter().chain([image.as_os_str()]))?;
     match found.lines().next() {

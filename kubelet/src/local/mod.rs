@@ -12,6 +12,7 @@
 //! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
 //! disk each time, so nothing is lost when the agent restarts.
 
+mod btrfs;
 mod capacity;
 mod device;
 mod directory;
@@ -46,6 +47,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 use tokio::sync::watch;
 
+pub use btrfs::{Reading, Subvolumes, check_btrfs};
 pub use device::detach_below;
 pub use replace::{Replacement, Scratch};
 
@@ -98,6 +100,10 @@ trait Backend: Send + Sync {
     fn open(&self, home: &Path) -> Result<()>;
     /// Expands an open volume.
     fn grow(&self, home: &Path, bytes: u64) -> Result<()>;
+    /// The disk space that a full volume of this capacity needs.
+    fn size_for(&self, bytes: u64) -> u64 {
+        bytes
+    }
     /// The disk space that the volume occupies.
     fn used(&self, home: &Path) -> u64;
     /// Removes the volume's state outside its directory.
@@ -155,6 +161,14 @@ impl Volumes {
         self.put_as(name, bytes, &[BackendKind::Quota, BackendKind::Image, BackendKind::Directory])
     }
 
+    /// Creates the primary of a volume with a standby copy.
+    ///
+    /// # Errors
+    /// There is not enough space, or an operation on the host fails.
+    pub fn put_replicated(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        self.put_as(name, bytes, &[BackendKind::Btrfs])
+    }
+
     /// Creates a block volume, or expands an existing smaller one.
     ///
     /// # Errors
@@ -193,7 +207,7 @@ impl Volumes {
         let bytes = bytes.max(MIN_VOLUME_BYTES);
         let record = match Record::read(&home).map_err(VolumeError::failed)? {
             None => self.create(name, bytes, kinds)?,
-            Some(record) if !kinds.contains(&record.kept) => {
+            Some(record) if record.is_block() != kinds.contains(&BackendKind::Device) => {
                 let text = format!("volume {name} already exists with a different volumeMode");
                 return Err(VolumeError::Invalid(text));
             }
@@ -314,6 +328,7 @@ impl Volumes {
             BackendKind::Image => &self.image,
             BackendKind::Directory => &self.directory,
             BackendKind::Device => &self.device,
+            BackendKind::Btrfs => &btrfs::Btrfs,
         }
     }
 
@@ -331,8 +346,8 @@ impl Volumes {
     }
 
     fn create(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Record, VolumeError> {
-        let is_image = kinds.contains(&BackendKind::Image);
-        self.capacity().check(name, if is_image { image::size_for(bytes) } else { bytes })?;
+        let sizes = kinds.iter().map(|kind| self.backend(*kind).size_for(bytes));
+        self.capacity().check(name, sizes.max().unwrap_or(bytes))?;
         self.create_with(name, |temp_dir| self.create_in(temp_dir, bytes, kinds))
     }
 
@@ -381,8 +396,7 @@ impl Volumes {
     }
 
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
-        let size =
-            |bytes| if record.kept == BackendKind::Image { image::size_for(bytes) } else { bytes };
+        let size = |bytes| self.backend(record.kept).size_for(bytes);
         self.capacity().check(name, size(bytes) - size(record.bytes))?;
         let failed = |why: anyhow::Error| {
             VolumeError::Failed(format!("failed to expand volume {name}: {why:#}"))
@@ -398,7 +412,7 @@ impl Volumes {
 
     fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<()> {
         let home = self.dir.join(name);
-        self.open_as(name, record)?;
+        self.backend(record.kept).open(&home)?;
         self.backend(record.kept).grow(&home, bytes)?;
         Ok(Record::new(bytes, record.kept).write(&home)?)
     }
@@ -407,7 +421,7 @@ impl Volumes {
         let home = self.dir.join(name);
         let opened = self.backend(record.kept).open(&home);
         opened.with_context(|| format!("failed to open volume {name}"))?;
-        if record.kept == BackendKind::Device {
+        if record.is_block() {
             return Ok(device::file(&home));
         }
         let data = data(&home);

@@ -11,6 +11,7 @@ const FILE: &str = "volume.json";
 /// Filesystem volumes keep version 1, so that an older agent can use them.
 const VERSION: u32 = 1;
 const BLOCK_VOLUME_VERSION: u32 = 2;
+const BTRFS_VERSION: u32 = 3;
 
 /// The backend that stores a volume and enforces its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,8 @@ pub enum BackendKind {
     Directory,
     /// A raw block device.
     Device,
+    /// A dedicated filesystem with snapshots.
+    Btrfs,
 }
 
 /// A volume's size and backend.
@@ -41,13 +44,21 @@ pub struct Record {
 
 impl Record {
     pub fn new(bytes: u64, kept: BackendKind) -> Self {
-        let version = if kept == BackendKind::Device { BLOCK_VOLUME_VERSION } else { VERSION };
+        let version = match kept {
+            BackendKind::Device => BLOCK_VOLUME_VERSION,
+            BackendKind::Btrfs => BTRFS_VERSION,
+            _ => VERSION,
+        };
         Self { version, bytes, kept, wanted: None }
     }
 
     /// The record of a plain directory that reserves no capacity.
     pub fn unlimited() -> Self {
         Self::new(0, BackendKind::Directory)
+    }
+
+    pub fn is_block(&self) -> bool {
+        self.kept == BackendKind::Device
     }
 
     pub fn is_unlimited(&self) -> bool {
@@ -81,9 +92,9 @@ impl Record {
         let record: Self =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         match record.version {
-            VERSION | BLOCK_VOLUME_VERSION => Ok(Some(record)),
+            VERSION..=BTRFS_VERSION => Ok(Some(record)),
             other => {
-                let known = BLOCK_VOLUME_VERSION;
+                let known = BTRFS_VERSION;
                 Err(damaged(format!(
                     "unsupported format version {other}; this agent supports versions up to {known}"
                 )))

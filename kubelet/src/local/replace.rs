@@ -62,7 +62,7 @@ impl Volumes {
         let data = self.open(name).ok()?;
         match Record::read(&self.dir.join(name)).ok()??.kept {
             BackendKind::Directory => Some(disk_usage(&data).bytes),
-            BackendKind::Image | BackendKind::Quota => {
+            BackendKind::Image | BackendKind::Quota | BackendKind::Btrfs => {
                 storage(&data).map(|(size, free)| size - free)
             }
             BackendKind::Device => None,
@@ -88,6 +88,12 @@ impl Volumes {
         self.replacement(stamped(name, INCOMING), bytes)
     }
 
+    pub fn prepare_replicated(&self, name: &str, bytes: u64) -> Result<Replacement<'_>> {
+        let new = self.hold(stamped(name, INCOMING));
+        self.put_replicated(&new.name, bytes)?;
+        Ok(new)
+    }
+
     /// Takes a volume's newest previous data as its replacement.
     pub fn recall(&self, name: &str, bytes: Option<u64>) -> Result<Replacement<'_>> {
         let prefix = format!("{name}{PREVIOUS}");
@@ -97,9 +103,13 @@ impl Volumes {
         self.replacement(newest.context(none)?, bytes)
     }
 
-    fn replacement(&self, name: String, bytes: Option<u64>) -> Result<Replacement<'_>> {
+    fn hold(&self, name: String) -> Replacement<'_> {
         self.temporary.lock().insert(self.dir.join(&name));
-        let new = Replacement { volumes: self, name };
+        Replacement { volumes: self, name }
+    }
+
+    fn replacement(&self, name: String, bytes: Option<u64>) -> Result<Replacement<'_>> {
+        let new = self.hold(name);
         bytes.map_or_else(|| self.put_unlimited(&new.name), |bytes| self.put(&new.name, bytes))?;
         Ok(new)
     }

@@ -33,6 +33,7 @@ pub fn run<S: AsRef<OsStr>>(
 ) -> Result<String, ToolError> {
     let package = match tool {
         "mkfs.ext4" | "resize2fs" | "e2fsck" | "chattr" | "lsattr" => "e2fsprogs",
+        "mkfs.btrfs" | "btrfs" => "btrfs-progs",
         "setquota" => "quota",
         "busctl" => "systemd",
         _ => "mount",

@@ -1,18 +1,17 @@
 //! Detects whether a pod has a volume mounted, by any means.
 
 use super::{data, device};
-use crate::mounts::is_mount;
+use crate::mounts::device_of;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Whether the volume in `home` is mounted below a pod's directory or is visible to one of its processes.
 pub fn is_used(home: &Path, pod_dir: &Path, processes: &[i32]) -> bool {
-    let sign = MountSignature::of(home);
     let read = |process: &str| {
         fs::read_to_string(format!("/proc/{process}/mountinfo")).unwrap_or_default()
     };
     let on_node = read("thread-self");
+    let sign = MountSignature::of(home, &on_node);
     // A recursive hostPath mount of a parent, such as `/`, repeats the node's mounts below another prefix.
     let is_own = |target: &str| !sign.is_in(&on_node, |original| is_copy(target, original));
     sign.is_in(&on_node, |target| Path::new(target).starts_with(pod_dir))
@@ -35,19 +34,15 @@ enum MountSignature {
 }
 
 impl MountSignature {
-    fn of(home: &Path) -> Self {
+    fn of(home: &Path, mounts: &str) -> Self {
         if let Some(device) = device::attached(home) {
             let name = device.file_name().unwrap_or_default();
             return Self::Node(format!("/{}", name.display()));
         }
-        let mount = home.join("mount");
-        match fs::metadata(&mount) {
-            Ok(meta) if is_mount(&mount).unwrap_or(false) => {
-                let device = meta.dev();
-                let (major, minor) = (nix::sys::stat::major(device), nix::sys::stat::minor(device));
-                Self::Device(format!("{major}:{minor}"))
-            }
-            _ => {
+        // `stat` would report a separate device for each btrfs subvolume.
+        match home.join("mount").canonicalize().ok().and_then(|mount| device_of(mounts, &mount)) {
+            Some(device) => Self::Device(device.to_owned()),
+            None => {
                 let name = home.file_name().unwrap_or_default();
                 let dir = data(Path::new(name));
                 Self::Directory(format!("/volumes/{}", dir.display()))
@@ -94,7 +89,7 @@ mod tests {
                 .is_in(node, |target| target.starts_with("/pods/u1"))
         );
         assert!(!MountSignature::Node("/loop33".to_owned()).is_in(node, |_| true));
-        assert!(MountSignature::of(Path::new("/none/pvc-1")).is_in(mounts, |_| true));
-        assert!(!MountSignature::of(Path::new("/none/pvc-10")).is_in(mounts, |_| true));
+        assert!(MountSignature::of(Path::new("/none/pvc-1"), mounts).is_in(mounts, |_| true));
+        assert!(!MountSignature::of(Path::new("/none/pvc-10"), mounts).is_in(mounts, |_| true));
     }
 }

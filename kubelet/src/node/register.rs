@@ -19,6 +19,7 @@ use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
 use rkube_api::claims::LOCAL_FREE;
+use rkube_api::standby;
 use rkube_runtime::EventType;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use serde_json::{Value, json};
@@ -113,6 +114,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let mut reporter = Reporter {
         sent: None,
         reported_free_bytes: None,
+        reported_btrfs: false,
         sent_at: Instant::now(),
         revision: 0,
         known: node.status,
@@ -168,8 +170,9 @@ async fn refresh_view(context: &Context, view: &mut View) {
     view.start_stall = stall;
     view.free = Free::measure(&context.config.data_dir);
     let volumes = context.volumes.clone();
-    if let Ok(bytes) = tokio::task::spawn_blocking(move || volumes.free_bytes()).await {
-        view.volume_free_bytes = bytes;
+    let measure = move || (volumes.free_bytes(), crate::local::check_btrfs().is_ok());
+    if let Ok(measured) = tokio::task::spawn_blocking(measure).await {
+        (view.volume_free_bytes, view.has_btrfs) = measured;
     }
 }
 
@@ -182,6 +185,7 @@ struct Reporter {
     sent: Option<NodeStatus>,
     /// The free volume capacity that was last reported.
     reported_free_bytes: Option<u64>,
+    reported_btrfs: bool,
     sent_at: Instant,
     /// The Node's revision after the last update.
     revision: u64,
@@ -208,7 +212,7 @@ impl Reporter {
             self.reported_free_bytes,
             view.volume_free_bytes,
             view.free.disk_size,
-        );
+        ) && self.reported_btrfs == view.has_btrfs;
         let changes = self.unreconciled.as_ref().map(|s| allocatable_changes(s, &view.devices));
         let changes = changes.unwrap_or_default();
         let is_current = is_unchanged && is_capacity_current && changes.is_empty();
@@ -217,7 +221,9 @@ impl Reporter {
         }
         let api: Api<Node> = Api::all(client.clone());
         let annotations = json!({(LOCAL_FREE): view.volume_free_bytes.to_string()});
-        let mut patch = json!({"metadata": {"annotations": annotations}, "status": status});
+        let labels = json!({(standby::NODE_LABEL): view.has_btrfs.then_some("true")});
+        let metadata = json!({"annotations": annotations, "labels": labels});
+        let mut patch = json!({"metadata": metadata, "status": status});
         for (name, amount) in changes {
             patch["status"]["allocatable"][name] = json!(amount);
         }
@@ -247,6 +253,7 @@ impl Reporter {
                     context.shutdown.send_replace(ShutdownState::Reported);
                 }
                 self.reported_free_bytes = Some(view.volume_free_bytes);
+                self.reported_btrfs = view.has_btrfs;
                 self.sent_at = Instant::now();
             }
             Err(kube::Error::Api(status)) if status.code == 404 => self.gone = true,

@@ -32,6 +32,8 @@ pub struct View {
     pub pressures: BTreeMap<Pressure, String>,
     /// Bytes that can still be allocated to local volumes.
     pub volume_free_bytes: u64,
+    /// Whether the node can store volumes with a standby copy.
+    pub has_btrfs: bool,
     /// The runtime's version, once it has responded.
     pub version: Option<Version>,
     /// The runtime's status, or why it cannot be queried.

@@ -98,6 +98,13 @@ pub struct Job {
 impl Job {
     /// Executes one action.
     pub async fn run(self, action: Action) -> Outcome {
+        if matches!(action, Action::RunSandbox { .. } | Action::Start { .. }) {
+            let uid = self.uid();
+            let allowed = crate::standby::fence::until_allowed(&self.context, &uid);
+            if self.terminating.run_until_cancelled(allowed).await.is_none() {
+                return Outcome::Nothing;
+            }
+        }
         match action {
             Action::Prepare => Outcome::Prepared(self.prepare().await),
             Action::Pull { container } => self.pull(container).await,
@@ -168,6 +175,7 @@ impl Job {
             place: &self.place(),
             objects: &self.context.objects,
             local: &self.context.volumes,
+            replicas: &self.context.replicas,
             csi: &self.context.csi,
         };
         let made = sources.prepare().await;

@@ -2,7 +2,7 @@
 //! directly. The API server reviews the token and the access.
 
 use super::handler::{Body, text};
-use super::tls::Caller;
+use crate::caller::Caller;
 use crate::context::Context;
 use http::{HeaderMap, Response, StatusCode, header};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec};

@@ -2,7 +2,7 @@
 //!
 //! A client with a certificate of the cluster's CA for the organization `system:masters` may access everything; the API
 //! server does so on behalf of users that it has authorized. Other clients may read the monitoring endpoints if a role
-//! allows it.
+//! allows it. Nodes may send the standby copies of their volumes.
 
 mod access;
 mod build;
@@ -20,6 +20,7 @@ mod tls;
 mod volumes;
 
 use crate::KubeletError;
+use crate::caller::Caller;
 use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
 use crate::pods::Known;
@@ -34,7 +35,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{Caller, Trust};
+use tls::Trust;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -119,6 +120,9 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &Connect
     let service = service_fn(move |request| {
         let (shared, caller) = (shared.clone(), Arc::clone(&caller));
         async move {
+            if let Some(node) = caller.node().filter(|_| is_for_standby(&request)) {
+                return Ok(volumes::standby(shared, node.to_owned(), request));
+            }
             Ok::<_, Infallible>(match admit(&request, &shared, &caller).await {
                 Ok(()) => handle(request, shared).await,
                 Err(rejection) => rejection,
@@ -130,6 +134,10 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &Connect
     {
         tracing::debug!(error, "failed to serve connection");
     }
+}
+
+fn is_for_standby(request: &Request<Incoming>) -> bool {
+    request.uri().path() == crate::standby::peer::PATH
 }
 
 async fn admit(

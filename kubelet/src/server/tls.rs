@@ -1,19 +1,15 @@
-//! TLS configuration of the kubelet's server, and the identity of its clients.
+//! TLS configuration of the kubelet's server.
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
 use crate::inotify::DirWatcher;
 use parking_lot::Mutex;
 use rkube_transport::tls::{self, Verifier};
-use rustls::ServerConnection;
 use rustls::pki_types::CertificateDer;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
-
-const MASTERS_GROUP: &str = "system:masters";
 
 /// Rereads the certificate files at each handshake, so that neither a renewal nor a new CA needs a restart.
 pub struct ReloadingTls {
@@ -106,36 +102,4 @@ fn trust([cert, key, ca]: &[PathBuf; 3]) -> Result<Trust, KubeletError> {
 
 fn failed(what: &Path, error: String) -> KubeletError {
     KubeletError::Tls(format!("{}: {error}", what.display()))
-}
-
-/// The client's identity; empty if it presented no certificate.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Caller {
-    pub user: String,
-    pub groups: Vec<String>,
-}
-
-impl Caller {
-    /// The identity in the client's certificate.
-    pub fn of(connection: &ServerConnection) -> Self {
-        let certificate = connection.peer_certificates().and_then(|list| list.first());
-        let parsed = certificate.and_then(|der| X509Certificate::from_der(der).ok());
-        let Some((_, parsed)) = parsed else { return Self::default() };
-        let text = |name: &AttributeTypeAndValue<'_>| name.as_str().map(str::to_owned).ok();
-        let subject = parsed.subject();
-        Self {
-            user: subject.iter_common_name().find_map(text).unwrap_or_default(),
-            groups: subject.iter_organization().filter_map(text).collect(),
-        }
-    }
-
-    /// Whether the caller is authenticated.
-    pub fn is_authenticated(&self) -> bool {
-        !self.user.is_empty()
-    }
-
-    /// Whether the caller is in `system:masters`, which may do everything.
-    pub fn is_master(&self) -> bool {
-        self.groups.iter().any(|group| group == MASTERS_GROUP)
-    }
 }

@@ -1,5 +1,6 @@
 //! `/volumes/NAME`: creates, expands and removes local volumes for the provisioner.
 //! `/transfers`: executes the tasks of [`rkube_report::volumes::tasks`].
+//! `/standby`: receives heartbeats and snapshots from another node.
 
 use super::handler::{Body, Shared, json, text};
 use crate::local::VolumeError;
@@ -7,6 +8,7 @@ use anyhow::{Result, anyhow};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kube::ResourceExt;
 use rkube_report::volumes::PROTOCOL;
@@ -26,6 +28,9 @@ struct VolumeRequest {
     /// Whether to provision a plain directory without a size limit.
     #[serde(default)]
     unlimited: bool,
+    /// Whether to provision the primary of a volume with a standby copy.
+    #[serde(default)]
+    replicated: bool,
 }
 
 /// `PUT` creates or expands a volume, `DELETE` removes it.
@@ -42,6 +47,7 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
                 let volume = match wanted.block {
                     true => volumes.put_device(&name, wanted.bytes),
                     false if wanted.unlimited => volumes.put_unlimited(&name),
+                    false if wanted.replicated => volumes.put_replicated(&name, wanted.bytes),
                     false => volumes.put(&name, wanted.bytes),
                 };
                 volume.map_or_else(|error| error_response(&error), |volume| json(&volume))
@@ -57,13 +63,29 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
 }
 
 pub fn transfer(shared: Shared, request: Request<Incoming>) -> Response<Body> {
+    upgrade(request, move |connection| async move {
+        let link = rkube_streaming::link::open(connection);
+        crate::transfers::start(shared.context, shared.known, link);
+    })
+}
+
+pub fn standby(shared: Shared, primary: String, request: Request<Incoming>) -> Response<Body> {
+    upgrade(request, move |connection| async move {
+        // The primary reports a broken connection.
+        let _ = crate::standby::receive::serve(shared.context, primary, connection).await;
+    })
+}
+
+fn upgrade<F: Future<Output = ()> + Send>(
+    request: Request<Incoming>,
+    serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
+) -> Response<Body> {
     if request.headers().get(http::header::UPGRADE).is_none_or(|to| to != PROTOCOL) {
         return text(StatusCode::BAD_REQUEST, format!("an upgrade to {PROTOCOL} is required\n"));
     }
     tokio::spawn(async move {
         if let Ok(connection) = hyper::upgrade::on(request).await {
-            let link = rkube_streaming::link::open(TokioIo::new(connection));
-            crate::transfers::start(shared.context, shared.known, link);
+            serve(TokioIo::new(connection)).await;
         }
     });
     super::stream::switching_to(PROTOCOL)
@@ -91,9 +113,11 @@ fn remove(shared: &Shared, name: &str) -> Response<Body> {
         let why = format!("volume {name} is in use by pod {pod}; delete the pod first\n");
         return text(StatusCode::CONFLICT, why);
     }
-    match context.volumes.remove(name) {
+    match context.replicas.while_replacing(name, || Ok(context.volumes.remove(name)?)) {
         Ok(()) => text(StatusCode::OK, ""),
-        Err(error) => error_response(&error),
+        Err(error) => error_response(
+            &error.downcast().unwrap_or_else(|error| VolumeError::Failed(format!("{error:#}"))),
+        ),
     }
 }
 

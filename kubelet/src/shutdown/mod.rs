@@ -27,6 +27,8 @@ const SYSTEMD_CHECK: &str = r#"test "$(systemctl is-system-running)" = stopping"
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a report to the API server, which may be shutting down too.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for the last update of standby copies, without which a failover would lose writes.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Added to a stage's grace period, for SIGKILL and for releasing volumes.
 const CLEANUP_MARGIN: Duration = Duration::from_secs(4);
 
@@ -36,7 +38,7 @@ pub async fn time_needed(config: &KubeletConfig) -> Duration {
         return Duration::ZERO;
     }
     let stages = config.shutdown_grace.iter().map(|(_, seconds)| stage_limit(*seconds));
-    CHECK_TIMEOUT + REPORT_TIMEOUT + stages.sum::<Duration>() + REPORT_TIMEOUT
+    CHECK_TIMEOUT + REPORT_TIMEOUT + stages.sum::<Duration>() + REPORT_TIMEOUT + COPY_TIMEOUT
 }
 
 /// Cancels `done` after `stop`: at once, or after the pods have terminated if the host is shutting down.
@@ -51,6 +53,9 @@ pub(crate) async fn handle_stop(
     if is_host_shutting_down(&context.config).await {
         announce(&context).await;
         terminate_pods(&context, &known, &orders).await;
+        if timeout(COPY_TIMEOUT, crate::standby::upkeep::flush(&context)).await.is_err() {
+            tracing::warn!("timed out updating the standby copies of volumes");
+        }
     }
 }
 

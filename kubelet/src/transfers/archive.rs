@@ -26,19 +26,28 @@ const FILES_CHANGED: i32 = 1;
 const TRAILER_BYTES: usize = 1024;
 
 pub fn export(session: &Session, subject: &Subject) -> Result<()> {
-    let mut tar = Program::new("tar", &[])?;
-    let mut stage = Stage::scan(session, subject)?;
+    let mut stages = Stage::scan(session, &[subject])?;
     let lock = session.lock(&subject.namespace)?;
-    staging::copy(session, std::slice::from_mut(&mut stage))?;
+    staging::copy(session, &mut stages)?;
     drop(lock);
-    tar.command.args(OPTIONS).arg(stage.dir.path.join(staging::DATA));
-    tar.command.args(["--create", "--sparse", "--sort=name", "."]);
-    tar.view = stage.view();
-    let exit = tar.run(session, |_, output| {
+    create(session, &stages[0].dir.path.join(staging::DATA), stages[0].view(), subject.live)
+}
+
+/// Exports a directory that no pod uses.
+pub fn export_directory(session: &Session, dir: &Path) -> Result<()> {
+    let view = View { source: dir.into(), target: dir.into(), writable: false };
+    create(session, dir, Some(view), false)
+}
+
+fn create(session: &Session, dir: &Path, view: Option<View>, is_live: bool) -> Result<()> {
+    let mut tar = Program::new("tar", &[])?;
+    tar.command.args(OPTIONS).arg(dir).args(["--create", "--sparse", "--sort=name", "."]);
+    tar.view = view;
+    let exit = tar.run(&session.to, |_, output| {
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, output), &mut &session.to).map(drop)
     })?;
     match exit.code {
-        Some(FILES_CHANGED) if subject.live => Ok(session.warn(exit.message)?),
+        Some(FILES_CHANGED) if is_live => Ok(session.warn(exit.message)?),
         _ => exit.check(),
     }
 }
@@ -48,7 +57,7 @@ pub fn import(session: &Session, data: &Path, mut archive: impl Read + Send) -> 
     let mut tar = Program::new("tar", &["--bounding-set=-mknod,-sys_admin"])?;
     tar.command.args(OPTIONS).arg(data).args(["--extract", "--ignore-zeros"]);
     tar.view = Some(View { source: data.into(), target: data.into(), writable: true });
-    let exit = tar.run(session, |input, _| {
+    let exit = tar.run(&session.to, |input, _| {
         let mut magic = Vec::new();
         archive.by_ref().take(2).read_to_end(&mut magic)?;
         match magic[..] {

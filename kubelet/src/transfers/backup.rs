@@ -40,8 +40,8 @@ pub fn create(
         command.iter().try_for_each(|command| run_command(session, subject, command))?;
     }
     let time = Timestamp::now();
-    let stages = targets.iter().map(|target| Stage::scan(session, &target.subject));
-    let mut stages = stages.collect::<Result<Vec<_>>>()?;
+    let subjects = Vec::from_iter(targets.iter().map(|target| &target.subject));
+    let mut stages = Stage::scan(session, &subjects)?;
     let fingerprint = |stage: &Stage| stage.pass.fingerprint.map(|sum| format!("{sum:x}"));
     let unchanged =
         targets.iter().zip(&stages).zip(&repositories).map(|((target, stage), (_, snapshots))| {
@@ -54,7 +54,7 @@ pub fn create(
         session.progress("nothing has changed since the last backup")?;
         return Ok(saved);
     }
-    let time = staging::copy(session, &mut stages)?;
+    let time = staging::copy(session, &mut stages)?.unwrap_or(time);
     let (mut saved, moment) = (Vec::new(), time.strftime("%F %T%.f").to_string());
     for ((Target { subject, .. }, stage), (restic, snapshots)) in
         targets.iter().zip(stages).zip(repositories)

@@ -4,17 +4,20 @@
 
 mod archive;
 mod backup;
-mod program;
+pub mod program;
 mod restic;
 mod session;
-mod staging;
+pub mod staging;
 
 use crate::context::Context;
 use crate::local::Replacement;
 use crate::pods::Known;
 use crate::rooted::Handle;
+use crate::standby::state::now;
+use crate::standby::{roles, send};
 use crate::tree::{Mirror, Walker, wire};
 use anyhow::{Context as _, Result, bail, ensure};
+use jiff::Timestamp;
 use restic::Restic;
 use rkube_report::volumes::tasks::{Activated, Task};
 use rkube_streaming::link::{CHUNK_BYTES, Frame, Receiver, Sender};
@@ -57,7 +60,9 @@ impl<'a> Tasks<'a> {
     }
 
     fn execute(&mut self, task: Task) -> Result<Value> {
-        let (session, volumes) = (self.session, &self.session.context.volumes);
+        let (session, context) = (self.session, &self.session.context);
+        let (volumes, replicas) = (&context.volumes, &context.replicas);
+        let subvolumes = |volume| volumes.subvolumes(volume)?.context("there is no such data");
         match task {
             Task::Find { volume } => return Ok(json!(volumes.exists(&volume)?)),
             Task::Measure { volume } => return Ok(json!(volumes.used_bytes(&volume))),
@@ -74,6 +79,9 @@ impl<'a> Tasks<'a> {
             Task::Prepare { volume, bytes } => {
                 drop(self.new.insert(volume.clone(), volumes.prepare(&volume, bytes)?))
             }
+            Task::PrepareReplicated { volume, bytes } => {
+                drop(self.new.insert(volume.clone(), volumes.prepare_replicated(&volume, bytes)?))
+            }
             Task::Recall { volume, bytes } => {
                 drop(self.new.insert(volume.clone(), volumes.recall(&volume, bytes)?))
             }
@@ -87,10 +95,36 @@ impl<'a> Tasks<'a> {
             Task::Activate { volume } => {
                 self.await_release(&volume)?;
                 let new = self.new.remove(&volume).context("there is no replacement")?;
-                let (path, replaced) = new.activate(&volume)?;
+                let (path, replaced) =
+                    replicas.while_replacing(&volume, || new.activate(&volume))?;
                 return Ok(json!(Activated { path: path.display().to_string(), replaced }));
             }
             Task::Retire { volume } => volumes.retire(&volume)?,
+            Task::Assign(all) => {
+                let names = Vec::from_iter(all.iter().map(|one| one.volume.clone()));
+                all.into_iter().for_each(|one| replicas.assign(one));
+                return Ok(json!(Vec::from_iter(names.iter().map(|name| replicas.report(name)))));
+            }
+            Task::Seal { volume, epoch, min_silence } => {
+                replicas.with(&volume, |entry| entry.replica.seal(epoch, min_silence, now()));
+                let report = replicas.report(&volume);
+                return replicas.save().map(|()| json!(report));
+            }
+            Task::Replicate { volumes, last } => {
+                volumes.iter().filter(|_| last).try_for_each(|name| self.await_release(name))?;
+                session.progress(if last { "copying the rest" } else { "copying" })?;
+                let claim = replicas.claim(&volumes, || Ok(session.check()?))?;
+                send::replicate(context, &claim, &session.runtime)?;
+            }
+            Task::ExportDiverged { ref volume, time } => {
+                archive::export_directory(session, &subvolumes(volume)?.diverged_path(time))?;
+            }
+            Task::DiscardDiverged { ref volume } => {
+                let own = subvolumes(volume)?;
+                own.discard_diverged(Timestamp::MAX)?;
+                roles::expire(context, volume, &own);
+                replicas.with(volume, |entry| entry.due = Duration::ZERO);
+            }
         }
         Ok(Value::Null)
     }

@@ -1,9 +1,9 @@
-//! Runs restic and tar, so that they end with their connection or the agent, and follow no link in a volume.
+//! Runs restic, tar and btrfs, so that they end with their connection or the agent, and follow no link in a volume.
 
-use super::session::Session;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rkube_streaming::link::Sender;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
@@ -46,9 +46,10 @@ impl Exit {
 impl Program {
     /// `restrictions` are options of `setpriv`.
     pub fn new(name: &'static str, restrictions: &[&str]) -> Result<Self> {
+        let package = if name == "btrfs" { "btrfs-progs" } else { name };
         ensure!(
             rkube_process::programs::exists(name),
-            "{name} is missing; install the package {name} on every node"
+            "{name} is missing; install the package {package} on every node"
         );
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).args(restrictions).args(["nice", name]);
@@ -64,7 +65,7 @@ impl Program {
     /// Runs the program, while `exchange` writes its input or reads its output.
     pub fn run(
         &mut self,
-        session: &Session,
+        link: &Sender,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
     ) -> Result<Exit> {
         // The namespaces and the parent-death signal belong to a thread.
@@ -72,14 +73,14 @@ impl Program {
             joined(scope.spawn(|| {
                 isolate(self.view.as_ref())
                     .with_context(|| format!("failed to isolate {}", self.name))?;
-                self.supervise(session, exchange)
+                self.supervise(link, exchange)
             }))?
         })
     }
 
     fn supervise(
         &mut self,
-        session: &Session,
+        link: &Sender,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
     ) -> Result<Exit> {
         let (start, mut child) =
@@ -90,7 +91,7 @@ impl Program {
             let exchanged = scope.spawn(|| exchange(input, output));
             let errors = scope.spawn(|| last_lines(BufReader::new(errors)));
             while child.try_wait()?.is_none() {
-                if session.check().is_err() || start.elapsed() > self.timeout {
+                if link.closed.is_cancelled() || start.elapsed() > self.timeout {
                     child.kill()?;
                 }
                 thread::sleep(POLL_INTERVAL);

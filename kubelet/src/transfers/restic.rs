@@ -45,7 +45,7 @@ impl<'a> Restic<'a> {
     /// Reports the progress as `step`, and returns the other output.
     fn run(&self, program: &mut Program, step: &str) -> Result<(Exit, String)> {
         let mut text = String::new();
-        let exit = program.run(self.session, |_, output| {
+        let exit = program.run(&self.session.to, |_, output| {
             for line in BufReader::new(output).lines() {
                 let line = line?;
                 let status: Value = serde_json::from_str(&line).unwrap_or_default();

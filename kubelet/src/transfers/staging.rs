@@ -1,11 +1,14 @@
 //! Copies volumes into scratch directories, as their applications would find them after being killed at one moment.
+//! Volumes that have snapshots need no copy.
 
 use super::program::View;
 use super::session::Session;
 use crate::cgroup::Freezer;
-use crate::files::names;
-use crate::local::Scratch;
+use crate::context::Context;
+use crate::local::{Reading, Scratch};
+use crate::pause::Pause;
 use crate::rooted::Handle;
+use crate::standby::fence;
 use crate::tree::{Change, Mirror, Pass, Walker};
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
@@ -14,6 +17,7 @@ use rkube_report::volumes::tasks::Subject;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// The directory in [`Stage::dir`] that has the volume's files.
 pub const DATA: &str = "data";
@@ -26,23 +30,36 @@ pub struct Stage<'a> {
     pub dir: Scratch<'a>,
     /// The latest pass over the volume.
     pub pass: Pass,
+    /// Last, so that it is deleted after its files are closed.
+    snapshot: Option<Reading>,
 }
 
 impl<'a> Stage<'a> {
-    /// Examines a volume, and copies nothing yet.
-    pub fn scan(session: &'a Session, subject: &'a Subject) -> Result<Self> {
+    /// Examines volumes, and copies nothing yet.
+    pub fn scan(session: &'a Session, subjects: &[&'a Subject]) -> Result<Vec<Self>> {
+        let names = Vec::from_iter(subjects.iter().map(|subject| subject.volume.clone()));
+        let mut snapshots = snapshots(&session.context, &names)?.into_iter();
+        subjects.iter().map(|subject| Self::new(session, subject, snapshots.next())).collect()
+    }
+
+    fn new(session: &'a Session, subject: &'a Subject, snapshot: Option<Reading>) -> Result<Self> {
         let volumes = &session.context.volumes;
-        let (source, dir) = (volumes.open(&subject.volume)?, volumes.scratch()?);
+        let (data, dir) = (volumes.open(&subject.volume)?, volumes.scratch()?);
+        let source = snapshot.as_ref().map_or(data, |snapshot| snapshot.0.clone());
         std::fs::create_dir(dir.path.join(DATA))?;
         let (root, mut walker) = (Handle::open(&source)?, Walker::default());
         walker.sync(&root)?;
         let pass = walker.clone().pass(&root, &mut |_, _| session.check())?;
-        Ok(Stage { subject, source, root, walker, dir, pass })
+        Ok(Stage { subject, source, root, walker, dir, pass, snapshot })
     }
 
-    /// How a program sees a live volume in place of the copy.
+    fn is_copied(&self) -> bool {
+        !self.subject.live && self.snapshot.is_none()
+    }
+
+    /// How a program sees a live volume or a snapshot in place of the copy.
     pub fn view(&self) -> Option<View> {
-        self.subject.live.then(|| View {
+        (!self.is_copied()).then(|| View {
             source: self.source.clone(),
             target: self.dir.path.join(DATA),
             writable: false,
@@ -61,9 +78,51 @@ impl<'a> Stage<'a> {
     }
 }
 
-/// Copies the volumes that are not live, and returns the moment of the copies.
-pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Timestamp> {
-    let mut stages = Vec::from_iter(stages.iter_mut().filter(|stage| !stage.subject.live));
+/// A snapshot of each volume, or none unless all of them allow that.
+fn snapshots(context: &Context, names: &[String]) -> Result<Vec<Reading>> {
+    let mut all = Vec::new();
+    for name in names {
+        match context.volumes.subvolumes(name)? {
+            Some(own) if own.has_data() && own.nested()?.is_none() => all.push(own),
+            _ => return Ok(Vec::new()),
+        }
+    }
+    all.iter().try_for_each(|own| own.sync())?;
+    at_one_moment(context, names, || all.iter().map(|own| own.read()).collect())
+}
+
+/// Lets `take` take a snapshot of each volume. The pods are frozen meanwhile if there are several.
+pub fn at_one_moment<T>(
+    context: &Context,
+    volumes: &[String],
+    take: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    if volumes.len() == 1 {
+        return take();
+    }
+    while_paused(context, volumes, |_| take()).map(|(taken, _)| taken)
+}
+
+/// Returns the result of `work`, and how long pods were frozen for it, if there were any.
+fn while_paused<T>(
+    context: &Context,
+    volumes: &[String],
+    work: impl FnOnce(&mut Pause) -> Result<T>,
+) -> Result<(T, Option<Duration>)> {
+    let pods = users(context, volumes)?;
+    let mut pause = context.pauses.begin(&pods)?;
+    let (start, result) = (pause.start, work(&mut pause)?);
+    ensure!(users(context, volumes)? == pods, "a pod started or stopped during the copy");
+    pause.end()?;
+    Ok((result, (!pods.is_empty()).then(|| start.elapsed())))
+}
+
+/// Copies the volumes that need it, and returns the moment of the copies, if there are any.
+pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>> {
+    let mut stages = Vec::from_iter(stages.iter_mut().filter(|stage| stage.is_copied()));
+    if stages.is_empty() {
+        return Ok(None);
+    }
     let needed: u64 = stages.iter().map(|stage| stage.pass.bytes).sum();
     let spare = session.context.volumes.spare_bytes();
     ensure!(
@@ -82,33 +141,28 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Timestamp> {
             stage.walker.clone().pass(&stage.root, &mut |_, _| session.check())?.has_changed;
     }
     if !has_changed {
-        return Ok(between);
+        return Ok(Some(between));
     }
     // The second pass shortens the pause.
     for stage in &mut stages {
         stage.walker.sync(&stage.root)?;
         stage.update(|change| meter.count(change))?;
     }
-    let pods = users(session, &stages)?;
-    let mut pause = session.context.pauses.begin(&pods)?;
-    let (start, moment) = (pause.start, Timestamp::now());
-    stages.iter_mut().try_for_each(|stage| stage.update(|_| pause.check()))?;
-    ensure!(users(session, &stages)? == pods, "a pod started or stopped during the copy");
-    pause.end()?;
-    if !pods.is_empty() {
-        session.progress(format!("paused the pods for {:.2} s", start.elapsed().as_secs_f64()))?;
+    let volumes = Vec::from_iter(stages.iter().map(|stage| stage.subject.volume.clone()));
+    let (moment, paused) = while_paused(&session.context, &volumes, |pause| {
+        let moment = Timestamp::now();
+        stages.iter_mut().try_for_each(|stage| stage.update(|_| pause.check())).map(|()| moment)
+    })?;
+    if let Some(time) = paused {
+        session.progress(format!("paused the pods for {:.2} s", time.as_secs_f64()))?;
     }
-    Ok(moment)
+    Ok(Some(moment))
 }
 
 /// The pods that can write to these volumes, by UID.
-fn users(session: &Session, stages: &[&mut Stage]) -> Result<BTreeMap<String, Freezer>> {
-    let (context, mut pods) = (&session.context, BTreeMap::new());
-    for uid in names(&context.config.pods_dir()) {
-        if !stages.iter().any(|stage| context.volumes.is_used_by(&stage.subject.volume, &uid, &[]))
-        {
-            continue;
-        }
+fn users(context: &Context, volumes: &[String]) -> Result<BTreeMap<String, Freezer>> {
+    let mut pods = BTreeMap::new();
+    for uid in volumes.iter().flat_map(|volume| fence::users(context, volume)) {
         let cgroup = context.config.cgroup_of(&uid);
         match context.cgroups.freezer(&cgroup) {
             Some(freezer) => drop(pods.insert(uid, freezer)),

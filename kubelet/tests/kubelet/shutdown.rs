@@ -72,7 +72,7 @@ async fn pods_survive_an_agent_restart_and_terminate_by_priority_on_shutdown() {
 /// systemd's default stop timeout is 90 seconds.
 #[tokio::test]
 async fn stop_time_is_needed_only_during_a_host_shutdown() {
-    for (check, seconds) in [("true", 79), ("false", 0), ("", 0)] {
+    for (check, seconds) in [("true", 89), ("false", 0), ("", 0)] {
         let config = KubeletConfig { shutdown_check: Some(check.into()), ..Default::default() };
         assert_eq!(rkube_kubelet::shutdown::time_needed(&config).await.as_secs(), seconds);
     }

@@ -1,11 +1,14 @@
 //! Single HTTP/1.1 connections, for the clients that need no pool.
 
 use crate::proxy::{self, Proxy, Stream};
-use http::header::HOST;
+use anyhow::bail;
+use http::header::{CONNECTION, HOST, UPGRADE};
 use http::uri::InvalidUri;
-use http::{Request, Uri};
-use hyper::body::Body;
+use http::{Request, StatusCode, Uri};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::{Body, Bytes};
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use std::sync::Arc;
@@ -55,6 +58,25 @@ where
     // One stream type keeps hyper from being compiled again for each caller.
     let (sender, connection) = http1::handshake(TokioIo::new(Stream::new(stream))).await?;
     Ok((sender, tokio::spawn(connection.with_upgrades())))
+}
+
+/// Switches a connection to another protocol.
+///
+/// # Errors
+/// The body of the response, if the server declines.
+pub async fn upgrade(
+    mut sender: SendRequest<Empty<Bytes>>,
+    (host, path): (&str, &str),
+    protocol: &str,
+) -> anyhow::Result<TokioIo<Upgraded>> {
+    let request = Request::get(path).header(HOST, host).header(CONNECTION, "Upgrade");
+    let request = request.header(UPGRADE, protocol).body(Empty::new())?;
+    let response = sender.send_request(request).await?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let body = response.into_body().collect().await?.to_bytes();
+        bail!("{}", String::from_utf8_lossy(&body).trim());
+    }
+    Ok(TokioIo::new(hyper::upgrade::on(response).await?))
 }
 
 /// The URL that a `Location` header means in the response for `from`. Only a relative one inherits the credentials.

@@ -16,6 +16,7 @@ use rkube_api::claims::{
 };
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
+use rkube_api::standby;
 use rkube_runtime::ObjectKey;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -192,7 +193,7 @@ impl UnboundClaim {
             // Provisioning was already requested, so the provisioner decides.
             return Ok(());
         }
-        let (claim, requested) = (self.name.clone(), self.size);
+        let (claim, mut requested) = (self.name.clone(), self.size);
         let class: Arc<str> = self.class.metadata.name.as_deref().unwrap_or("").into();
         let provisioner = self.class.provisioner.as_str();
         if provisioner.is_empty() || provisioner == NO_PROVISIONER {
@@ -201,6 +202,13 @@ impl UnboundClaim {
         let allowed = self.class.allowed_topologies.as_deref().unwrap_or_default();
         if !allowed.is_empty() && !allowed.iter().any(|term| is_allowed(term, node)) {
             return Err(NoVolume::TopologyNotAllowed { claim, class });
+        }
+        if standby::Policy::of(&self.class).is_some() {
+            if !node.labels.contains_key(standby::NODE_LABEL) {
+                return Err(NoVolume::StandbyUnsupported { class });
+            }
+            requested =
+                standby::image_size(requested.unsigned_abs()).try_into().unwrap_or(i64::MAX);
         }
         if provisioner == LOCAL_PROVISIONER {
             let free = node.volume_capacity.map(|total| total.saturating_sub(*pending));

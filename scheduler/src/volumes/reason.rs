@@ -23,6 +23,8 @@ pub enum NoVolume {
     NoMatchingVolume { claim: Arc<str>, class: Arc<str> },
     /// The `allowedTopologies` of the claim's class exclude the node.
     TopologyNotAllowed { claim: Arc<str>, class: Arc<str> },
+    /// The claim's class has standby copies, which the node cannot store.
+    StandbyUnsupported { class: Arc<str> },
     /// The node has too little free capacity to provision the volume.
     InsufficientCapacity {
         claim: Arc<str>,
@@ -48,6 +50,7 @@ impl Explain for NoVolume {
             | NoVolume::TopologyNotAllowed { .. } => {
                 "node(s) didn't find available persistent volumes to bind"
             }
+            NoVolume::StandbyUnsupported { .. } => "node(s) had no btrfs for standby volumes",
             NoVolume::InsufficientCapacity { .. } => "node(s) did not have enough free storage",
         });
     }
@@ -81,6 +84,12 @@ impl fmt::Display for NoVolume {
             }
             NoVolume::TopologyNotAllowed { claim, class } => {
                 write!(f, "class {class} of claim {claim} cannot provision volumes on this node")
+            }
+            NoVolume::StandbyUnsupported { class } => {
+                write!(
+                    f,
+                    "class {class} needs btrfs-progs, a kernel with btrfs, and an agent that runs as root"
+                )
             }
             NoVolume::InsufficientCapacity { claim, wants, free: Some(free) } => {
                 let (free, wants) = (Bytes(*free), Bytes(*wants));

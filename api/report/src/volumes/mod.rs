@@ -3,6 +3,8 @@
 //! A client upgrades `POST /rkube/v1/volumes?request=JSON` to [`PROTOCOL`], and receives progress and then the result.
 //! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
 
+pub mod replica;
+pub mod standby;
 pub mod tasks;
 
 use jiff::Timestamp;
@@ -108,6 +110,26 @@ pub enum Action {
     Replace(Source),
     /// Moves the claim to this node, or to any other.
     Move(Option<String>),
+    /// Results in the [`Promotion`] that is possible.
+    PlanPromotion,
+    /// Continues with a standby copy, because the primary has failed.
+    Promote(Promotion),
+    /// Exports the data that a former primary set aside at this time, or else the newest.
+    ExportDiverged(Option<Timestamp>),
+    /// Deletes all data that former primaries have set aside.
+    DiscardDiverged,
+}
+
+/// The copy with which a claim would continue.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Promotion {
+    pub from: String,
+    pub to: String,
+    /// Later writes are lost.
+    pub copied_at: Timestamp,
+    /// The claim, and the other volumes of its pods.
+    pub claims: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -149,6 +171,8 @@ pub struct Row {
     pub failure: Option<String>,
     /// Why there are no scheduled backups.
     pub not_covered: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<standby::Status>,
 }
 
 /// The host paths and the NFS exports (`SERVER:PATH`) in which the containers of a pod spec can store data.

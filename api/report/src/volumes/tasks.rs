@@ -2,9 +2,11 @@
 //!
 //! A failed task closes the connection. The node then discards every replacement that was not activated.
 
+use super::standby::Assignment;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 pub const PATH: &str = "/transfers";
 
@@ -13,31 +15,86 @@ pub const PATH: &str = "/transfers";
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub enum Task {
     /// Results in whether the node has the volume.
-    Find { volume: String },
+    Find {
+        volume: String,
+    },
     /// Results in the bytes that the files occupy, if the volume is readable.
-    Measure { volume: String },
+    Measure {
+        volume: String,
+    },
     /// Results in [`Snapshot`]s, the newest last.
     Snapshots(Repository),
     /// Copies volumes of one namespace at one moment. Results in a [`Saved`] for each.
-    Backup { targets: Vec<Target>, scheduled: bool, keep: usize },
+    Backup {
+        targets: Vec<Target>,
+        scheduled: bool,
+        keep: usize,
+    },
     /// Sends a tar archive.
     Export(Subject),
     /// Sends what has changed since the connection's previous `Send`. If `last`, no pod may use the volume.
-    Send { volume: String, last: bool },
+    Send {
+        volume: String,
+        last: bool,
+    },
     /// Creates an empty replacement, which is unlimited without `bytes`.
-    Prepare { volume: String, bytes: Option<u64> },
+    Prepare {
+        volume: String,
+        bytes: Option<u64>,
+    },
+    /// Creates an empty replacement for a volume that has a standby copy.
+    PrepareReplicated {
+        volume: String,
+        bytes: u64,
+    },
     /// Takes the data that was last replaced or retired as the replacement.
-    Recall { volume: String, bytes: Option<u64> },
+    Recall {
+        volume: String,
+        bytes: Option<u64>,
+    },
     /// Applies the data of a `Send` to the replacement.
-    Receive { volume: String },
+    Receive {
+        volume: String,
+    },
     /// Extracts a tar archive into the replacement.
-    Import { volume: String },
+    Import {
+        volume: String,
+    },
     /// Restores a snapshot into the replacement.
-    Restore { volume: String, repository: Repository, id: String },
+    Restore {
+        volume: String,
+        repository: Repository,
+        id: String,
+    },
     /// Gives the replacement the volume's name. Results in [`Activated`].
-    Activate { volume: String },
+    Activate {
+        volume: String,
+    },
     /// Deletes the node's copy of a volume after a day.
-    Retire { volume: String },
+    Retire {
+        volume: String,
+    },
+    /// Sets the node's roles. Results in a [`super::standby::Report`] for each.
+    Assign(Vec<Assignment>),
+    /// Seals a standby copy if its primary has been silent for that long. Results in its report.
+    Seal {
+        volume: String,
+        epoch: u64,
+        min_silence: Duration,
+    },
+    /// Updates the standby copies now. If `last`, no pod may use the volumes.
+    Replicate {
+        volumes: Vec<String>,
+        last: bool,
+    },
+    /// Sends a tar archive of the data that was set aside at this time.
+    ExportDiverged {
+        volume: String,
+        time: Timestamp,
+    },
+    DiscardDiverged {
+        volume: String,
+    },
 }
 
 /// A volume that is copied while pods may use it.

@@ -472,8 +472,12 @@ const VOLUME: Type = Nullable(&Short(
         Field("external", Bool, Optional),
         Field("labels", LABELS, Optional),
         Field("name", String, Optional),
+        Field("x-rkube", VOLUME_EXTENSION, Optional),
     ]),
 ));
+
+const VOLUME_EXTENSION: Type =
+    Object(&[Field("class", String, Optional), Field("size", String, Optional)]);
 
 const SECRET: Type = Short(
     short::external,

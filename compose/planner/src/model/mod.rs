@@ -63,6 +63,16 @@ pub struct Volume {
     pub driver_opts: BTreeMap<String, String>,
     pub external: bool,
     pub labels: BTreeMap<String, String>,
+    #[serde(rename = "x-rkube")]
+    pub extension: VolumeExtension,
+}
+
+/// `x-rkube` of a volume.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq)]
+#[serde(default)]
+pub struct VolumeExtension {
+    pub class: Option<String>,
+    pub size: Option<String>,
 }
 
 impl Volume {

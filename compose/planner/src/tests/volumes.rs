@@ -28,6 +28,29 @@ fn uploading() -> Inputs {
 }
 
 #[test]
+fn volume_chooses_its_class_and_size() {
+    let text = |keys: &str| {
+        web("volumes: ['data:/data', /cache]") + &format!("volumes: {{data: {{{keys}}}}}")
+    };
+    let plan = planned(&text("x-rkube: {class: standby, size: 2Gi}"));
+    let spec = |target| {
+        &find(&plan, "PersistentVolumeClaim", claim(&plan, "web", target)).unwrap()["spec"]
+    };
+    assert_eq!(spec("/data")["resources"]["requests"]["storage"], "2Gi");
+    assert_eq!(
+        ["/data", "/cache"].map(|target| &spec(target)["storageClassName"]),
+        ["standby", "local-directory"]
+    );
+    for (keys, expected) in [
+        ("external: true, x-rkube: {class: standby}", "gets no new claim"),
+        ("x-rkube: {class: standby, size: 2GB}", "expected a size"),
+        ("x-rkube: {size: 2Gi}", "no size limit"),
+    ] {
+        assert!(rejections(&text(keys)).concat().contains(expected), "{keys}");
+    }
+}
+
+#[test]
 fn volumes_are_claims_that_the_image_fills() {
     let text = web(
         "volumes: ['db_data:/data/', 'db_data:/raw:nocopy', /cache, 'old:/old'], tmpfs: ['/run:size=16M']",

@@ -14,7 +14,7 @@ pub struct Card {
     /// What the tone stands for.
     pub status: String,
     /// Empty facts are skipped.
-    pub facts: Vec<String>,
+    pub facts: Vec<Markup>,
     /// Stands to the right of the name.
     pub tools: Markup,
 }
@@ -41,15 +41,15 @@ impl Card {
         Card { tone, status: status.into(), ..self }
     }
 
-    pub fn fact(mut self, fact: impl Into<String>) -> Self {
-        self.facts.push(fact.into());
+    pub fn fact(mut self, fact: impl Render) -> Self {
+        self.facts.push(fact.render());
         self
     }
 }
 
 impl Render for Card {
     fn render(&self) -> Markup {
-        let facts = self.facts.iter().filter(|fact| !fact.is_empty());
+        let facts = self.facts.iter().filter(|fact| !fact.0.is_empty());
         html! {
             div.tree-card.(self.tone.class()) {
                 span.tree-icon { (self.icon) }

@@ -32,7 +32,11 @@ fn items(resource: &str) -> Vec<Value> {
         "ingresses" => {
             json!({"spec": {"rules": [{"host": m, "http": {"paths": [path]}}]}, "status": address})
         }
-        "persistentvolumeclaims" => json!({"status": {"phase": m, "capacity": {"storage": m}}}),
+        "persistentvolumeclaims" => {
+            let copy = json!({"uid": m, "node": m, "copiedAt": "2026-01-02T03:04:05Z", "state": "unprotected"});
+            json!({"status": {"phase": "Bound", "capacity": {"storage": m}},
+                "metadata": {"annotations": {"rkube.dev/standby-status.v1": copy.to_string()}}})
+        }
         "events" => {
             json!({"involvedObject": {"kind": "Pod", "name": m}, "reason": m, "message": format!("Pulled {m}")})
         }
@@ -69,6 +73,7 @@ async fn markup_in_objects_stays_text() {
     for part in ["Ingress", "Service", "Secret", "Claim", "Pulled", "Limit 4 MiB"] {
         assert!(overview.contains(part), "{part} is missing in {overview}");
     }
+    assert!(overview.contains("Unprotected") && overview.contains("2026-01-02T03:04:05Z"));
     assert!(revisions.contains("Revision 1"), "{revisions}");
     for html in [overview, revisions] {
         assert!(html.contains("&lt;img") && !html.contains("<img"), "{html}");

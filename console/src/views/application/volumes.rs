@@ -5,10 +5,12 @@ use crate::app::Workload;
 use crate::icons;
 use crate::page::Page;
 use crate::source::Missing;
-use crate::ui::Tone;
+use crate::ui::{self, Tone};
+use maud::html;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::references::of_pod;
 use rkube_api::object::{is_terminating, text};
+use rkube_report::volumes::standby;
 use rkube_why::ObjectRef;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -19,6 +21,7 @@ use std::collections::BTreeMap;
 struct State {
     phase: String,
     size: String,
+    standby: Option<standby::Status>,
 }
 
 /// The objects that a workload's pod template refers to, each with whether all of its uses are optional.
@@ -43,7 +46,20 @@ pub fn card(page: &Page, object: &ObjectRef, is_optional: bool) -> Card {
     };
     let card = Card::new(icon, &object.name, Some(page.route.link_to(object))).kind(label);
     match state {
-        Ok(Some(State { phase, size })) => {
+        Ok(Some(State { size, standby: Some(status), phase })) if phase == "Bound" => {
+            let (tone, state) = match status.state {
+                standby::State::Protected => (Tone::Ok, "Protected"),
+                standby::State::Starting => (Tone::Warning, "Copying"),
+                standby::State::Unprotected => (Tone::Warning, "Unprotected"),
+                standby::State::Stranded => (Tone::Error, "Needs promotion"),
+            };
+            card.status(tone, state).fact(size).fact(html! {
+                @if let Some((node, time)) = status.node.zip(status.copied_at) {
+                    "copy on " (node) ", " (ui::age(time)) " old"
+                }
+            })
+        }
+        Ok(Some(State { phase, size, .. })) => {
             let tone = match phase.as_str() {
                 "" | "Bound" => Tone::Ok,
                 "Pending" | "Terminating" => Tone::Warning,
@@ -81,7 +97,7 @@ fn claim(page: &Page, object: &ObjectRef) -> Result<Option<State>, Missing> {
         let phase = text(&claim["status"]["phase"]);
         let phase = if is_terminating(&claim) { "Terminating" } else { phase };
         let size = text(&claim["status"]["capacity"]["storage"]);
-        Some(State { phase: phase.into(), size: size.into() })
+        Some(State { phase: phase.into(), size: size.into(), standby: standby::Status::of(&claim) })
     })?;
     Ok(all.items.get(&key(object)).cloned())
 }

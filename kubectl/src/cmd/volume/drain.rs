@@ -3,57 +3,77 @@
 use super::call::perform;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::object::{list, text};
+use rkube_api::standby::RECORD;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource::Info;
 use rkube_report::volumes::Action;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-/// The claims of these pods that have their data on the node, as namespace and name.
-async fn claims_on(ctx: &Context, node: &str, pods: &[Info]) -> Result<BTreeSet<(String, String)>> {
-    let mut claims = BTreeSet::new();
-    for pod in pods {
-        let names = list(&pod.object["spec"]["volumes"])
-            .iter()
-            .filter_map(|v| v["persistentVolumeClaim"]["claimName"].as_str());
-        claims
-            .extend(names.map(|name| (pod.namespace.clone().unwrap_or_default(), name.to_owned())));
-    }
-    if claims.is_empty() {
+/// A namespace and a name.
+type Claim = (String, String);
+
+fn claims_of(pod: &Info) -> impl Iterator<Item = Claim> {
+    let volumes = list(&pod.object["spec"]["volumes"]).iter();
+    let names = volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    names.map(|name| (pod.namespace.clone().unwrap_or_default(), name.to_owned()))
+}
+
+/// The claims of these pods that have their data on the node. Each is marked if it and the other such claims of its
+/// pods have standby copies.
+async fn claims_on(ctx: &Context, node: &str, pods: &[Info]) -> Result<BTreeMap<Claim, bool>> {
+    let mut claims = BTreeMap::new();
+    if pods.iter().flat_map(claims_of).next().is_none() {
         return Ok(claims);
     }
     let volumes = ctx.http().await?.get("/api/v1/persistentvolumes").await?;
-    let there = list(&volumes["items"])
-        .iter()
-        .filter(|volume| volume["metadata"]["annotations"][LOCAL_NODE] == node);
-    let there = there.map(|volume| {
-        ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]).to_owned()).into()
+    let there = list(&volumes["items"]).iter().filter_map(|volume| {
+        let (marks, claim) = (&volume["metadata"]["annotations"], &volume["spec"]["claimRef"]);
+        let claim: Claim = ["namespace", "name"].map(|key| text(&claim[key]).to_owned()).into();
+        (marks[LOCAL_NODE] == node).then_some((claim, marks[RECORD].is_string()))
     });
-    Ok(there.filter(|claim| claims.contains(claim)).collect())
+    let there = BTreeMap::from_iter(there);
+    for pod in pods {
+        let own = Vec::from_iter(claims_of(pod).filter(|claim| there.contains_key(claim)));
+        let has_copies = own.iter().all(|claim| there[claim]);
+        own.into_iter().for_each(|claim| *claims.entry(claim).or_insert(true) &= has_copies);
+    }
+    Ok(claims)
 }
 
-/// Names the volumes that keep pods from running elsewhere, if the user may read volumes.
-pub async fn warn(ctx: &Context, node: &str, pods: &[Info]) {
-    let claims = claims_on(ctx, node, pods).await.unwrap_or_default();
-    if !claims.is_empty() {
-        let names =
-            Vec::from_iter(claims.iter().map(|(namespace, name)| format!("{namespace}/{name}")))
-                .join(", ");
+/// Moves the volumes that have standby copies, or `all`, and names the rest. Returns whether any was moved.
+///
+/// Unless `all` is set, a failure is only a warning: the leader tries again once the pods are evicted.
+pub async fn move_away(
+    ctx: &Context,
+    node: &str,
+    pods: &[Info],
+    (all, is_dry_run): (bool, bool),
+) -> Result<bool> {
+    // The user may lack the permission to read volumes.
+    let claims = claims_on(ctx, node, pods).await.or_else(|error| match all {
+        true => Err(error),
+        false => Ok(BTreeMap::new()),
+    })?;
+    let (moved, staying): (Vec<_>, Vec<_>) = claims.iter().partition(|(_, copied)| all || **copied);
+    if !staying.is_empty() {
+        let names = staying.iter().map(|((namespace, name), _)| format!("{namespace}/{name}"));
+        let names = Vec::from_iter(names).join(", ");
         ctx.io.note(format!("Warning: the pods of these volumes wait until node {node} returns (use --move-volumes to move them): {names}"));
     }
-}
-
-pub async fn move_away(ctx: &Context, node: &str, pods: &[Info], is_dry_run: bool) -> Result<()> {
-    for claim @ (namespace, name) in &claims_on(ctx, node, pods).await? {
+    for (claim @ (namespace, name), _) in &moved {
         if is_dry_run {
             ctx.io.line(format!("moving volume {namespace}/{name} (dry run)"));
         // An earlier move may have included it.
-        } else if claims_on(ctx, node, pods).await?.contains(claim) {
-            let moved = perform(ctx, namespace, name, Action::Move(None)).await;
-            moved.map_err(|error| {
-                Error::msg(format!("failed to move {namespace}/{name}: {}", error.unprefixed()))
-            })?;
+        } else if claims_on(ctx, node, pods).await?.contains_key(claim)
+            && let Err(error) = perform(ctx, namespace, name, Action::Move(None)).await
+        {
+            let message = format!("failed to move {namespace}/{name}: {}", error.unprefixed());
+            match all {
+                true => return Err(Error::msg(message)),
+                false => ctx.io.warn(&message),
+            }
         }
     }
-    Ok(())
+    Ok(!moved.is_empty())
 }

@@ -6,17 +6,18 @@ mod tables;
 
 use super::undo::confirm;
 use call::{call, perform};
+use jiff::Timestamp;
 use rkube_api::docker::VOLUME_GROUP;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::volumes::{Action, Backup, Row, Source};
+use rkube_report::volumes::{Action, Backup, Promotion, Row, Source};
 use serde_json::{Value, json};
 use std::io::IsTerminal;
 
 #[derive(clap::Subcommand, Debug)]
 pub enum VolumeCommand {
-    /// List volumes with their node, size, use and last backup, and the data that has no backups
+    /// List volumes with their node, size, use, last backup and standby copy, and the data that has no backups
     #[command(visible_alias = "ls")]
     List {
         /// List the volumes of all namespaces
@@ -60,7 +61,13 @@ pub enum VolumeCommand {
     #[command(after_help = "Examples:
   # List the files of a claim
   rkubectl volume export data | tar -t")]
-    Export(Claim),
+    Export {
+        #[command(flatten)]
+        claim: Claim,
+        /// Export what a former primary had at a failover instead: the newest, or that of the time that `why` shows
+        #[arg(long, value_name = "TIME", require_equals = true)]
+        diverged: Option<Option<Timestamp>>,
+    },
     /// Move a claim's data to another node, together with its pods and their other volumes
     #[command(after_help = "Examples:
   # Move a volume and its pods to the node b
@@ -68,10 +75,20 @@ pub enum VolumeCommand {
     Move {
         #[command(flatten)]
         claim: Claim,
-        /// Name of the node; defaults to the suitable one with the most free space
+        /// Name of the node; defaults to the standby, or the suitable one with the most free space
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
+    /// Continue with the standby copy of a claim whose node has failed; writes since that copy are lost
+    #[command(after_help = "Examples:
+  # Promote the standby copy without confirmation
+  rkubectl volume promote data --yes")]
+    Promote(Confirmed),
+    /// Delete the data that the former primaries of a claim kept after failovers
+    #[command(after_help = "Examples:
+  # Delete the writes that a failover left behind
+  rkubectl volume discard-diverged data --yes")]
+    DiscardDiverged(Confirmed),
 }
 
 #[derive(clap::Args, Debug)]
@@ -79,6 +96,15 @@ pub struct Claim {
     /// Name of the PersistentVolumeClaim
     #[arg(value_name = "CLAIM", value_parser = claim_name)]
     name: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct Confirmed {
+    #[command(flatten)]
+    claim: Claim,
+    /// Proceed without confirmation
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(clap::Args, Debug)]
@@ -141,11 +167,34 @@ pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
             }
             perform(ctx, namespace, &name, Action::Replace(Source::Archive)).await?;
         }
-        VolumeCommand::Export(_) if std::io::stdout().is_terminal() => {
+        VolumeCommand::Export { .. } if std::io::stdout().is_terminal() => {
             return Err(Error::msg("stdout is a terminal; redirect it to a file"));
         }
-        VolumeCommand::Export(claim) => {
-            perform(ctx, namespace, &claim.name, Action::Export).await?
+        VolumeCommand::Export { claim, diverged } => {
+            let action = diverged.map_or(Action::Export, Action::ExportDiverged);
+            perform(ctx, namespace, &claim.name, action).await?
+        }
+        VolumeCommand::Promote(Confirmed { claim: Claim { name }, yes }) => {
+            let plan: Promotion = call(ctx, namespace, &name, Action::PlanPromotion).await?;
+            if !yes {
+                let Promotion { from, to, copied_at, claims } = &plan;
+                let (claims, age) = (claims.join(" and "), tables::age(ctx, *copied_at));
+                ctx.io.line(format!(
+                    "This continues {claims} on node {to}, and replaces the pods. Writes after {copied_at:.0} ({age} ago) \
+                     are lost; if node {from} returns, it keeps them for 7 days."
+                ));
+                confirm(ctx)?;
+            }
+            perform(ctx, namespace, &name, Action::Promote(plan)).await?
+        }
+        VolumeCommand::DiscardDiverged(Confirmed { claim: Claim { name }, yes }) => {
+            if !yes {
+                ctx.io.line(format!(
+                    "This permanently deletes the writes to {name} that failovers left behind."
+                ));
+                confirm(ctx)?;
+            }
+            perform(ctx, namespace, &name, Action::DiscardDiverged).await?
         }
         VolumeCommand::Move { claim, to } => {
             perform(ctx, namespace, &claim.name, Action::Move(to)).await?

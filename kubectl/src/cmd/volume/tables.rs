@@ -5,6 +5,7 @@ use rkube_api::registry::human_duration;
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
+use rkube_report::volumes::standby::{State, Status};
 use rkube_report::volumes::{Backup, Row, size_text};
 use serde_json::json;
 
@@ -15,14 +16,26 @@ pub struct Output {
     output: Option<String>,
 }
 
-fn age(ctx: &Context, time: Timestamp) -> String {
+pub fn age(ctx: &Context, time: Timestamp) -> String {
     human_duration(ctx.now().duration_since(time).as_secs().max(0))
+}
+
+/// A cell such as `b, 12s old` or `unprotected (b, 6m old)`.
+fn standby(ctx: &Context, status: &Status) -> String {
+    let copy = status.node.as_ref().zip(status.copied_at);
+    match (copy.map(|(node, time)| format!("{node}, {} old", age(ctx, time))), status.state) {
+        (Some(copy), State::Protected) => copy,
+        (Some(copy), state) => format!("{} ({copy})", state.text()),
+        (None, state) => state.text().into(),
+    }
 }
 
 impl Output {
     pub fn volumes(&self, ctx: &Context, rows: &[Row], with_namespace: bool) {
         let skipped = usize::from(!with_namespace);
-        let header = ["NAMESPACE", "NAME", "NODE", "SIZE", "USED", "LAST BACKUP", "STATUS"];
+        let has_standby = rows.iter().any(|row| row.standby.is_some());
+        let mut header = vec!["NAMESPACE", "NAME", "NODE", "SIZE", "USED", "LAST BACKUP"];
+        header.extend(has_standby.then_some("STANDBY").into_iter().chain(["STATUS"]));
         self.print(ctx, "volumes", rows, &header[skipped..], |row| {
             let status = match (&row.not_covered, &row.failure) {
                 _ if row.lost => "lost".into(),
@@ -31,14 +44,10 @@ impl Output {
                 (None, None) => "covered".into(),
             };
             let last = row.last_backup.map(|time| format!("{} ago", age(ctx, time)));
-            let facts = [
-                row.node.clone(),
-                row.size.clone(),
-                row.used_bytes.map(size_text),
-                last,
-                Some(status),
-            ];
-            let facts = facts.map(|cell| cell.unwrap_or("-".into()));
+            let mut facts =
+                vec![row.node.clone(), row.size.clone(), row.used_bytes.map(size_text), last];
+            facts.extend(has_standby.then(|| row.standby.as_ref().map(|one| standby(ctx, one))));
+            let facts = facts.into_iter().map(|cell| cell.unwrap_or("-".into())).chain([status]);
             [row.namespace.clone(), row.name.clone()]
                 .into_iter()
                 .skip(skipped)

@@ -1,7 +1,7 @@
 //! Why a PersistentVolumeClaim is not bound, not expanded or not deleted.
 
 use super::capacity::milli;
-use super::{scheduling, status};
+use super::{scheduling, standby, status};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{event_text, joined, shown, time};
@@ -38,6 +38,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(node_gone(cluster, claim));
+        standby::examine(cluster, claim, &mut diagnosis);
         super::backup::examine(cluster, claim, &mut diagnosis);
     } else if let Some(finding) = unbound(cluster, claim) {
         diagnosis.findings.push(finding);
@@ -107,7 +108,7 @@ pub fn of_pod<'a>(cluster: &Cluster<'a>, claim: &'a Value, pod: &Value) -> Optio
 fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let volume = text(&claim["spec"]["volumeName"]);
     match text(&claim["status"]["phase"]) {
-        "Bound" => return node_gone(cluster, claim),
+        "Bound" => return standby::stranded(cluster, claim).or_else(|| node_gone(cluster, claim)),
         "Lost" => {
             if let Some(found) = cluster.quietly(|| cluster.get(kinds::VOLUME, "", volume)).found()
             {
@@ -206,7 +207,7 @@ fn misbound(claim: &Value, volume: &Value) -> Finding {
     Finding::error("VolumeLost", claim, cause).remedy(remedy)
 }
 
-/// Reports a local volume whose node has been deleted.
+/// Reports a local volume whose node has been deleted, and which has no standby copy.
 fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let annotations = &claim["metadata"]["annotations"];
     let volume = text(&claim["spec"]["volumeName"]);
@@ -221,7 +222,9 @@ fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
         Read::Unknown => cluster.warnings(claim).iter().any(|event| event["reason"] == "NodeGone"),
         read => read.is_absent(),
     };
-    is_gone.then(|| {
+    let has_copy = rkube_report::volumes::standby::Status::of(claim)
+        .is_some_and(|status| status.copied_at.is_some());
+    (is_gone && !has_copy).then(|| {
         let within = namespace(claim);
         let pods = Vec::from_iter(cluster.users_of_claim(claim).into_iter().map(name));
         let mut give_up = Remedy::new("if the machine is permanently gone, so is the data: start with an empty volume, and restore a backup")

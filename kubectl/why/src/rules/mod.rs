@@ -31,6 +31,7 @@ mod replicas;
 mod resize;
 mod scheduling;
 pub mod sockets;
+mod standby;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -93,7 +94,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             let mut diagnosis = claim::diagnose(cluster, object);
             // Only the logs of its pods show that a volume is full. A survey examines those pods anyway.
             if !cluster.is_survey()
-                && diagnosis.findings.iter().all(|finding| finding.code.starts_with("Backup"))
+                && diagnosis.findings.iter().all(|finding| {
+                    finding.code.starts_with("Backup")
+                        || matches!(&*finding.code, "VolumeUnprotected" | "VolumeDiverged")
+                })
                 && object["status"]["phase"] == "Bound"
             {
                 let mut users = cluster.users_of_claim(object);

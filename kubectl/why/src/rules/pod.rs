@@ -74,7 +74,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         Case { cluster, pod, workload: Workload::of(cluster, pod), events: cluster.events(pod) };
     let on_lost_node = node::of_pod(cluster, pod);
     if !on_lost_node.is_empty() {
-        diagnosis.findings = on_lost_node;
+        diagnosis.findings = super::standby::of_claims(cluster, pod);
+        diagnosis.findings.extend(on_lost_node);
     } else if is_terminating(pod) {
         diagnosis.in_progress = true;
         diagnosis.findings.extend(terminating(&case));

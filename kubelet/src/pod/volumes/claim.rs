@@ -10,11 +10,16 @@ use k8s_openapi::api::core::v1::{
     LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,
 };
 use kube::ResourceExt;
-use rkube_api::claims;
+use rkube_api::{claims, standby};
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A pod may arrive before the node's role, and a failed mount is repeated only after a backoff.
+const ROLE_TIMEOUT: Duration = Duration::from_secs(5);
+const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A claim and the volume that it is bound to.
 #[derive(Debug)]
@@ -82,6 +87,11 @@ impl Bound {
             if is_block {
                 return Ok(Source::LocalDevice(name));
             }
+            if !annotation(standby::RECORD).is_empty() {
+                await_role(sources, &name)
+                    .await
+                    .with_context(|| format!("cannot use volume {name}"))?;
+            }
             let local_volumes = Arc::clone(sources.local);
             let path = in_background(move || local_volumes.open(&name)).await?;
             return Ok(Source::Provisioned(path));
@@ -102,6 +112,18 @@ impl Bound {
                 Ok(Source::Files { path, takes_group: false })
             }
             (None, None) => Err(anyhow!("{} volumes are not supported", kind(spec))),
+        }
+    }
+}
+
+async fn await_role(sources: &Sources<'_>, volume: &str) -> Result<()> {
+    let start = Instant::now();
+    loop {
+        match sources.replicas.check_mount(volume) {
+            Err(_) if start.elapsed() < ROLE_TIMEOUT => {
+                tokio::time::sleep(ROLE_POLL_INTERVAL).await
+            }
+            result => return result,
         }
     }
 }

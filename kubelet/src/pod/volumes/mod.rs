@@ -25,6 +25,7 @@ use crate::csi::{self, Csi, PublishRequest, Published};
 use crate::local::Volumes;
 use crate::mounts::{is_mount, unmount_below};
 use crate::objects::{Key, Objects};
+use crate::standby::state::Replicas;
 use anyhow::{Context as _, Result};
 use claim::Bound;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};
@@ -87,6 +88,7 @@ pub struct Sources<'a> {
     pub objects: &'a Objects,
     /// The node's local volumes.
     pub local: &'a Arc<Volumes>,
+    pub replicas: &'a Replicas,
     /// CSI volumes.
     pub csi: &'a Csi,
 }

@@ -47,6 +47,34 @@ fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
 }
 
 #[test]
+fn claim_reports_the_state_of_its_standby_copy() {
+    let report = |state: &str, diverged: Value| {
+        let status = json!({"uid": "u", "primary": "n1", "node": "n2", "copiedAt": ago(400), "state": state,
+            "message": "the reason", "diverged": diverged});
+        let marks =
+            json!({"uid": "u", "annotations": {"rkube.dev/standby-status.v1": status.to_string()}});
+        why_claim(&Fake::new([claim(json!({"metadata": marks})), volume(), node()]))
+    };
+    assert_state(&report("protected", json!([])), State::Healthy);
+    assert_finds(
+        &report("unprotected", json!([])),
+        "VolumeUnprotected",
+        &["the reason", "on node n2 is 6m"],
+    );
+    assert_finds(
+        &report("stranded", json!([])),
+        "VolumeNeedsPromotion",
+        &["are lost", "volume promote data"],
+    );
+    let diverged = json!([{"node": "n3", "time": "2026-01-02T03:04:05.6Z"}]);
+    assert_finds(
+        &report("protected", diverged),
+        "VolumeDiverged",
+        &["export data --diverged=2026-01-02T03:04:05Z"],
+    );
+}
+
+#[test]
 fn claim_names_the_deleted_node_of_its_volume() {
     let parts = ["on node n1, which has been deleted", "Fix: if the machine still has its disk"];
     assert_finds(&why_claim(&Fake::new([claim(json!({})), volume()])), "VolumeNodeDeleted", &parts);

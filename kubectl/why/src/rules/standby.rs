@@ -1,0 +1,99 @@
+//! Whether a claim's standby copy protects it, and what failovers have left behind.
+
+use crate::cluster::Cluster;
+use crate::object::duration_text;
+use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::kinds;
+use rkube_api::object::{claims_of, name, namespace};
+use rkube_report::volumes::standby::{Failover, State, Status};
+use serde_json::Value;
+
+pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
+    let Some(status) = Status::of(claim) else { return };
+    let copy = copy_text(cluster, &status);
+    match status.state {
+        State::Protected => diagnosis.details.push(copy),
+        State::Starting => diagnosis.details.push(format!("{copy}: {}", status.message)),
+        State::Stranded => diagnosis.findings.extend(stranded(cluster, claim)),
+        State::Unprotected => diagnosis.findings.push(
+            Finding::warning(
+                "VolumeUnprotected",
+                claim,
+                format!("it is unprotected: {}", status.message),
+            )
+            .evidence(copy)
+            .remedy(Remedy::new(
+                "correct what the message names; protection then returns without a command",
+            )),
+        ),
+    }
+    diagnosis.details.extend(status.failover.iter().map(|Failover { time, from, copied_at }| {
+        format!(
+            "it left the failed node {from} at {time:.0}, without the writes after {copied_at:.0}"
+        )
+    }));
+    if let Some(newest) = status.diverged.last() {
+        let (within, claim_name) = (namespace(claim), name(claim));
+        let export = Remedy::new("write that data to a tar file, to recover the writes by hand")
+            .run(
+                within,
+                "volume export {} --diverged={}",
+                &[claim_name, &format!("{:.0}", newest.time)],
+            );
+        let discard = Remedy::new("delete it; otherwise that happens after 7 days").run(
+            within,
+            "volume discard-diverged {}",
+            &[claim_name],
+        );
+        let cause = "a former primary keeps writes that the current data lacks";
+        let all = status
+            .diverged
+            .iter()
+            .map(|one| format!("on node {}, since {:.0}", one.node, one.time));
+        let finding = Finding::info("VolumeDiverged", claim, cause).all_evidence(all);
+        diagnosis.findings.push(finding.since(Some(newest.time)).remedy(export).remedy(discard));
+    }
+}
+
+fn copy_text(cluster: &Cluster<'_>, status: &Status) -> String {
+    match status.node.as_ref().zip(status.copied_at) {
+        Some((node, time)) => {
+            format!(
+                "its standby copy on node {node} is {} old",
+                duration_text(cluster.now().duration_since(time))
+            )
+        }
+        None => "it has no standby copy".into(),
+    }
+}
+
+/// Reports a claim whose primary has failed, and whose copy only the user can promote.
+pub fn stranded(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
+    let status = Status::of(claim).filter(|status| status.state == State::Stranded)?;
+    let lost = status.copied_at.map_or("the last copy".into(), |time| format!("{time:.0}"));
+    let promote = Remedy::new(format!("continue with the copy; writes after {lost} are lost")).run(
+        namespace(claim),
+        "volume promote {}",
+        &[name(claim)],
+    );
+    Some(
+        Finding::error(
+            "VolumeNeedsPromotion",
+            claim,
+            format!("it is unavailable: {}", status.message),
+        )
+        .evidence(copy_text(cluster, &status))
+        .remedy(Remedy::new(format!(
+            "bring node {} back with its data, which loses nothing",
+            status.primary
+        )))
+        .remedy(promote),
+    )
+}
+
+/// The same for the claims of a pod.
+pub fn of_claims(cluster: &Cluster<'_>, pod: &Value) -> Vec<Finding> {
+    let claim =
+        |name: String| cluster.quietly(|| cluster.get(kinds::CLAIM, namespace(pod), &name)).found();
+    claims_of(pod).into_iter().filter_map(|name| stranded(cluster, claim(name)?)).collect()
+}
