@@ -17,15 +17,16 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
-# and restic with a database to back up.
+# restic with a database to back up, and btrfs for standby copies.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
-	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3
+	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3 \
+	btrfs:btrfs-progs jq:jq
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
-	restic:restic
+	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
+	soak-nodes soak-shop soak-volumes soak-standby vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows
 
@@ -172,7 +173,7 @@ test-full:
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 # Groups of e2e tests that mostly wait for timeouts. Each runs on a separate cluster.
-SEPARATE := volume_backups acme failover lost_nodes failures
+SEPARATE := volume_backups standby_volumes acme failover lost_nodes failures
 TIMED := MAKEFLAGS= tests/timed.sh
 LIBRARIES := --workspace --exclude rkube --tests
 
@@ -297,7 +298,8 @@ test-node: vms-image
 	tests/vms/run.sh node $(SETUPS)
 
 vms-image: images package
-	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client
+	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client \
+		psql:postgresql-client jq:jq
 	tests/vms/build.sh target/vms/image
 
 ## Test a rolling upgrade of three members and a node from commit FROM to the current tree, and a Compose project of FROM
@@ -367,6 +369,11 @@ test-s3: $(S3_TOOLS)
 soak-volumes: NEEDED += $(TEST_NEEDED)
 soak-volumes: packages images
 	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),20) $(MAKE) suite-volume_backups
+
+## Fail a volume over to its standby copy ROUNDS times, which takes a minute each, and interrupt both sides of a move
+soak-standby: NEEDED += $(TEST_NEEDED)
+soak-standby: packages images
+	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),100) $(MAKE) suite-standby_volumes
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

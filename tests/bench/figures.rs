@@ -28,6 +28,7 @@ mod requests;
 mod scale;
 mod scheduler;
 mod services;
+mod standby;
 mod up;
 mod volumes;
 mod workloads;
@@ -133,6 +134,7 @@ const GROUPS: &[Group] = &[
     group("failover-overload", true, || show(failover::overload())),
     group("failover-idle", true, || show(failover::idle_cost())),
     group("volumes", true, || show(volumes::backups())),
+    group("standby", true, || show(standby::postgres())),
     group("builds", true, || show(builds::all())),
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("idle", true, || show(node::idle())),

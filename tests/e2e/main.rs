@@ -53,6 +53,7 @@ mod readme;
 mod runtime;
 mod shared_images;
 mod shop;
+mod standby_volumes;
 mod subnets;
 mod usage;
 mod user_namespaces;
@@ -173,6 +174,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("acme", acme::TESTS),
         ("failover", failover::TESTS),
         ("volume_backups", volume_backups::TESTS),
+        ("standby_volumes", standby_volumes::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

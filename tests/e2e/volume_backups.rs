@@ -18,13 +18,20 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const PASSPHRASE: &str = "test -e passphrase || echo correct horse battery >passphrase";
 
 /// `make soak-volumes` checks more copies, and interrupts every step.
-fn rounds() -> usize {
+pub fn rounds() -> usize {
     std::env::var("RKUBE_VOLUME_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap())
 }
 
 fn start(members: usize, profile: &str) -> Machines {
+    start_with("", members, profile)
+}
+
+/// `steps` names a further file in this directory.
+pub fn start_with(steps: &str, members: usize, profile: &str) -> Machines {
+    let files = ["volume_backups.sh", steps].into_iter().filter(|name| !name.is_empty());
+    let files = Vec::from_iter(files.map(|name| format!("{ROOT}/tests/e2e/{name}"))).join(" ");
     let profile = format!(
-        "{PASSPHRASE}; STEPS={ROOT}/tests/e2e/volume_backups.sh IMAGES={} ROUNDS={}; . $STEPS
+        "{PASSPHRASE}; STEPS='{files}' IMAGES={} ROUNDS={}; for file in $STEPS; do . $file; done
         export RKUBE_BACKUP_VOLUMES=true RKUBE_BACKUP_PASSPHRASE_FILE=passphrase RKUBE_BACKUP_KEEP=2 \
             RKUBE_BACKUP_SCHEDULE='0 0 29 2 *' RKUBE_BACKUP_TO=backups\n{profile}",
         demo_images().display(),
@@ -34,10 +41,14 @@ fn start(members: usize, profile: &str) -> Machines {
 }
 
 #[track_caller]
-fn step(machines: &Machines, on: char, script: &str) -> String {
+pub fn step(machines: &Machines, on: char, script: &str) -> String {
     let (start, ran) = (std::time::Instant::now(), machines.shell(on, script));
     assert!(ran.code == 0, "{script}:\n{}{}", ran.stdout, ran.stderr);
     eprintln!("{:4.0?} on {on}: {script}", start.elapsed());
+    ran.stderr
+        .lines()
+        .filter(|line| line.starts_with("note: "))
+        .for_each(|line| eprintln!("{line}"));
     ran.stdout
 }
 

@@ -38,7 +38,7 @@ claim() {
 app() {
     name=$1 function=$2 volumes= mounts=
     shift 2
-    mkdir -p shared && cp "$STEPS" shared/steps.sh
+    mkdir -p shared && cat $STEPS >shared/steps.sh
     for one; do volumes="$volumes {name: $one, persistentVolumeClaim: {claimName: $one}}," mounts="$mounts {name: $one, mountPath: /$one},"; done
     for one in /usr $(ls -d /lib /lib64 2>/dev/null) "$PWD/shared"; do
         volumes="$volumes {name: ${one##*/}, hostPath: {path: $one}},"

@@ -2,13 +2,14 @@
 # run.sh play             runs a cluster on three VMs, set up by the manual's commands, until Ctrl-C
 # run.sh ssh MACHINE      opens a shell on one of the VMs
 # run.sh test             also runs the rest of the manual's commands, and failure tests
+# run.sh standby          runs only the tests of standby volumes
 # run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
 # Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 image=$root/target/vms/image
 work=$root/target/vms/run
-if [ "${1:?play, ssh, test or node}" = ssh ]; then
+if [ "${1:?play, ssh, test, standby or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The VMs can reach only each other, and terminate with this process.
@@ -75,5 +76,5 @@ if [ "$1" = play ]; then
     log "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C stops and deletes the VMs"
     sleep infinity
 fi
-. "$root/tests/vms/trials.sh"
+if [ "$1" = standby ]; then . "$root/tests/vms/standby.sh"; else . "$root/tests/vms/trials.sh"; fi
 log "passed"

@@ -68,6 +68,8 @@ power_on b
 within 600 on b '[ $(rkubectl --server https://b:6443 get namespace default -o yaml | grep -c written) = 2 ]'
 within 300 is_healthy
 
+. "$root/tests/vms/standby.sh"
+
 run_page backup
 within 300 is_healthy
 
