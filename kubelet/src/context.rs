@@ -227,6 +227,14 @@ impl Context {
         }
     }
 
+    /// The PIDs in a pod's cgroup; none if pods have no cgroups.
+    pub fn processes_of(&self, uid: &str) -> Vec<i32> {
+        match self.config.cgroup_of(uid) {
+            cgroup if cgroup.is_empty() => Vec::new(),
+            cgroup => self.cgroups.processes(&cgroup),
+        }
+    }
+
     /// The sockets on which the running containers of a pod listen.
     pub async fn sockets(&self, pod: &Pod) -> Option<Vec<Socket>> {
         let cgroup = self.config.cgroup_of(pod.metadata.uid.as_deref()?);

@@ -87,6 +87,11 @@ pub fn claims_of(pod: &Pod) -> impl Iterator<Item = String> {
     volumes.filter_map(|volume| claims::claim_name(&pod.metadata, volume))
 }
 
+/// What a node can still allocate to volumes, if it reports that.
+pub fn free_bytes(node: &Node) -> Option<u64> {
+    annotation(&node.metadata, LOCAL_FREE).parse().ok()
+}
+
 pub fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref()
 }
@@ -278,10 +283,7 @@ impl Inventory {
                     group.is_some() && other.labels().get(VOLUME_GROUP) == group,
                 )
             });
-            (
-                kinship.max().unwrap_or_default(),
-                annotation(&node.metadata, LOCAL_FREE).parse::<u64>().ok(),
-            )
+            (kinship.max().unwrap_or_default(), free_bytes(node))
         };
         let mut nodes =
             Vec::from_iter(self.nodes.iter().filter(|(name, _)| Some(name.as_str()) != except));

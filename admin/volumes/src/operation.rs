@@ -57,6 +57,15 @@ pub fn leases(cluster: &Cluster) -> Api<Lease> {
     Api::namespaced(cluster.client.clone(), "kube-system")
 }
 
+fn id_prefix(kind: &str) -> String {
+    format!("volume-{kind}-")
+}
+
+/// Whether an operation of this kind has exclusive use of a volume.
+pub fn is_held_by(volume: &PersistentVolume, kind: &str) -> bool {
+    annotation(&volume.metadata, OPERATION).starts_with(&id_prefix(kind))
+}
+
 pub fn stale_copies(volume: &PersistentVolume) -> BTreeSet<&str> {
     annotation(&volume.metadata, STALE_COPIES).split_terminator(',').collect()
 }
@@ -81,7 +90,8 @@ impl<'a> Operation<'a> {
         volumes: impl IntoIterator<Item = &'a PersistentVolume>,
     ) -> Self {
         let volumes = volumes.into_iter().map(|volume| (volume.name_any(), volume)).collect();
-        Operation { cluster, id: format!("volume-{kind}-{:016x}", rand::random::<u64>()), volumes }
+        let id = format!("{}{:016x}", id_prefix(kind), rand::random::<u64>());
+        Operation { cluster, id, volumes }
     }
 
     /// Acquires the volumes, runs `work` unless the user cancels it, and settles the operation.

@@ -443,7 +443,7 @@ fn lost(file: &Path) -> anyhow::Error {
 }
 
 /// The data directory that pods mount.
-fn data(home: &Path) -> PathBuf {
+pub(crate) fn data(home: &Path) -> PathBuf {
     home.join("mount/data")
 }
 

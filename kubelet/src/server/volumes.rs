@@ -100,13 +100,7 @@ async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {
 
 fn remove(shared: &Shared, name: &str) -> Response<Body> {
     let context = &shared.context;
-    let is_user = |uid: &str| {
-        let processes = match context.config.cgroup_of(uid) {
-            cgroup if cgroup.is_empty() => Vec::new(),
-            cgroup => context.cgroups.processes(&cgroup),
-        };
-        context.volumes.is_used_by(name, uid, &processes)
-    };
+    let is_user = |uid: &str| context.volumes.is_used_by(name, uid, &context.processes_of(uid));
     let pods = shared.known.all();
     if let Some(pod) = pods.iter().find(|pod| pod.uid().is_some_and(|uid| is_user(&uid))) {
         let pod = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());

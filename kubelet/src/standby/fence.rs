@@ -23,10 +23,8 @@ pub fn users(context: &Context, volume: &str) -> Vec<String> {
 pub fn kill_users(context: &Context, volume: &str) -> Vec<String> {
     let mut pods = users(context, volume);
     pods.retain(|uid| {
-        let cgroup = Some(context.config.cgroup_of(uid)).filter(|cgroup| !cgroup.is_empty());
-        let processes = cgroup.map(|cgroup| context.cgroups.processes(&cgroup)).unwrap_or_default();
         // A process in another PID namespace is listed as 0.
-        let processes = processes.into_iter().filter(|pid| *pid > 0);
+        let processes = context.processes_of(uid).into_iter().filter(|pid| *pid > 0);
         processes.filter(|pid| kill(Pid::from_raw(*pid), Signal::SIGKILL).is_ok()).count() > 0
     });
     pods

@@ -166,7 +166,7 @@ impl Replicas {
     pub fn report(&self, volume: &str) -> Report {
         let report = |Entry { replica, is_lost, error, diverged, .. }: &mut Entry| Report {
             record: Some(replica.record().clone()),
-            path: self.volumes.join(volume).join("mount/data").display().to_string(),
+            path: crate::local::data(&self.volumes.join(volume)).display().to_string(),
             silence: replica.silence(now()),
             sealed: replica.sealed,
             lost: *is_lost,

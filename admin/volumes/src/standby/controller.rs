@@ -6,7 +6,8 @@ use super::decide::{Action, Observed, View, decide};
 use super::observe::{Group, assign, update_record};
 use super::{promote, status};
 use crate::cluster::{Cluster, describe};
-use crate::inventory::{Inventory, Local, node_of};
+use crate::inventory::{Inventory, Local, free_bytes, node_of};
+use crate::operation::is_held_by;
 use crate::replace::{MOVE, relocate};
 use anyhow::Result;
 use async_trait::async_trait;
@@ -16,7 +17,7 @@ use k8s_openapi::api::core::v1::{self as core, PersistentVolume, PersistentVolum
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use rkube_api::claims::{LOCAL_FREE, OPERATION, SWITCHING, annotation, capacity, volume_name};
+use rkube_api::claims::{OPERATION, SWITCHING, capacity, volume_name};
 use rkube_api::reachability::reported_by;
 use rkube_api::standby::{Policy, RECORD, Record, image_size};
 use rkube_report::volumes::standby::{State, Status};
@@ -45,7 +46,7 @@ struct Standbys {
 #[derive(Default)]
 struct Memory {
     /// The standby that is of no use, and since when.
-    trouble: Option<(Option<String>, Instant)>,
+    trouble: Option<(String, Instant)>,
     /// The last epoch in which the standby had a copy.
     confirmed: u64,
     moving: Option<AbortOnDropHandle<()>>,
@@ -151,7 +152,7 @@ fn groups(all: &Inventory) -> Vec<Group<'_>> {
         locals.filter(|local| Record::of(local.volume).is_some()).map(|own| Group::of(all, own));
     let groups = BTreeMap::from_iter(groups.map(|group| (group.volumes(), group))).into_values();
     let is_switching = |local: Local| local.volume.annotations().contains_key(SWITCHING);
-    groups.filter(|group| !group.0.is_empty() && !group.locals().any(is_switching)).collect()
+    groups.filter(|group| !group.locals().any(is_switching)).collect()
 }
 
 /// A member of an earlier version ignores the parameters of the class.
@@ -219,20 +220,19 @@ impl Standbys {
             memory.entry(name).or_default().confirmed = volume.record.epoch;
         }
         let trouble = &mut memory.entry(first.volume.name_any()).or_default().trouble;
-        trouble.take_if(|(node, _)| !is_useless || node.as_ref() != standby);
-        let since = is_useless.then(|| trouble.get_or_insert((standby.cloned(), Instant::now())).1);
+        let useless = standby.filter(|_| is_useless);
+        trouble.take_if(|(node, _)| Some(&*node) != useless);
+        let since = useless.map(|node| trouble.get_or_insert((node.clone(), Instant::now())).1);
         let is_replaced = standby.is_none_or(|node| !all.nodes.contains_key(node))
             || since.is_some_and(|since| since.elapsed() >= REPLACEMENT_DELAY);
         drop(memory);
 
         let choice = is_replaced.then(|| choose(all, group, &tied, &volumes));
-        let is_moving = |local: Local| {
-            annotation(&local.volume.metadata, OPERATION).starts_with(&format!("volume-{MOVE}-"))
-        };
+        let is_moving = group.locals().any(|local| is_held_by(local.volume, MOVE));
         let wanted = choice.as_ref().and_then(|choice| choice.as_ref().ok()).or(standby);
         let probes = standby.and_then(|node| all.nodes.get(node));
         View {
-            wanted: wanted.cloned().filter(|_| !group.locals().any(is_moving)),
+            wanted: wanted.cloned().filter(|_| !is_moving),
             is_machine_down: all.is_silent(primary)
                 && probes.is_some_and(|node| reported_by(node).any(|other| other == primary)),
             obstacle: (pinned(all, &tied).or(obstacle)).or(choice
@@ -300,7 +300,7 @@ fn choose(
         .filter(|(name, _)| **name != record.primary && Some(*name) != record.standby.as_ref());
     let (mut suitable, mut obstacles) = (Vec::new(), Vec::new());
     for (name, node) in others {
-        let free: u64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
+        let free = free_bytes(node).unwrap_or(0);
         let has_image = record.former.contains(name) && volumes[0].reports.contains_key(name);
         let is_full = (free < needed && !has_image).then(|| {
             format!(

@@ -1,6 +1,6 @@
 //! Exports and discards the data that former primaries have set aside.
 
-use super::promote::group;
+use super::promote::replicated;
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, standby_status};
 use crate::node::Node;
@@ -14,8 +14,7 @@ use std::collections::BTreeSet;
 
 /// The oldest first. A user can write the claim's status, but the tasks concern only the claim's own volume.
 fn list(all: &Inventory, name: &str) -> Result<(String, Vec<Diverged>)> {
-    group(all, name)?;
-    let local = all.local(name)?;
+    let local = replicated(all, name)?;
     Ok((local.volume.name_any(), standby_status(local.claim).unwrap_or_default().diverged))
 }
 

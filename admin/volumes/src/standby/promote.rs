@@ -3,7 +3,7 @@
 use super::observe::Group;
 use super::status;
 use crate::cluster::Cluster;
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, Local};
 use crate::node::Node;
 use crate::operation::settle;
 use crate::switch::Switch;
@@ -22,15 +22,17 @@ use rkube_streaming::link::Frame;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub fn group<'a>(all: &'a Inventory, name: &str) -> Result<Group<'a>> {
+/// A claim whose volume has standby copies.
+pub fn replicated<'a>(all: &'a Inventory, name: &str) -> Result<Local<'a>> {
     let own = all.local(name)?;
     ensure!(Record::of(own.volume).is_some(), "the class of claim {name} has no standby copies");
-    Ok(Group::of(all, own))
+    Ok(own)
 }
 
 /// Finds the node with the newest copies.
 pub async fn plan(cluster: &Cluster, all: &Inventory, name: &str) -> Result<Promotion> {
-    let (group, from) = (group(all, name)?, all.local(name)?.node().to_owned());
+    let own = replicated(all, name)?;
+    let (group, from) = (Group::of(all, own), own.node().to_owned());
     let volumes = group.observe(cluster, all).await;
     ensure!(
         volumes.iter().any(|volume| volume.primary().is_none_or(|primary| primary.lost)),
@@ -57,7 +59,7 @@ pub async fn by_user(
     let Promotion { from, to, copied_at, claims } = plan(cluster, all, name).await?;
     let is_same = (from, &to, claims) == (confirmed.from, &confirmed.to, confirmed.claims);
     ensure!(is_same && copied_at >= confirmed.copied_at, "the copies have changed; try again");
-    promote(cluster, all, &group(all, name)?, &to, Duration::ZERO).await
+    promote(cluster, all, &Group::of(all, replicated(all, name)?), &to, Duration::ZERO).await
 }
 
 /// Fails if a record has changed, or if the primary has been silent for less than `min_silence`.
