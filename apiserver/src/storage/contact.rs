@@ -90,7 +90,8 @@ mod tests {
     #[tokio::test]
     async fn leader_contact_is_lost_after_the_timeout_and_recovers() {
         let timeout = Duration::from_millis(400);
-        let last_contact = Arc::new(Mutex::new(Instant::now()));
+        let start = Instant::now();
+        let last_contact = Arc::new(Mutex::new(start));
         let contact = Arc::new(Contact::within(timeout));
         let (kept, last) = (Arc::clone(&contact), Arc::clone(&last_contact));
         let starved = watch::Sender::new(false);
@@ -98,7 +99,6 @@ mod tests {
         let keeper = tokio::spawn(async move {
             kept.follow(move || last.lock().elapsed(), rejects_clients).await
         });
-        let start = Instant::now();
         lost(&mut contact.subscribe()).await;
         assert!(start.elapsed() >= timeout);
         *last_contact.lock() = Instant::now();
