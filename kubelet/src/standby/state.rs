@@ -157,7 +157,8 @@ impl Replicas {
         }
         // The next transfer tells the standby that the primary knows the new epoch.
         let current = &entry.replica.assignment;
-        if (&old.record, old.release) != (&current.record, current.release) {
+        let is_released = current.release && current.record.former.contains(&self.node);
+        if old.record != current.record || is_released && !old.release {
             entry.due = Duration::ZERO;
             self.assigned.notify_waiters();
         }

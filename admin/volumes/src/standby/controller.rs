@@ -231,11 +231,13 @@ impl Standbys {
         let is_moving = group.locals().any(|local| is_held_by(local.volume, MOVE));
         let wanted = choice.as_ref().and_then(|choice| choice.as_ref().ok()).or(standby);
         let probes = standby.and_then(|node| all.nodes.get(node));
+        let pinned = pinned(all, &tied);
         View {
             wanted: wanted.cloned().filter(|_| !is_moving),
             is_machine_down: all.is_silent(primary)
                 && probes.is_some_and(|node| reported_by(node).any(|other| other == primary)),
-            obstacle: (pinned(all, &tied).or(obstacle)).or(choice
+            is_pinned: pinned.is_some(),
+            obstacle: (pinned.or(obstacle)).or(choice
                 .and_then(Result::err)
                 .filter(|_| standby.is_none())
                 .map(|e| e.to_string())),

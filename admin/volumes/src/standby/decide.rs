@@ -34,6 +34,8 @@ pub struct View {
     pub is_machine_down: bool,
     /// Why the pods could not run on the standby, or why there is none.
     pub obstacle: Option<String>,
+    /// Whether the pods could not run on any other node, so that stopping them in a partition would gain nothing.
+    pub is_pinned: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -87,12 +89,12 @@ impl Observed {
     }
 
     /// The record that suits a primary which works.
-    fn next_record(&self, primary: &Report, wanted: Option<&str>) -> Record {
+    fn next_record(&self, primary: &Report, view: &View) -> Record {
         let (record, standby) = (&self.record, self.standby());
-        let wanted = wanted.or(record.standby.as_deref());
+        let wanted = view.wanted.as_deref().or(record.standby.as_deref());
         let is_reached = primary.silence < DISARM_TIMEOUT;
         let has_copy = record.armed || self.is_confirmed();
-        let armed = self.policy.automatic && is_reached && has_copy;
+        let armed = self.policy.automatic && !view.is_pinned && is_reached && has_copy;
         let mut next = record.with_roles(&record.primary, wanted);
         if wanted == record.standby.as_deref() && !standby.is_some_and(|standby| standby.sealed) {
             next.armed = armed;
@@ -109,7 +111,7 @@ impl Observed {
 pub fn decide(view: &View) -> Vec<Action> {
     let update = |(index, volume): (usize, &Observed)| {
         let working = volume.primary().filter(|primary| !primary.lost);
-        let next = || Some(volume.next_record(working?, view.wanted.as_deref()));
+        let next = || Some(volume.next_record(working?, view));
         let record = volume.later_record().or_else(next)?;
         (record != volume.record).then_some(Action::Update(index, record))
     };
@@ -234,6 +236,18 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn primary_is_disarmed_if_its_pods_cannot_fail_over() {
+        let mut view = failed();
+        view.volumes.truncate(1);
+        view.volumes[0].reports.insert("a".into(), Report::default());
+        assert_eq!(decide(&view), []);
+        view.is_pinned = true;
+        let old = &view.volumes[0].record;
+        let disarmed = Record { armed: false, epoch: old.epoch + 1, ..old.clone() };
+        assert_eq!(decide(&view), [Action::Update(0, disarmed)]);
     }
 
     #[test]
