@@ -24,7 +24,13 @@ pub fn is_mount(path: &Path) -> io::Result<bool> {
 
 /// Unmounts everything below a directory and returns the number of mounts.
 pub fn unmount_below(dir: &Path) -> io::Result<usize> {
-    let mounts = below(dir)?;
+    unmount_except(dir, |_| false)
+}
+
+/// Like [`unmount_below`], except for the mount points that `keeps` selects.
+pub fn unmount_except(dir: &Path, keeps: impl Fn(&Path) -> bool) -> io::Result<usize> {
+    let mut mounts = below(dir)?;
+    mounts.retain(|(target, _)| !keeps(target));
     for (target, kind) in &mounts {
         match is_network(kind) {
             true => detach_from_server(target)?,

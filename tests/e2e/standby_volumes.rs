@@ -9,6 +9,7 @@ use rkube_testing::machines::Machines;
 pub const TESTS: &[Test] = &[
     ("databases survive a drain, a loss of power and a partition", databases),
     ("interruptions lose nothing, and the user can promote a copy", interruptions),
+    ("a full disk of either node loses nothing", full_disks),
     ("repeated failovers leave no wrong file, snapshot or loop device", failovers),
 ];
 
@@ -103,6 +104,17 @@ fn interruptions(_: &Cluster) {
     machines.until(primary, "! pgrep -x -r DRS rkube");
     machines.power_off(primary);
     step(&machines, standby, "promote_by_hand");
+}
+
+fn full_disks(_: &Cluster) {
+    let machines = start_with("standby_volumes.sh", 3, "use_own_disk");
+    step(&machines, 'a', "create_classes; k cordon c; start_ledger");
+    let [primary, standby, _] = roles(&machines, "left");
+    step(&machines, standby, &format!("with_full_disk {standby} 'is_writing left'"));
+    step(&machines, primary, &format!("with_full_disk {primary} 'is_evicted'"));
+    let kubectl = rkube_testing::kubectls::newest();
+    step(&machines, 'a', &format!("drains_with {kubectl} {primary} {standby}"));
+    step(&machines, 'c', "rkube cleanup --delete-data; mountpoint $agent; is '' \"$(ls $agent)\"");
 }
 
 fn failovers(_: &Cluster) {

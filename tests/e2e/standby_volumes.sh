@@ -217,6 +217,34 @@ maintenance() {
     has_lost_nothing
 }
 
+# Gives the agent a file system that a test can fill.
+use_own_disk() {
+    agent=$RKUBE_DATA_DIR/agent
+    ! mountpoint -q "$agent" || return 0
+    mkfs.ext4 -q -m 0 -d "$agent" "$agent.disk" 8G >/dev/null
+    mount -o loop "$agent.disk" "$agent"
+}
+
+# with_full_disk NODE COMMAND
+with_full_disk() {
+    fallocate -l 8G "$agent/filler" 2>/dev/null || cat /dev/zero >"$agent/rest" || true
+    retry "k why node/$1 | grep 'low on disk space'"
+    $2
+    rm "$agent/filler" "$agent/rest"
+    has_lost_nothing
+    is ok "$(in_ledger /usr/bin/sqlite3 -cmd '.timeout 20000' /left/db 'pragma integrity_check')"
+}
+
+is_evicted() { retry 'k get events --field-selector reason=Evicted | grep ledger'; }
+
+# drains_with KUBECTL FROM TO
+drains_with() {
+    "$1" drain "$2"
+    retry "[ \$(node left) = $3 ]"
+    k uncordon "$2"
+    has_lost_nothing
+}
+
 pod_state() { k get pods -l app=ledger -o jsonpath='{..metadata.uid} {..restartCount}'; }
 
 is_undisturbed() { is "$(cat undisturbed)" "$(pod_state)"; }

@@ -37,7 +37,8 @@ pub fn start_with(steps: &str, members: usize, profile: &str) -> Machines {
         demo_images().display(),
         rounds()
     );
-    Machines::with_profile(Path::new(RKUBECTL).parent().unwrap().into(), members, "", profile)
+    let programs = Path::new(RKUBECTL).parent().unwrap().into();
+    Machines::with_profile(programs, members, "--eviction-transition-seconds=5", profile)
 }
 
 #[track_caller]

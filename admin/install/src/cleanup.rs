@@ -44,7 +44,7 @@ pub async fn run(args: CleanupArgs) -> Result<()> {
         done.push("nothing to clean up: rkube is not running and left nothing behind".into());
     }
     done.iter().for_each(|line| println!("{line}"));
-    if dir.exists() {
+    if dir.exists() && !args.delete_data {
         println!("the data is kept in {} (--delete-data removes it)", dir.display());
     }
     Ok(())

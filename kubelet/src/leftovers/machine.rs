@@ -130,11 +130,13 @@ impl Machine {
         pids.dedup();
         kill_processes(&containerds)?;
         kill_processes(&pids)?;
-        let mounts = self.containerd.parent().map_or(Ok(0), mounts::unmount_below)?
-            + csi::unmount_all(&self.drivers)?;
-        if let Some(dir) = self.containerd.parent() {
-            crate::local::detach_below(dir)?;
-        }
+        let dir = self.containerd.parent().unwrap_or(&self.containerd);
+        // The user may have mounted a disk on the data directory or on a part of it. The node's own mounts are deeper.
+        let is_users = |target: &Path| {
+            target == dir || target.parent() == Some(dir) || target == self.containerd.join("root")
+        };
+        let mounts = mounts::unmount_except(dir, is_users)? + csi::unmount_all(&self.drivers)?;
+        crate::local::detach_below(dir)?;
         for (_, sandbox) in self.addresses() {
             cni_results::remove(Path::new(cni_results::DIR), &sandbox)?;
         }

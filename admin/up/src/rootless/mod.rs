@@ -64,6 +64,16 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
             ensure!(output.status.success(), "{}", rkube_process::child::failure(&output));
             Ok(())
         }
+        // A mount point of the user stays, without its content.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => std::fs::read_dir(dir)?
+            .try_for_each(|entry| {
+                let entry = entry?;
+                if entry.file_type()?.is_dir() {
+                    remove_dir(&entry.path())
+                } else {
+                    Ok(std::fs::remove_file(entry.path())?)
+                }
+            }),
         other => Ok(other?),
     }
 }
