@@ -173,7 +173,7 @@ test-full:
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 # Groups of e2e tests that mostly wait for timeouts. Each runs on a separate cluster.
-SEPARATE := volume_backups standby_volumes acme failover lost_nodes failures
+SEPARATE := volume_backups standby_volumes acme failover operators lost_nodes failures
 TIMED := MAKEFLAGS= tests/timed.sh
 LIBRARIES := --workspace --exclude rkube --tests
 
@@ -291,6 +291,7 @@ vms: vms-image
 ## Run the manual's commands and machine failure tests on three VMs
 test-vms: vms-image
 	tests/vms/run.sh test
+	tests/vms/run.sh tutorial
 
 ## Test cgroup v2 and AppArmor on one VM with containerd 1.7 and 2, rkube-managed and stock. SETUPS selects a subset
 test-node: vms-image
@@ -299,7 +300,7 @@ test-node: vms-image
 
 vms-image: images package
 	@manifests/packages.sh mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86 ssh:openssh-client \
-		psql:postgresql-client jq:jq
+		psql:postgresql-client jq:jq pebble:pebble openssl:openssl python3:python3
 	tests/vms/build.sh target/vms/image
 
 ## Test a rolling upgrade of three members and a node from commit FROM to the current tree, and a Compose project of FROM
@@ -360,6 +361,12 @@ e2e suite-volume_backups test-vms: $(S3_TOOLS)
 $(S3_TOOLS):
 	micromamba create -qy -p $(CURDIR)/target/s3 -c conda-forge 'rclone>=1.65' 'restic>=0.18' \
 		|| { echo 'install micromamba, or put rclone 1.65 or later into $(@D)' >&2; exit 1; }
+
+# Debian's package of sshd would start a server on this machine.
+e2e suite-operators: target/openssh/bin/sshd
+target/openssh/bin/sshd:
+	micromamba create -qy -p $(CURDIR)/target/openssh -c conda-forge openssh \
+		|| { echo 'install micromamba, or put ssh, ssh-keygen and sshd into $(@D)' >&2; exit 1; }
 
 ## Test backups of the cluster's objects to a bucket of `rclone serve s3`
 test-s3: $(S3_TOOLS)

@@ -70,10 +70,15 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         let publish = election::publish(local_client(&server, "rkube"), timeout);
         tasks.spawn(components.clone().run_until_cancelled_owned(publish));
     }
-    if let Some(backups) = backups {
-        let keep = backups.run(Arc::clone(&server), local_client(&server, "rkube-backup"));
-        tasks.spawn(components.clone().run_until_cancelled_owned(keep));
-    }
+    let statuses =
+        backup::Statuses { client: local_client(&server, "rkube-status"), member: member.clone() };
+    let (source, client) = (Arc::clone(&server), local_client(&server, "rkube-backup"));
+    tasks.spawn(components.clone().run_until_cancelled_owned(async move {
+        match backups {
+            Some(backups) => backups.run(source, client, statuses).await,
+            None => statuses.publish(None).await,
+        }
+    }));
     let publish =
         backup::volumes::publish(local_client(&server, "rkube-backup"), volume_backups, member);
     let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
@@ -268,7 +273,17 @@ impl Components {
         };
         let volumes =
             term.lost.run_until_cancelled(self.tasks.supervise("volume-backups", volumes));
+        let notify = || {
+            let client = local_client(&self.server, "rkube-status");
+            rkube_notify::lead(instrument(
+                client,
+                self.metrics.clone(),
+                Some(term.number),
+                term.lost.clone(),
+            ))
+        };
         tokio::join!(
+            term.lost.run_until_cancelled(self.tasks.supervise("notifications", notify)),
             self.run_controllers(&term, &caches),
             self.run_scheduler(&term, &caches),
             volumes

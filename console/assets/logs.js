@@ -160,3 +160,34 @@ class Log extends Island {
 }
 
 customElements.define("rk-log", Log);
+
+/** A button that saves the text which its source sends. */
+class Download extends Island {
+  #button = element("button", "", "Download");
+  #parts = [];
+
+  connectedCallback() {
+    if (this.firstChild) return;
+    this.#button.type = "button";
+    this.#button.addEventListener("click", () => {
+      this.#button.disabled = true;
+      this.send({});
+    });
+    this.append(this.#button);
+  }
+
+  start() {
+    this.#parts = [];
+    this.#button.disabled = false;
+  }
+
+  receive({ text, isComplete }) {
+    if (!isComplete) return this.#parts.push(text);
+    const href = URL.createObjectURL(new Blob(this.#parts, { type: "text/plain" }));
+    Object.assign(element("a"), { href, download: this.dataset.name }).click();
+    setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    this.start();
+  }
+}
+
+customElements.define("rk-download", Download);

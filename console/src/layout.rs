@@ -12,9 +12,10 @@ use serde_json::json;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The icon, label and first path segment of each section.
-const SECTIONS: [(Icon, &str, &str); 5] = [
+const SECTIONS: [(Icon, &str, &str); 6] = [
     (icons::OVERVIEW, "Overview", ""),
     (icons::APPLICATION, "Applications", "apps"),
+    (icons::VOLUME, "Volumes", "volumes"),
     (icons::LIST, "Resources", "resources"),
     (icons::CLOCK, "Timeline", "timeline"),
     (icons::EDIT, "Editor", "editor"),
@@ -46,6 +47,10 @@ pub fn render(page: &Page) -> View {
         div.content {
             header.top {
                 (namespace_choice(page))
+                form.find data-query="/search" role="search" aria-label="All objects" {
+                    input type="hidden" name="ns" value=(page.route.param("ns"));
+                    (ui::search(&page.route, views::search::PARAMETER, "Search all names"))
+                }
                 div.identity {
                     span title="Cluster" { (icons::NODE) span { (page.console.cluster) } }
                     (user(page))

@@ -107,6 +107,15 @@ fn callout(tone: Tone, icon: Icon, message: impl Render) -> Markup {
     html! { div.notice.(tone.class()) { (icon) div { (message) } } }
 }
 
+/// A table that scrolls sideways.
+pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
+    html! {
+        div.table.list tabindex="0" role="group" aria-label=(label) {
+            table { thead { tr { @for heading in headings { th scope="col" { (heading) } } } } tbody { (rows) } }
+        }
+    }
+}
+
 /// Takes the place of content that does not exist.
 pub fn empty(icon: Icon, title: &str, hint: impl Render) -> Markup {
     html! { div.empty { (icon) strong { (title) } div { (hint) } } }

@@ -1,5 +1,5 @@
 //! The CPU and memory usage of nodes and pods. metrics.k8s.io reports only the present, so the console keeps the
-//! samples that it has seen.
+//! samples that it has seen. rkube also serves a sample for each minute of the last day.
 
 use crate::page::Page;
 use crate::source::{Loaded, Missing};
@@ -8,8 +8,9 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, Render};
 use rkube_api::quantity::Quantity;
 use rkube_api::uri::escape;
-use rkube_kubectl_core::client::Http;
+use rkube_kubectl_core::client::{Http, query};
 use rkube_kubectl_core::error::Result;
+use rkube_report::usage::Day;
 use serde::Deserialize;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -20,6 +21,8 @@ use std::time::Duration;
 const API_PATH: &str = "/apis/metrics.k8s.io/v1beta1";
 /// The time between two samples, unless the server takes longer than that to respond.
 pub const INTERVAL: Duration = Duration::from_secs(5);
+/// Shorter than [`MAX_AGE`], so that the samples continue the day without a gap.
+const DAY_INTERVAL: Duration = Duration::from_secs(300);
 /// How long a sample is kept.
 pub const MAX_AGE: SignedDuration = SignedDuration::from_mins(15);
 /// The amounts in all samples of one series. A series of many pods therefore covers less than [`MAX_AGE`].
@@ -117,6 +120,35 @@ pub fn pod(page: &Page, namespace: &str, name: &str) -> Loaded<Series> {
     series(page, format!("{}?fieldSelector={selector}", pods_path(namespace)))
 }
 
+/// The day of a `node`, or of a `namespace` and a `labelSelector`. It is empty on a server that has none.
+pub fn day(page: &Page, parameters: &[(&str, String)]) -> Loaded<Day> {
+    let path = format!("{}{}", rkube_report::usage::PATH, query(parameters));
+    page.poll(&path.clone(), DAY_INTERVAL, async move |console| {
+        match console.http.get_typed(&path).await {
+            Err(error) if error.is_not_found() => Ok(Day::default()),
+            day => day,
+        }
+    })
+}
+
+/// The CPU and the memory of objects as `top` prints them, by namespace and name.
+pub type Cells = HashMap<(String, String), [String; 2]>;
+
+/// The present usage of all nodes, or of the pods of one or all namespaces.
+pub fn cells(page: &Page, resource: &str, namespace: Option<&str>) -> Loaded<Cells> {
+    let path = namespace.map_or_else(|| format!("{API_PATH}/{resource}"), pods_path);
+    page.source(&path.clone(), async move |feed| {
+        loop {
+            let started = tokio::time::Instant::now();
+            let cell = |(Metadata { namespace, name }, Amount { cpu, memory })| {
+                ((namespace, name), [format!("{cpu}m"), format!("{}Mi", memory >> 20)])
+            };
+            feed.set(amounts(feed.http(), &path).await?.map(cell).collect());
+            tokio::time::sleep(INTERVAL.max(started.elapsed() * 4)).await;
+        }
+    })
+}
+
 fn pods_path(namespace: &str) -> String {
     format!("{API_PATH}/namespaces/{}/pods", escape(namespace))
 }
@@ -183,21 +215,29 @@ struct Metrics {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Metadata {
+    namespace: String,
     name: String,
 }
 
 async fn fetch(http: &Http, path: &str) -> Result<Sample> {
+    let amounts = amounts(http, path).await?.map(|(metadata, amount)| (metadata.name, amount));
+    Ok(Sample { time: Timestamp::now(), amounts: amounts.collect() })
+}
+
+async fn amounts(
+    http: &Http,
+    path: &str,
+) -> Result<impl Iterator<Item = (Metadata, Amount)> + use<>> {
     #[derive(Deserialize)]
     struct List {
         items: Option<Vec<Metrics>>,
     }
     let items = http.get_typed::<List>(path).await?.items.into_iter().flatten();
-    let amounts = items.map(|item| {
+    Ok(items.map(|item| {
         let parts = item.containers.iter().flatten().chain([&item]);
         let amount = parts.map(|part| Amount::of(&part.usage)).sum();
-        (item.metadata.name, amount)
-    });
-    Ok(Sample { time: Timestamp::now(), amounts: amounts.collect() })
+        (item.metadata, amount)
+    }))
 }
 
 /// Formats millicores: `250m`, `1.5 cores`.

@@ -142,6 +142,15 @@ pub enum Verb {
     /// List, back up, restore, import, export and move the data of volumes
     #[command(subcommand, after_help = examples::VOLUME)]
     Volume(cmd::volume::VolumeCommand),
+    /// Create, extend and upgrade a cluster on machines that you reach with ssh
+    #[command(subcommand, after_help = examples::CLUSTER)]
+    Cluster(cmd::cluster::ClusterCommand),
+    /// Create, list and revoke kubeconfigs for people and CI jobs
+    #[command(subcommand, after_help = examples::USER)]
+    User(cmd::user::UserCommand),
+    /// Send lasting findings of `why` to a webhook, Slack or ntfy
+    #[command(subcommand, after_help = examples::NOTIFY)]
+    Notify(cmd::notify::NotifyCommand),
     /// Build an image from a Dockerfile on a node
     #[command(after_help = examples::BUILD)]
     Build(cmd::build::BuildArgs),

@@ -161,8 +161,19 @@ async fn run_node(
     let shutdown = CancellationToken::new();
     let known = Arc::new(pods::Known::default());
     let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);
-    let served =
-        server::start(context.clone(), known.clone(), order.clone(), shutdown.clone()).await?;
+    let day = Arc::new(usage::day::Day::load(&context));
+    let served = server::start(
+        context.clone(),
+        (known.clone(), day.clone()),
+        order.clone(),
+        shutdown.clone(),
+    )
+    .await?;
+    let (sampled, measured) = ((context.clone(), known.clone()), (context.clone(), known.clone()));
+    let _day = tasks.spawn("usage", move || day.clone().run(sampled.0.clone(), sampled.1.clone()));
+    let _almost_full = tasks.spawn("full-volumes", move || {
+        usage::almost_full::run(measured.0.clone(), measured.1.clone())
+    });
     let tokens = (stop, shutdown.clone());
     let last = shutdown::handle_stop(tokens, context.clone(), known.clone(), order.clone());
     let _last = AbortOnDropHandle::new(tokio::spawn(last));

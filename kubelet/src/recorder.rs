@@ -35,6 +35,14 @@ impl Recorder {
         self.0.event_about(involved, kind, reason, message.as_ref());
     }
 
+    /// Records a warning about a claim. A node knows only its name.
+    pub fn claim_warning(&self, namespace: &str, name: &str, reason: &str, message: &str) {
+        let [api_version, kind, namespace, name] =
+            ["v1", "PersistentVolumeClaim", namespace, name].map(|text| Some(text.to_owned()));
+        let involved = ObjectReference { api_version, kind, namespace, name, ..Default::default() };
+        self.0.event_about(involved, EventType::Warning, reason, message);
+    }
+
     /// Records an event about the node.
     pub fn node(&self, name: &str, kind: EventType, reason: &str, message: impl AsRef<str>) {
         self.0.event_about(node_reference(name), kind, reason, message.as_ref());

@@ -5,6 +5,7 @@ mod changes;
 mod connection;
 mod lists;
 mod login;
+mod operations;
 mod views;
 
 use crate::Test;
@@ -24,6 +25,7 @@ pub const TESTS: &[Test] = &[
     ("forbidden_panel_fails_alone", application::limited_user),
     ("scale_and_delete_ask_first", changes::actions),
     ("edit_is_checked_planned_applied_and_undone", changes::edit_and_undo),
+    ("usage_volumes_search_download_drain_and_cron_jobs", operations::all),
     ("custom_resources_are_listed_filtered_and_sorted", lists::custom_resources),
     ("secret_is_absent_from_the_page_until_revealed", lists::secret),
     ("every_view_escapes_markup_names_its_controls_and_fits_400_pixels", views::all),

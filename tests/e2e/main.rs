@@ -43,6 +43,7 @@ mod lost_nodes;
 mod machine;
 mod node;
 mod operations;
+mod operators;
 mod plan;
 mod pod_fields;
 mod pod_network;
@@ -175,6 +176,7 @@ fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
         ("failover", failover::TESTS),
         ("volume_backups", volume_backups::TESTS),
         ("standby_volumes", standby_volumes::TESTS),
+        ("operators", operators::TESTS),
         ("hosts", hosts::TESTS),
         ("cleanup", cleanup::TESTS),
         ("operations", operations::TESTS),

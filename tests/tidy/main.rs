@@ -114,6 +114,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-streaming",
         ],
     ),
+    (
+        "rkube-notify",
+        &["rkube-api", "rkube-kubectl-core", "rkube-report", "rkube-transport", "rkube-why"],
+    ),
     ("rkube-doctor", &["rkube-kubelet", "rkube-net", "rkube-process"]),
     (
         "rkube-up",

@@ -64,6 +64,14 @@ async fn examine_for_containers(setup: &Setup) -> Vec<Finding> {
 }
 
 impl Report {
+    /// Drops the findings about installed programs.
+    pub fn without_programs(mut self) -> Self {
+        self.0.retain(|finding| {
+            ![programs::SUBJECT, programs::OCI_RUNTIME].contains(&finding.subject)
+        });
+        self
+    }
+
     /// Whether an error concerns more than the ports and the data directory, which every cluster needs.
     pub fn prevents_containers(&self) -> bool {
         self.of(Severity::Error)

@@ -9,8 +9,8 @@ use rkube_net::cni;
 use rkube_process::programs::{self, Version, parse_version};
 use std::path::{Path, PathBuf};
 
-const SUBJECT: &str = "programs";
-const OCI_RUNTIME: &str = "OCI runtime";
+pub const SUBJECT: &str = "programs";
+pub const OCI_RUNTIME: &str = "OCI runtime";
 /// The programs whose versions are checked, with the oldest supported release.
 const MIN_VERSIONS: [(&str, Version); 3] =
     [("containerd", (1, 6)), ("runc", (1, 0)), ("nft", (1, 0))];

@@ -6,9 +6,16 @@ use rkube_admin::args::DataDir;
 /// `rkube install`
 #[derive(Clone, Debug, Args)]
 pub struct InstallArgs {
+    /// Check the machine and the flags, and change nothing; must precede the role
+    #[arg(long)]
+    pub dry_run: bool,
+    /// With --dry-run, skip the checks of the programs that rkube's package installs
+    #[arg(long, requires = "dry_run")]
+    pub skip_programs: bool,
     /// Role of this machine
     pub role: Role,
-    /// Flags of `rkube server` or `rkube agent` to add to /etc/rkube/config.yaml
+    /// Flags of `rkube server` or `rkube agent` to add to /etc/rkube/config.yaml; --token=- reads the token
+    /// from stdin
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub flags: Vec<String>,
 }

@@ -63,15 +63,20 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     if let Some(other) = installed.filter(|role| *role != args.role) {
         bail!("`rkube {}` is already installed; remove it with `rkube uninstall`", other.name());
     }
-    let service = Service::new(args.role, &args.flags, parse)?;
+    let service = Service::new(args.role, &with_token(&args.flags)?, parse)?;
     let setup = service.setup(installed.is_some());
     // Without a running systemd, this may be an image for other machines.
     let report = match systemd::is_running() {
+        _ if args.skip_programs => rkube_doctor::examine(&setup).await.without_programs(),
         true => rkube_doctor::examine(&setup).await,
         false => rkube_doctor::examine_programs(&setup).await,
     };
     report.ensure_no_errors(&format!("`rkube {}`", args.role.name()))?;
     report.print_warnings();
+    if args.dry_run {
+        println!("this machine can run `rkube {}`", args.role.name());
+        return Ok(());
+    }
     let file = Path::new(CONFIG_FILE);
     if !args.flags.is_empty() || !file.exists() {
         dir::make_private(Path::new(CONFIG_DIR))?;
@@ -87,6 +92,18 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Reads the token of `--token=-`, which other users of the machine would see in a command line.
+fn with_token(flags: &[String]) -> Result<Vec<String>> {
+    let resolve = |flag: &String| {
+        if flag != "--token=-" {
+            return Ok(flag.clone());
+        }
+        let line = std::io::stdin().lines().next().context("stdin has no token")??;
+        Ok(format!("--token={}", line.trim()))
+    };
+    flags.iter().map(resolve).collect()
 }
 
 /// What `rkube doctor` checks for the installed service, if there is one and this user may read its settings.

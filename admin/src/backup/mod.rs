@@ -5,9 +5,11 @@ mod create;
 mod location;
 mod s3;
 mod schedule;
+mod status;
 pub mod volumes;
 
 pub use schedule::Scheduled;
+pub use status::Statuses;
 
 use crate::args::BackupCommand;
 use crate::{client, snapshot};

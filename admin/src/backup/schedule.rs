@@ -4,6 +4,7 @@
 use super::archive::Passphrase;
 use super::create;
 use super::location::Location;
+use super::status::Statuses;
 use crate::args::BackupSchedule;
 use anyhow::{Context, Result, anyhow, ensure};
 use jiff::Timestamp;
@@ -12,6 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rkube_api::cron::Schedule;
 use rkube_apiserver::{ApiServer, HexId};
+use rkube_report::backups::Status;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,18 +49,22 @@ impl Scheduled {
     }
 
     /// Creates backups on schedule until the future is dropped.
-    pub async fn run(self, server: Arc<ApiServer>, client: kube::Client) {
+    pub async fn run(self, server: Arc<ApiServer>, client: kube::Client, statuses: Statuses) {
         let mut registry = Registry::default();
         let help = "Time of this member's latest backup, in seconds since the Unix epoch";
         registry.register("rkube_backup_timestamp_seconds", help, self.newest.clone());
         server.diagnostics().add_metrics(registry);
         let work = || async {
             loop {
-                if let Err(error) = self.next(&server, &client).await {
-                    tracing::error!(
-                        "scheduled backup failed, will retry: {}",
-                        rkube_client::chain(&*error)
-                    );
+                if let Err(error) = self.next(&server, &client, &statuses).await {
+                    let failure = rkube_client::chain(&*error);
+                    tracing::error!("scheduled backup failed, will retry: {failure}");
+                    statuses
+                        .publish(Some(Status {
+                            due: Timestamp::now() + MINUTE,
+                            failure: Some(failure),
+                        }))
+                        .await;
                     tokio::time::sleep(MINUTE).await;
                 }
             }
@@ -68,13 +74,19 @@ impl Scheduled {
 
     /// Waits until a backup is due, creates it, and deletes the oldest ones. Only this member's backups count, so that
     /// a recreated cluster does not delete the backups that could restore the lost one.
-    async fn next(&self, server: &ApiServer, client: &kube::Client) -> Result<()> {
+    async fn next(
+        &self,
+        server: &ApiServer,
+        client: &kube::Client,
+        statuses: &Statuses,
+    ) -> Result<()> {
         let creator = HexId(server.store().identity().member_id).to_string();
         if let Some(&last) =
             creation_times(&self.location.list().await?, &creator, Timestamp::now()).last()
         {
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
+            statuses.publish(Some(Status { due, failure: None })).await;
             while let now = Timestamp::now()
                 && (last..due).contains(&now)
             {

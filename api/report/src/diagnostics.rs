@@ -21,6 +21,10 @@ use std::net::IpAddr;
 
 /// The reason of the event about an object whose status updates keep being rejected.
 pub const STATUS_FAILURE_REASON: &str = "StatusUpdateFailed";
+/// The reason of the event about a claim that is almost full.
+pub const ALMOST_FULL_REASON: &str = "VolumeAlmostFull";
+/// How often a node repeats that event, which is as often as the rate limit of events allows.
+pub const ALMOST_FULL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The query parameter of `pods/log` that requests the logs of the most recently deleted pod of that name.
 pub const DELETED_POD_PARAMETER: &str = "deleted";

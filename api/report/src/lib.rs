@@ -1,7 +1,11 @@
-//! The types in which the API server, the scheduler and nodes report history, plans, diagnostics and volumes to clients.
+//! The types in which the API server, the scheduler and nodes report to clients.
 
+pub mod backups;
 pub mod diagnostics;
 pub mod diff;
 pub mod history;
+pub mod notifications;
 pub mod plan;
+pub mod usage;
+pub mod users;
 pub mod volumes;

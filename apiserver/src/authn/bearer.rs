@@ -4,6 +4,7 @@
 //! anonymous requests.
 
 use crate::authn::join_token;
+use crate::authn::user_token::Credential;
 use crate::authn::users::Users;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
@@ -60,7 +61,7 @@ fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<Option<String>, ()>
     Ok(Some(token))
 }
 
-/// Authenticates bearer tokens: those of service accounts, join tokens, and those of external providers.
+/// Authenticates bearer tokens: those of service accounts and of `rkubectl user`, join tokens, and those of external providers.
 pub struct Authenticator {
     /// The keys that verify service account tokens.
     pub keys: Keyring,
@@ -103,6 +104,13 @@ impl Authenticator {
             // The bound object may have just been created through another member.
             let view = self.storage.fresh_view().await?;
             return Ok(service_account::identify(token, &claims, &own[0], audiences, &view, now));
+        }
+        if let Some(credential) = Credential::of(token) {
+            // A linearizable read makes a revocation take effect on all members at once.
+            let user = credential.identify(&self.storage.fresh_view().await?);
+            let user =
+                user.filter(|_| audiences.contains(&own[0])).map(|user| (user, own.to_vec()));
+            return Ok(user.ok_or("the user's token was revoked or has expired".into()));
         }
         // Never send a join token to a webhook, with or without the CA hash suffix.
         if !token.split(':').next().is_some_and(join_token::looks_like_token) {

@@ -3,4 +3,5 @@
 pub mod bearer;
 pub mod impersonate;
 pub mod join_token;
+pub mod user_token;
 pub mod users;

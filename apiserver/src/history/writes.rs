@@ -4,12 +4,13 @@ use super::access::time_of;
 use rkube_api::object::is_terminating;
 use rkube_report::diff::{Diff, HIDDEN};
 use rkube_report::history::{Author, Change, ObjectRef, Operation, Origin};
+use rkube_report::volumes;
 use rkube_store::{self as store, JournalError, JournalReader, Object, Versions};
 use serde_json::Value;
 
 /// The users that the control plane writes as.
-const CONTROL_PLANE: [&str; 3] =
-    ["system:kube-controller-manager", "system:kube-scheduler", "rkube-apiserver"];
+const CONTROL_PLANE: [&str; 4] =
+    ["system:kube-controller-manager", "system:kube-scheduler", "rkube-apiserver", "rkube-status"];
 
 /// Converts a change without reading its object. [`add_fields`] may still find that a controller is its origin.
 pub fn outline(change: &store::Change, kind: &str) -> Change {
@@ -85,8 +86,22 @@ pub fn add_fields(
     if change.diff.is_empty() {
         change.origin = Origin::Controller;
         change.diff = Diff::with_status(&before, &after);
+    } else if change.author.user == "rkube-volumes" && change.author.impersonator.is_empty() {
+        let [old, new] = [&before, &after].map(without_claim_status);
+        if Diff::between(&old, &new).is_empty() {
+            change.origin = Origin::Controller;
+        }
     }
     Ok([before, after])
+}
+
+/// Removes the annotations that are a claim's status, one of which changes with every standby copy.
+fn without_claim_status(object: &Value) -> Value {
+    let mut object = object.clone();
+    for key in [volumes::STATUS, volumes::standby::STATUS] {
+        object["metadata"]["annotations"][key] = "".into();
+    }
+    object
 }
 
 /// Makes the values of a Secret differ where they differed before the journal emptied them.

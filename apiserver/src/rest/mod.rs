@@ -15,7 +15,7 @@ pub mod metadata;
 mod options;
 pub mod past;
 mod patch;
-mod resource_metrics;
+pub mod resource_metrics;
 mod respond;
 mod review;
 mod scale;

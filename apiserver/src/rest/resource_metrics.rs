@@ -89,7 +89,7 @@ fn node_of(pod: &Object) -> Option<&str> {
 
 /// Whether the node's `Ready` condition is not `Unknown`. Other nodes are skipped, so that a list does not wait for
 /// them.
-fn is_reachable(node: &Object) -> bool {
+pub fn is_reachable(node: &Object) -> bool {
     let node: Value = serde_json::from_slice(&node.json()).unwrap_or_default();
     let mut conditions = list(&node["status"]["conditions"]).iter();
     !conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")

@@ -3,10 +3,12 @@
 //! The [`LimitedListener`] bounds the number of connections, so that a flood of unauthenticated clients evicts its own
 //! connections. A client has ten seconds for the handshake and two minutes for each request's headers.
 
+use crate::authn::user_token::Accepted;
 use crate::core::Core;
 use crate::http::body::{self, Body};
 use crate::identity::{Caller, Identity, Peer};
 use crate::server::filters;
+use http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -64,7 +66,12 @@ async fn serve_one(
 ) {
     let _ = stream.set_nodelay(true);
     let keys = api.keys.now();
-    let stream = Revocable::new(stream, &keys.distrusted);
+    let accepted = Accepted::default();
+    let (user, key) =
+        (accepted.clone().revocation(api.storage.clone()), keys.distrusted.child_token());
+    let stream = Revocable::until(stream, async move {
+        key.run_until_cancelled(user).await;
+    });
     let acceptor = TlsAcceptor::from(Arc::clone(&keys.tls.config));
     // Both are boxed, or the task would reserve space for several copies of the TLS state.
     let Some(stream) = Box::pin(handshake(acceptor, stream, peer)).await else { return };
@@ -82,6 +89,11 @@ async fn serve_one(
         permit.record_activity();
         request.extensions_mut().insert(Peer(client.peer));
         request.extensions_mut().insert(Arc::clone(permit));
+        if request.headers().contains_key(AUTHORIZATION)
+            || request.headers().contains_key(SEC_WEBSOCKET_PROTOCOL)
+        {
+            request.extensions_mut().insert(accepted.clone());
+        }
         handle(Arc::clone(&api), client.identity(UnixTime::now()), request)
     });
     let builder = builder(api.config.limits.streams);

@@ -4,6 +4,7 @@
 //! [`fairness`]), then authorize and handle ([`routes`]).
 
 use crate::audit::Record;
+use crate::authn::user_token::{Accepted, Credential};
 use crate::authn::{bearer, impersonate};
 use crate::core::{Core, PlanRequest};
 use crate::fairness::{self, heartbeats};
@@ -229,6 +230,11 @@ async fn authenticate(
         };
         if let Some(permit) = request.extensions().get::<Arc<ConnectionPermit>>() {
             permit.mark_authenticated();
+        }
+        if let Some((accepted, one)) =
+            request.extensions().get::<Accepted>().zip(Credential::of(&token))
+        {
+            accepted.add(one);
         }
     }
     Ok(())

@@ -64,6 +64,10 @@ pub async fn route(
         let response = Box::pin(super::volumes::accept(api, identity, &query, request)).await;
         return response.unwrap_or_else(|error| plain_error(&error));
     }
+    if info.path == rkube_report::usage::PATH && request.method() == Method::GET {
+        let response = Box::pin(super::usage::day(api, identity, &query)).await;
+        return response.unwrap_or_else(|error| plain_error(&error));
+    }
     let selector = query.get("fieldSelector").unwrap_or("");
     let attributes = Attributes::of(&info, selector);
     let audit: AuditContext = request.extensions().get().cloned().unwrap_or_default();

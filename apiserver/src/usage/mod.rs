@@ -8,6 +8,7 @@ pub use history::{Amount, NodeUsage};
 
 use crate::outbound::kubelets::Kubelets;
 use anyhow::{Result, anyhow, bail};
+use bytes::Bytes;
 use history::History;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -86,9 +87,19 @@ impl Usages {
     }
 
     async fn read(&self, node: &str) -> Result<Scrape> {
+        let body = self.request(node, "/metrics/resource").await?;
+        Ok(Scrape::parse(&String::from_utf8_lossy(&body), Timestamp::now().as_millisecond()))
+    }
+
+    /// Reads another path of a kubelet, without caching.
+    pub async fn get(&self, node: &str, path: &str) -> Result<Bytes> {
+        tokio::time::timeout(SCRAPE_TIMEOUT, self.request(node, path)).await?
+    }
+
+    async fn request(&self, node: &str, path: &str) -> Result<Bytes> {
         let kubelet = self.kubelets.find(node).map_err(|error| anyhow!(error.message))?;
         let mut sender = self.kubelets.connect(&kubelet).await?;
-        let request = Request::get("/metrics/resource")
+        let request = Request::get(path)
             .header(header::HOST, kubelet.address.to_string())
             .body(Empty::new())?;
         let response = sender.send_request(request).await?;
@@ -96,8 +107,7 @@ impl Usages {
             bail!("the agent responded with {}", response.status());
         }
         let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
-        Ok(Scrape::parse(&String::from_utf8_lossy(&body), Timestamp::now().as_millisecond()))
+        Ok(body.map_err(anyhow::Error::from_boxed)?.to_bytes())
     }
 
     /// Evicts the nodes that were not requested recently.

@@ -1,13 +1,14 @@
 //! The modal dialog that shows an action's command and plan, asks for confirmation, and shows the result.
 
 use super::progress::{self, Dialog, Message, Stage};
-use super::{Action, ComposeVerb, KEY};
+use super::{Action, ComposeVerb, KEY, Target};
 use crate::page::Page;
 use crate::plan::{self, Simulated};
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
+use rkube_api::kinds::AUTOSCALER;
 use rkube_kubectl_core::error::Result;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The dialog, if one is open. Every page has it, so that an action outlives the view that started it.
 pub fn dialog(page: &Page) -> Markup {
@@ -29,7 +30,7 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                     h2 #action-title { (action.title()) }
                     @if is_open { p.muted { (explanation(action)) } }
                 }
-                @if let (true, Action::Scale { replicas, .. }) = (is_open, action) {
+                @if let (true, Action::Scale { replicas, target }) = (is_open, action) {
                     label.row {
                         "Replicas"
                         input type="number" name="replicas" value=[dialog.is_valid.then_some(replicas)] min="0"
@@ -37,6 +38,7 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                         @if !dialog.is_valid { span.error.toned { "Enter a whole number, 0 or more." } }
                         @else if *replicas == 0 { span.warning.toned { "All pods will be deleted." } }
                     }
+                    @if command.is_ok() { (autoscalers(page, target)) }
                 }
                 div.outcome aria-live="polite" data-key="outcome" tabindex=[action.has_plan().then_some(0)] {
                     (outcome(stage, namespace))
@@ -61,6 +63,26 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
     }
 }
 
+/// Warns that an autoscaler will change the number again.
+fn autoscalers(page: &Page, target: &Target) -> Markup {
+    let all = page
+        .watch(&AUTOSCALER.collection(&target.namespace), |one: Value| Some(one["spec"].clone()));
+    let resource = page.resource(&target.resource);
+    let scales = |(_, spec): &(_, &Value)| {
+        let scaled = &spec["scaleTargetRef"];
+        scaled["name"] == target.name
+            && resource.as_ref().is_ok_and(|resource| scaled["kind"] == resource.kind)
+    };
+    html! {
+        @for ((_, name), spec) in all.iter().flat_map(|all| &all.items).filter(scales) {
+            (ui::notice(Tone::Warning, format!(
+                "The autoscaler {name} keeps this number between {} and {}, and will change it again. Scaling to 0 pauses it.",
+                spec["minReplicas"], spec["maxReplicas"]
+            )))
+        }
+    }
+}
+
 fn explanation(action: &Action) -> &'static str {
     match action {
         Action::Scale { .. } => "Pods are created or deleted to match the new number.",
@@ -70,6 +92,17 @@ fn explanation(action: &Action) -> &'static str {
         Action::Undo { .. } => "The change is reverted with a new write. Later changes are kept.",
         Action::Cordon { .. } => "No new pods are scheduled on the node. Its pods keep running.",
         Action::Uncordon { .. } => "New pods can be scheduled on the node again.",
+        Action::Drain { .. } => {
+            "The node is cordoned, and its pods are replaced on other nodes. Their emptyDir volumes are lost."
+        }
+        Action::RunNow { .. } => "A Job starts at once, even if another run is active.",
+        Action::Suspend(_) => "No further runs start. An active run continues.",
+        Action::Resume(_) => {
+            "Runs start on schedule again. A run that was missed may start at once."
+        }
+        Action::BackUp { .. } => {
+            "The volume is backed up with the other volumes of its pods, which may pause briefly."
+        }
         Action::Compose { verb, .. } => match verb {
             ComposeVerb::Restart => "All containers are stopped, and then started again.",
             ComposeVerb::Stop => "All containers are stopped. Their logs and volumes are kept.",

@@ -14,7 +14,7 @@ use progress::Message;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::ObjectRef;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::fmt;
 
 /// The key of the dialog's source.
@@ -45,6 +45,20 @@ pub enum Action {
     },
     Uncordon {
         node: String,
+    },
+    Drain {
+        node: String,
+    },
+    /// Creates a Job from a CronJob. The dialog chooses the end of its name.
+    RunNow {
+        target: Target,
+        suffix: u32,
+    },
+    Suspend(Target),
+    Resume(Target),
+    BackUp {
+        namespace: String,
+        claim: String,
     },
     Compose {
         namespace: String,
@@ -127,6 +141,23 @@ impl Action {
             }
             Action::Cordon { node } => Ok(Command::new("", ["cordon", word(node)?])),
             Action::Uncordon { node } => Ok(Command::new("", ["uncordon", word(node)?])),
+            Action::Drain { node } => {
+                let flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--timeout=10m"];
+                Ok(Command::new("", ["drain", word(node)?].into_iter().chain(flags)))
+            }
+            Action::RunNow { target: Target { namespace, name, .. }, suffix } => {
+                // A CronJob's name leaves 11 characters for those of its Jobs.
+                let (job, from) =
+                    (format!("{}-now-{suffix:x}", word(name)?), format!("--from=cronjob/{name}"));
+                Ok(Command::new(word(namespace)?, ["create", "job", &job, &from]))
+            }
+            Action::Suspend(target) | Action::Resume(target) => {
+                let patch = json!({"spec": {"suspend": matches!(self, Action::Suspend(_))}});
+                target.command(&["patch"], &[&format!("--patch={patch}")])
+            }
+            Action::BackUp { namespace, claim } => {
+                Ok(Command::new(word(namespace)?, ["volume", "backup", word(claim)?]))
+            }
             Action::Compose { namespace, project, .. } => {
                 let verb = self.label().to_lowercase();
                 Ok(Command::new(word(namespace)?, ["compose", "-p", word(project)?, &verb]))
@@ -150,6 +181,11 @@ impl Action {
             Action::Undo { .. } => (icons::UNDO, "Undo"),
             Action::Cordon { .. } => (icons::LOCK, "Cordon"),
             Action::Uncordon { .. } => (icons::CHECK, "Uncordon"),
+            Action::Drain { .. } => (icons::NODE, "Drain"),
+            Action::RunNow { .. } => (icons::START, "Run now"),
+            Action::Suspend(_) => (icons::STOP, "Suspend"),
+            Action::Resume(_) => (icons::CLOCK, "Resume"),
+            Action::BackUp { .. } => (icons::VOLUME, "Back up"),
             Action::Compose { verb: Stop, .. } => (icons::STOP, "Stop"),
             Action::Compose { verb: Start, .. } => (icons::START, "Start"),
             Action::Compose { verb: Down, .. } => (icons::DELETE, "Down"),
@@ -160,14 +196,22 @@ impl Action {
     fn title(&self) -> String {
         let label = self.label();
         match self {
-            Action::Scale { target, .. } | Action::Restart(target) | Action::Delete(target) => {
+            Action::Scale { target, .. }
+            | Action::Restart(target)
+            | Action::Delete(target)
+            | Action::Suspend(target)
+            | Action::Resume(target) => {
                 format!("{label} {target}")
             }
             Action::RollBack { target, revision } => {
                 format!("{label} {target} to revision {revision}")
             }
             Action::Undo { target, revision } => format!("{label} revision {revision} of {target}"),
-            Action::Cordon { node } | Action::Uncordon { node } => format!("{label} {node}"),
+            Action::Cordon { node } | Action::Uncordon { node } | Action::Drain { node } => {
+                format!("{label} {node}")
+            }
+            Action::RunNow { target, .. } => format!("Run {target} now"),
+            Action::BackUp { claim, .. } => format!("{label} {claim}"),
             Action::Compose { project, verb: ComposeVerb::Down, .. } => {
                 format!("Take down the project {project}")
             }
@@ -182,8 +226,14 @@ impl Action {
 
     /// Whether the consequences depend on the cluster's state, so that the dialog shows a plan first.
     fn has_plan(&self) -> bool {
-        self.deletes() || matches!(self, Action::RollBack { .. } | Action::Undo { .. })
+        self.deletes()
+            || matches!(self, Action::RollBack { .. } | Action::Undo { .. } | Action::Drain { .. })
     }
+}
+
+pub fn of_cron_job(target: Target, cron_job: &Value) -> [Action; 2] {
+    let toggle = if cron_job["spec"]["suspend"] == true { Action::Resume } else { Action::Suspend };
+    [Action::RunNow { target: target.clone(), suffix: 0 }, toggle(target)]
 }
 
 /// A button that opens the dialog for an action.
@@ -239,6 +289,22 @@ mod tests {
             ),
             (Action::Cordon { node: "node-1".into() }, "cordon node-1"),
             (Action::Uncordon { node: "node-1".into() }, "uncordon node-1"),
+            (
+                Action::Drain { node: "a".into() },
+                "drain a --ignore-daemonsets --delete-emptydir-data --timeout=10m",
+            ),
+            (
+                Action::RunNow { target: web(), suffix: 255 },
+                "-n shop create job web-now-ff --from=cronjob/web",
+            ),
+            (
+                Action::Resume(web()),
+                r#"-n shop patch deployment/web '--patch={"spec":{"suspend":false}}'"#,
+            ),
+            (
+                Action::BackUp { namespace: "shop".into(), claim: "data".into() },
+                "-n shop volume backup data",
+            ),
             (compose("a_b", ComposeVerb::Restart), "-n shop compose -p a_b restart"),
             (compose("a", ComposeVerb::Stop), "-n shop compose -p a stop"),
             (compose("a", ComposeVerb::Start), "-n shop compose -p a start"),
@@ -246,7 +312,7 @@ mod tests {
         ] {
             let shown = action.command().unwrap().to_string();
             assert_eq!(shown, format!("rkubectl {line}"));
-            rkube_kubectl::cli::parse(shown.split(' ').map(Into::into)).unwrap();
+            rkube_kubectl::cli::parse(action.command().unwrap().words()).unwrap();
         }
     }
 

@@ -89,7 +89,10 @@ impl Dialogs {
         }
     }
 
-    fn open(&mut self, action: Action) -> Option<(u64, Step)> {
+    fn open(&mut self, mut action: Action) -> Option<(u64, Step)> {
+        if let Action::RunNow { suffix, .. } = &mut action {
+            *suffix = (jiff::Timestamp::now().as_second() & 0xff_ffff) as u32;
+        }
         if self.shown().is_some() {
             return None;
         }

@@ -1,26 +1,34 @@
-//! Graphs of the CPU and memory that an application's pods use together, with their requests and limits.
+//! Graphs of CPU and memory: the last day from the agents, followed by the samples that the console has seen.
 
-use crate::app::{App, Pod};
 use crate::page::Page;
+use crate::route::Route;
+use crate::source::Loaded;
 use crate::ui;
 use crate::usage::{self, Amount, Series};
+use jiff::Timestamp;
 use maud::{Markup, html};
-use std::collections::HashSet;
-use std::rc::Rc;
+use rkube_report::usage::{self as stored, Day};
+use rkube_why::object::joined;
+use std::collections::BTreeMap;
 
+/// The parameter with the label of the longest period to show.
+const PERIOD: &str = "period";
+const CHOICES: [(&str, i64); 4] =
+    [("15m", 900), ("1h", 3600), ("6h", 6 * 3600), ("24h", 24 * 3600)];
 /// The periods that the time axis can cover, in seconds.
-const PERIODS: [i64; 4] = [120, 240, 600, 900];
+const PERIODS: [i64; 9] = [120, 240, 600, 900, 3600, 2 * 3600, 6 * 3600, 12 * 3600, 24 * 3600];
 /// The line is interrupted between samples that are more seconds apart.
-const MAX_GAP: i64 = 6 * usage::INTERVAL.as_secs() as i64;
-/// With fewer samples, a note explains why the graph is almost empty.
-const FEW_SAMPLES: usize = 3;
+const MAX_GAP: i64 = 90;
 /// The height of the plot in its own coordinates. Its width is the period.
 const HEIGHT: f64 = 1000.0;
 
-struct Resource {
+/// A time in seconds, and the usage then.
+pub type Point = (i64, Amount);
+
+pub struct Resource {
     title: &'static str,
-    of: fn(Amount) -> i64,
-    format: fn(i64) -> String,
+    pub of: fn(Amount) -> i64,
+    pub format: fn(i64) -> String,
     /// The upper end of an axis that includes a value. Half of it is a round number too.
     ceiling: fn(i64) -> i64,
 }
@@ -48,35 +56,73 @@ fn binary_ceiling(value: i64) -> i64 {
     steps.find(|step| *step > value).unwrap_or(i64::MAX)
 }
 
-pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>]) -> Markup {
-    let series = match app.selector() {
-        Some(selector) => usage::pods(page, &app.id.namespace, &selector),
-        None => usage::pod(page, &app.id.namespace, &app.id.name),
+pub fn chosen_period(route: &Route) -> i64 {
+    CHOICES.into_iter().find(|(label, _)| *label == route.param(PERIOD)).unwrap_or(CHOICES[3]).1
+}
+
+/// A panel for CPU and one for memory, with the choice of their period.
+pub fn panels(
+    page: &Page,
+    series: &Loaded<Series>,
+    day: &Loaded<Day>,
+    graph: impl Fn(&Resource, &Series) -> Markup,
+) -> Markup {
+    let route = &page.route;
+    let choice = html! {
+        @for (label, period) in CHOICES {
+            a.badge.neutral href=(route.with(&[(PERIOD, label)])) aria-current=[(period == chosen_period(route)).then_some("true")] { (label) }
+        }
     };
     html! {
-        @match &series {
+        @match series {
             Err(missing) if missing.error().is_some() => (usage::missing(missing)),
-            _ => div.columns {
-                @for resource in [CPU, MEMORY] {
-                    (ui::panel(resource.title, || Ok(graph(&resource, &*series.clone()?, pods))))
+            _ => {
+                div.columns.graphs {
+                    @for resource in [CPU, MEMORY] {
+                        (ui::panel_with(resource.title, choice.clone(), || Ok(graph(&resource, &*series.clone()?))))
+                    }
+                }
+                @match day {
+                    Ok(day) if !day.silent.is_empty() => p.muted { "The earlier usage on " (joined(&day.silent)) " is missing." },
+                    Ok(_) => {},
+                    Err(missing) => @if let Some(error) = missing.error() { p.muted { "The earlier usage is missing: " (error.unprefixed()) } },
                 }
             },
         }
     }
 }
 
-/// The totals of a series, by seconds before its latest sample.
-fn totals(resource: &Resource, series: &Series, pods: &[Rc<Pod>]) -> Vec<(i64, i64)> {
-    let Some(latest) = series.latest() else { return Vec::new() };
-    // Pods that were replaced count, but not those that the selector matches although they belong to another workload.
-    let own = HashSet::<&String>::from_iter(pods.iter().map(|pod| &pod.name));
-    let is_foreign = |name| latest.amounts.contains_key(name) && !own.contains(name);
-    let samples = series.samples.iter().filter(|sample| !sample.amounts.is_empty());
-    Vec::from_iter(samples.map(|sample| {
-        let amounts = sample.amounts.iter().filter(|(name, _)| !is_foreign(*name));
-        let total = (resource.of)(amounts.map(|(_, amount)| *amount).sum());
-        (latest.time.duration_since(sample.time).as_secs(), total)
-    }))
+pub fn samples(series: &stored::Series) -> impl Iterator<Item = Point> {
+    series.samples.iter().zip(0..).map(|((cpu, kib), index)| {
+        let time = series.start.saturating_add(index).saturating_mul(60);
+        (time, Amount { cpu: (*cpu).into(), memory: i64::from(*kib) * 1024 })
+    })
+}
+
+/// The totals of the pods or nodes whose names count, the oldest first.
+pub fn points(series: &Series, day: &Loaded<Day>, counts: impl Fn(&str) -> bool) -> Vec<Point> {
+    let mut totals = BTreeMap::<i64, Amount>::new();
+    let stored = day.iter().flat_map(|day| &day.series).filter(|one| counts(&one.pod));
+    for (time, amount) in stored.flat_map(samples) {
+        totals.entry(time).and_modify(|total| *total = *total + amount).or_insert(amount);
+    }
+    // A node's clock may be ahead.
+    totals.split_off(&series.latest().map_or(0, |latest| latest.time.as_second()));
+    let end = totals.last_key_value().map_or(0, |(time, _)| *time);
+    for sample in series.samples.iter().filter(|sample| sample.time.as_second() > end) {
+        let amounts =
+            sample.amounts.iter().filter(|(name, _)| counts(name)).map(|(_, amount)| *amount);
+        totals.extend(amounts.reduce(|a, b| a + b).map(|total| (sample.time.as_second(), total)));
+    }
+    totals.into_iter().collect()
+}
+
+fn span_text(seconds: i64) -> String {
+    if seconds < 3600 {
+        format!("{} min", seconds as f64 / 60.0)
+    } else {
+        format!("{} h", seconds / 3600)
+    }
 }
 
 /// The SVG paths of the line and of the area below it.
@@ -93,64 +139,56 @@ fn paths(totals: &[(i64, i64)], period: i64, top: i64) -> (String, String) {
     (line, area)
 }
 
-fn graph(resource: &Resource, series: &Series, pods: &[Rc<Pod>]) -> Markup {
-    let Resource { title, of, format, ceiling } = resource;
-    let totals = totals(resource, series, pods);
-    let Some((oldest, _)) = totals.first() else {
-        return html! { p.muted { "No pod reports its usage at present." } };
+/// A mark is a level with its class and label. It is absent if it is 0.
+pub fn render(
+    route: &Route,
+    resource: &Resource,
+    points: &[Point],
+    marks: &[(&str, &str, i64)],
+    note: Markup,
+) -> Markup {
+    let (Resource { title, of, format, ceiling }, now) = (resource, Timestamp::now().as_second());
+    let totals =
+        points.iter().map(|(time, amount)| (now.saturating_sub(*time).max(0), of(*amount)));
+    let totals = Vec::from_iter(totals.filter(|(age, _)| *age <= chosen_period(route)));
+    let Some(&(peak_age, peak)) = totals.iter().max_by_key(|(_, total)| total) else {
+        return html! { p.muted { "No usage was reported in this period." } };
     };
-    let measured =
-        pods.iter().filter_map(|pod| Some((pod, of(*series.latest()?.amounts.get(&pod.name)?))));
-    let measured = Vec::from_iter(measured);
-    let request = of(measured.iter().map(|(pod, _)| pod.requests).sum());
-    let has_limit = measured.iter().all(|(pod, _)| of(pod.limits) > 0);
-    let limit = if has_limit { of(measured.iter().map(|(pod, _)| pod.limits).sum()) } else { 0 };
-    let current = totals.last().filter(|(age, _)| *age == 0).map_or(0, |(_, total)| *total);
-    let peak = totals.iter().map(|(_, total)| *total).max().unwrap_or_default();
-    let top = ceiling(peak.max(request).max(limit));
-    let period = PERIODS.into_iter().find(|period| period >= oldest).unwrap_or(*oldest);
+    let current = totals.last().filter(|(age, _)| *age <= MAX_GAP).map_or(0, |(_, total)| *total);
+    let top = ceiling(marks.iter().map(|mark| mark.2).fold(peak, i64::max));
+    let period = PERIODS.into_iter().find(|period| *period >= totals[0].0).unwrap_or(totals[0].0);
     let (line, area) = paths(&totals, period, top);
     let level = |value: i64| format!("{:.1}%", 100.0 * (1.0 - value as f64 / top as f64));
-    let marks = [("request", "Request", request), ("limit", "Limit", limit)];
     html! {
         div.graph-legend {
             strong { (format(current)) }
-            @for (class, label, value) in marks {
+            @for (class, label, value) in marks.iter().copied() {
                 @if value > 0 { span.(class) { (label) " " (format(value)) } } @else { span { "No " (class) } }
             }
         }
         div.graph {
-            svg role="img" aria-label={ (title) " in the last " (period / 60) " minutes, at most " (format(peak)) } {
+            svg role="img" aria-label={ (title) " in the last " (span_text(period)) ", at most " (format(peak)) } {
                 @for value in [0, top / 2, top] {
                     line x2="100%" y1=(level(value)) y2=(level(value)) {}
                     text x="-8" y=(level(value)) dy="4" text-anchor="end" { (format(value)) }
                 }
                 @for (x, anchor, age) in [("0", "start", period), ("50%", "middle", period / 2), ("100%", "end", 0)] {
                     text x=(x) y="100%" dy="18" text-anchor=(anchor) {
-                        @if age == 0 { "now" } @else { (age as f64 / 60.0) " min ago" }
+                        @if age == 0 { "now" } @else { (span_text(age)) " ago" }
                     }
                 }
                 svg viewBox={ "0 0 " (period) " " (HEIGHT) } preserveAspectRatio="none" {
                     path.area d=(area) {}
                     path.curve d=(line) {}
                 }
-                @for (class, _, value) in marks {
+                @for (class, _, value) in marks.iter().copied() {
                     @if value > 0 { line.(class) x2="100%" y1=(level(value)) y2=(level(value)) {} }
                 }
                 circle cx="100%" cy=(level(current)) r="3" {}
             }
         }
         p.graph-note.muted {
-            @if totals.len() < FEW_SAMPLES {
-                "Measured every " (usage::INTERVAL.as_secs()) " seconds while this page is open."
-            } @else if measured.len() > 1 {
-                "Total of " (measured.len()) " pods."
-                // The total would hide one pod that is close to its limit.
-                @if let Some((pod, used @ 1..)) = measured.iter().max_by_key(|(_, used)| used) {
-                    " Highest: " (pod.name) " with " (format(*used))
-                    @if of(pod.limits) > 0 { ", " (used.saturating_mul(100) / of(pod.limits)) "% of its limit" }
-                }
-            }
+            "Peak " (format(peak)) " at " (ui::clock(Timestamp::from_second(now - peak_age).unwrap_or_default())) ". " (note)
         }
     }
 }
@@ -171,5 +209,25 @@ mod tests {
         let (line, area) = paths(&[(100, 0), (95, 5), (0, 10)], 120, 10);
         assert_eq!(line, "M20 1000L25 500h0M120 0h0");
         assert_eq!(area, "M20 1000L25 500V1000H20zM120 0V1000H120z");
+    }
+
+    #[test]
+    fn day_precedes_the_newer_samples_of_the_console() {
+        let one = |pod: &str, start| stored::Series {
+            pod: pod.into(),
+            start,
+            samples: vec![(1, 0), (2, 0)],
+            ..Default::default()
+        };
+        let day =
+            Day { series: vec![one("a", 1), one("b", 2), one("foreign", 1)], silent: Vec::new() };
+        let sample = |second| {
+            let amounts = [("a".into(), Amount { cpu: 7, memory: 0 })].into();
+            usage::Sample { time: Timestamp::from_second(second).unwrap(), amounts }.into()
+        };
+        let series = Series { samples: [sample(170), sample(190)].into() };
+        let points = points(&series, &Ok(day.into()), |name| name != "foreign");
+        let cpu = Vec::from_iter(points.iter().map(|(time, amount)| (*time, amount.cpu)));
+        assert_eq!(cpu, [(60, 1), (120, 3), (180, 2), (190, 7)]);
     }
 }

@@ -4,12 +4,15 @@ mod application;
 mod applications;
 mod choice;
 mod editor;
+mod graph;
 mod lists;
 mod logs;
 mod object;
 mod overview;
+pub mod search;
 mod terminal;
 mod timeline;
+mod volumes;
 
 use crate::page::{Page, View};
 use crate::route::NO_NAMESPACE;
@@ -17,7 +20,8 @@ use crate::{icons, ui};
 use maud::html;
 
 /// The first path segments of all views.
-pub const SECTIONS: [&str; 6] = ["", "apps", "editor", "objects", "resources", "timeline"];
+pub const SECTIONS: [&str; 8] =
+    ["", "apps", "editor", "objects", "resources", "search", "timeline", "volumes"];
 
 pub fn render(page: &Page) -> View {
     fn scope(namespace: &str) -> &str {
@@ -31,6 +35,8 @@ pub fn render(page: &Page) -> View {
         ["resources"] => lists::index(page),
         ["resources", resource] => lists::view(page, resource),
         ["objects", namespace, kind, name] => object::view(page, scope(namespace), kind, name),
+        ["search"] => search::view(page),
+        ["volumes"] => volumes::view(page),
         ["timeline"] => timeline::view(page),
         ["editor"] => editor::new(page),
         ["editor", namespace, kind, name] => editor::edit(page, scope(namespace), kind, name),

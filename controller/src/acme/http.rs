@@ -5,34 +5,20 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::RETRY_AFTER;
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http::{Request, StatusCode};
+use http_body_util::Full;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
+use rkube_transport::http::exchange;
 use rkube_transport::tls::{self, Verifier};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::task::AbortOnDropHandle;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// The longest period of Let's Encrypt's limits. A wrong header must not end renewals forever.
 const MAX_RETRY_AFTER: SignedDuration = SignedDuration::from_hours(7 * 24);
-
-/// Sends one request over a connection.
-pub async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + 'static,
-    request: Request<BodyWrapper<Bytes>>,
-) -> Result<Response<Bytes>> {
-    let (mut sender, connection) = rkube_transport::http::handshake(stream).await?;
-    let _connection = AbortOnDropHandle::new(connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
-    let body = Limited::new(body.boxed(), MAX_RESPONSE_BYTES).boxed().collect().await;
-    Ok(Response::from_parts(head, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
-}
 
 /// The client of one job.
 #[derive(Clone)]

@@ -2,10 +2,10 @@
 //!
 //! The public URL is never requested, because many routers do not forward requests from inside.
 
-use super::http::exchange;
 use futures::StreamExt;
 use http::{Request, header::HOST};
 use rkube_api::acme::{CHALLENGE_PATH, Cause, Problem};
+use rkube_transport::http::exchange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -96,7 +96,7 @@ pub fn kind(error: &instant_acme::Problem) -> &str {
 async fn fetch(node: IpAddr, host: &str, token: &str) -> Option<bytes::Bytes> {
     let request = Request::get(format!("{CHALLENGE_PATH}{token}"))
         .header(HOST, host)
-        .body(Default::default())
+        .body(http_body_util::Empty::<bytes::Bytes>::new())
         .ok()?;
     let stream = TcpStream::connect((node, HTTP_PORT)).await.ok()?;
     Some(exchange(stream, request).await.ok()?.into_body())

@@ -4,6 +4,8 @@ use crate::error::{Error, Result};
 use crate::flags::GlobalFlags;
 use crate::io::read_text;
 use crate::printers::yaml;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use rkube_process::data_dir;
 use rkube_process::file::{PRIVATE, Replacement};
 use serde_json::{Map, Value, json};
@@ -54,12 +56,14 @@ impl Kubeconfig {
             }
             return Ok(Kubeconfig { value: read(&path)?.unwrap_or_else(empty), files: vec![path] });
         }
-        match std::env::var_os("KUBECONFIG").filter(|v| !v.is_empty()) {
-            Some(list) => Self::of_files(
-                std::env::split_paths(&list).filter(|p| !p.as_os_str().is_empty()).collect(),
-            ),
-            None => Self::of_user(home_file(), admin_kubeconfig()),
-        }
+        listed_files()
+            .map_or_else(|| Self::of_user(home_file(), admin_kubeconfig()), Self::of_files)
+    }
+
+    /// Like [`Self::load`], to add a cluster: the files need not exist, and the local cluster's is never among them.
+    pub fn load_own(flags: &GlobalFlags) -> Result<Self> {
+        let named = flags.kubeconfig.as_ref().map(|file| vec![file.into()]);
+        Self::of_files(named.or_else(listed_files).unwrap_or_else(|| vec![home_file()]))
     }
 
     /// Loads exactly these files, without a fallback. A missing file counts as empty.
@@ -218,6 +222,19 @@ fn with_scheme(server: &str) -> String {
     if server.contains("://") { server.to_owned() } else { format!("http://{server}") }
 }
 
+/// The CA bundle of a cluster's entry, which is empty if it has none.
+pub fn authority(cluster: &Value) -> Result<Vec<u8>> {
+    match (
+        cluster["certificate-authority-data"].as_str(),
+        cluster["certificate-authority"].as_str(),
+    ) {
+        (Some(data), _) => {
+            STANDARD.decode(data).map_err(|_| Error::msg("invalid certificate-authority-data"))
+        }
+        (None, file) => Ok(file.map(std::fs::read).transpose()?.unwrap_or_default()),
+    }
+}
+
 /// An empty kubeconfig.
 pub fn empty() -> Value {
     json!({"apiVersion": "v1", "kind": "Config", "preferences": {}, "current-context": "",
@@ -226,6 +243,11 @@ pub fn empty() -> Value {
 
 fn is_empty(value: &Value) -> bool {
     SECTIONS.iter().all(|(s, _)| value[*s].as_array().is_none_or(Vec::is_empty))
+}
+
+fn listed_files() -> Option<Vec<PathBuf>> {
+    let list = std::env::var_os("KUBECONFIG").filter(|list| !list.is_empty())?;
+    Some(std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty()).collect())
 }
 
 fn home_file() -> PathBuf {

@@ -27,6 +27,7 @@ pub mod kubeconfig;
 pub mod kustomize;
 pub mod logs;
 pub mod manifest;
+pub mod notifications;
 pub mod plan_text;
 pub mod platform;
 pub mod pods;

@@ -230,6 +230,18 @@ pub const UNDO: &str = "Examples:
   # Restore a revision that `rkubectl history` shows, without confirmation
   rkubectl undo deploy/web --to 412 --yes";
 
+pub const CLUSTER: &str = "Examples:
+  # Install rkube on three machines, and add their cluster to your kubeconfig
+  rkubectl cluster create a b c";
+
+pub const USER: &str = "Examples:
+  # Show who has a kubeconfig, and until when
+  rkubectl user list";
+
+pub const NOTIFY: &str = "Examples:
+  # Show the targets, and whether they accept messages
+  rkubectl notify list";
+
 pub const VOLUME: &str = "Examples:
   # Show the use and the last backup of all volumes
   rkubectl volume list -A";

@@ -3,8 +3,9 @@
 use clap::Command;
 use std::fmt::Write;
 
-const GROUPS: [(&str, &str); 8] = [
+const GROUPS: [(&str, &str); 9] = [
     ("Commands that kubectl lacks", "compose build builder why plan history undo volume console"),
+    ("Operate a cluster", "cluster user notify"),
     ("View objects", "get describe events top wait explain"),
     ("Change objects", "apply diff create edit patch replace delete label annotate set kustomize"),
     ("Run applications", "run expose scale autoscale rollout"),

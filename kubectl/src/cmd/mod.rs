@@ -6,6 +6,7 @@ pub mod auth;
 pub mod autoscale;
 pub mod build;
 pub mod certificate;
+pub mod cluster;
 pub mod cluster_dump;
 pub mod completion;
 pub mod config;
@@ -28,7 +29,9 @@ pub mod history;
 pub mod kustomize;
 pub mod label;
 pub mod last_applied;
+mod listing;
 pub mod logs;
+pub mod notify;
 pub mod patch;
 pub mod plan;
 pub mod plugin;
@@ -47,6 +50,7 @@ pub mod set_references;
 pub mod taint;
 pub mod top;
 pub mod undo;
+pub mod user;
 pub mod volume;
 pub mod wait;
 pub mod why;
@@ -100,6 +104,9 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::History(args) => history::run(ctx, &args).await,
         Verb::Undo(args) => undo::run(ctx, &args).await,
         Verb::Volume(command) => volume::run(ctx, command).await,
+        Verb::Cluster(command) => Box::pin(cluster::run(ctx, command)).await,
+        Verb::User(command) => user::run(ctx, command).await,
+        Verb::Notify(command) => notify::run(ctx, command).await,
         Verb::Build(args) => build::build(ctx, &args).await,
         Verb::Builder(args) => build::builder(ctx, &args).await,
         Verb::Version(args) => api::version(ctx, &args).await,

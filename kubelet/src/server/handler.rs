@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
 use crate::pods::Known;
 use crate::usage::Rates;
+use crate::usage::day::Day;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Request, Response, StatusCode};
@@ -22,6 +23,7 @@ pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 pub struct Shared {
     pub context: Arc<Context>,
     pub known: Arc<Known>,
+    pub day: Arc<Day>,
     pub rates: Arc<Rates>,
     pub workers: mpsc::Sender<WorkerMessage>,
 }

@@ -1,6 +1,6 @@
 //! The monitoring endpoints: the agent's metrics, the pod lists and resource usage.
 
-use super::handler::{Body, Shared, full, json, text, with_type};
+use super::handler::{Body, Query, Shared, full, json, text, with_type};
 use crate::pod::labels::{POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::usage::{self, measure};
 use http::{Response, StatusCode};
@@ -8,6 +8,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use rkube_api::selector::LabelSelector;
 use rkube_cri::ContainerState;
 use serde_json::{Value, json as value};
 use std::path::Path;
@@ -135,6 +136,15 @@ pub async fn cadvisor(shared: &Shared) -> Response<Body> {
     match body.await {
         Ok(body) => with_type(StatusCode::OK, TEXT_CONTENT_TYPE, full(body)),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
+    }
+}
+
+pub fn day(shared: &Shared, query: &Query) -> Response<Body> {
+    match LabelSelector::parse(query.get("labelSelector").unwrap_or_default()) {
+        Ok(selector) => {
+            json(&shared.day.select(query.get("namespace").unwrap_or_default(), &selector))
+        }
+        Err(error) => text(StatusCode::BAD_REQUEST, error.0),
     }
 }
 

@@ -24,6 +24,7 @@ use crate::caller::Caller;
 use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
 use crate::pods::Known;
+use crate::usage::day::Day;
 use handler::{Body, Query, Shared, decode, streamed, text, with_type};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -57,7 +58,7 @@ pub struct Served {
 /// Starts the server if a certificate is configured.
 pub(crate) async fn start(
     context: Arc<Context>,
-    known: Arc<Known>,
+    (known, day): (Arc<Known>, Arc<Day>),
     workers: mpsc::Sender<WorkerMessage>,
     shutdown: CancellationToken,
 ) -> Result<Option<Served>, KubeletError> {
@@ -66,7 +67,7 @@ pub(crate) async fn start(
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
-    let shared = Shared { context, known, workers, rates: Arc::default() };
+    let shared = Shared { day, context, known, workers, rates: Arc::default() };
     let limited_listener = Arc::new(LimitedListener::new(
         listener,
         ConnectionLimits::share_of_descriptors(8, MAX_CONNECTIONS),
@@ -228,6 +229,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["metrics", "cadvisor"] if is_get => metrics::cadvisor(&shared).await,
         ["metrics", "probes"] if is_get => metrics::probes(&shared),
         ["metrics", "slis"] if is_get => metrics::slis(&shared),
+        ["stats", "day"] if is_get => metrics::day(&shared, &Query::of(&request)),
         ["stats", "summary"] if is_get => metrics::summary(&shared).await,
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }

@@ -157,7 +157,7 @@ fn label<'a>(stats: &'a Stats, key: &str) -> &'a str {
 }
 
 /// The usage of the whole host, whose capacity is also the node's.
-fn node_usage() -> Usage {
+pub fn node_usage() -> Usage {
     let memory = meminfo("MemTotal").saturating_sub(meminfo("MemFree"));
     Usage {
         cpu_nanoseconds: cpu_nanoseconds(&fs::read_to_string("/proc/stat").unwrap_or_default()),

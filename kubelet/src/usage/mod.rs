@@ -1,7 +1,9 @@
 //! Resource usage of the node, its pods and their containers: measured on demand, and served in the formats that
-//! kubelet clients read.
+//! kubelet clients read. Only [`day`] and [`almost_full`] measure at an interval.
 
+pub mod almost_full;
 mod cadvisor;
+pub mod day;
 mod exposition;
 mod measure;
 mod rates;

@@ -1,4 +1,4 @@
-//! Computes CPU usage rates relative to an earlier request, because there is no background sampling loop.
+//! Computes CPU usage rates relative to an earlier request.
 
 use jiff::Timestamp;
 use parking_lot::Mutex;

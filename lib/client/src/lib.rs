@@ -39,7 +39,7 @@ use tokio::sync::watch;
 pub const SERVER_NAME: &str = "kubernetes";
 
 /// The name of the kubeconfig cluster extension that lists the members.
-const MEMBERS_EXTENSION: &str = "rkube.dev/members";
+pub const MEMBERS_EXTENSION: &str = "rkube.dev/members";
 /// The client fails over after this many consecutive 503 responses, which indicate a member without a leader.
 const MAX_REJECTIONS: u32 = 2;
 

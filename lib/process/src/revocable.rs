@@ -4,7 +4,7 @@
 //! owns it.
 
 use futures::FutureExt;
-use futures::future::{BoxFuture, Fuse, FusedFuture};
+use futures::future::{BoxFuture, Fuse};
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,7 +17,8 @@ pub const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// A stream whose reads and writes fail after revocation.
 pub struct Revocable<S> {
-    stream: S,
+    /// Dropped at the revocation, because its owner may keep waiting for output.
+    stream: Option<S>,
     end: Fuse<BoxFuture<'static, ()>>,
 }
 
@@ -25,22 +26,29 @@ impl<S: Unpin> Revocable<S> {
     /// Reads and writes start to fail [`GRACE_PERIOD`] after `revoked` is cancelled.
     pub fn new(stream: S, revoked: &CancellationToken) -> Self {
         // Use a child token; otherwise every poll of every connection would contend for one lock.
-        let revoked = revoked.child_token();
+        Self::until(stream, revoked.child_token().cancelled_owned())
+    }
+
+    /// Like [`Self::new`], for a revocation that a future signals.
+    pub fn until(stream: S, revocation: impl Future<Output = ()> + Send + 'static) -> Self {
         let end = async move {
-            revoked.cancelled().await;
+            revocation.await;
             tokio::time::sleep(GRACE_PERIOD).await;
         };
-        Revocable { stream, end: end.boxed().fuse() }
+        Revocable { stream: Some(stream), end: end.boxed().fuse() }
     }
 
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
-        if self.end.is_terminated() || self.end.poll_unpin(cx).is_ready() {
-            return Err(io::Error::new(
-                ErrorKind::ConnectionAborted,
-                "connection closed because a CA was retired",
-            ));
+        if self.end.poll_unpin(cx).is_ready() {
+            self.stream = None;
         }
-        Ok(Pin::new(&mut self.stream))
+        let closed = || {
+            io::Error::new(
+                ErrorKind::ConnectionAborted,
+                "connection closed because its credentials were revoked",
+            )
+        };
+        self.stream.as_mut().map(Pin::new).ok_or_else(closed)
     }
 }
 
@@ -72,15 +80,21 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.stream.as_ref().is_some_and(S::is_write_vectored)
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
+        self.get_mut()
+            .stream
+            .as_mut()
+            .map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_flush(cx))
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+        self.get_mut()
+            .stream
+            .as_mut()
+            .map_or(Poll::Ready(Ok(())), |stream| Pin::new(stream).poll_shutdown(cx))
     }
 }
 
@@ -95,14 +109,15 @@ mod tests {
         let mut near = Revocable::new(near, &revoked);
         let reader = tokio::spawn(async move {
             assert_eq!(near.read_u8().await.unwrap(), 7);
-            [near.read_u8().await.map(drop), near.write_u8(1).await]
+            ([near.read_u8().await.map(drop), near.write_u8(1).await], near)
         });
         tokio::task::yield_now().await;
         let began = std::time::Instant::now();
         revoked.cancel();
         far.write_u8(7).await.unwrap();
-        let ends = tokio::time::timeout(30 * GRACE_PERIOD, reader).await.unwrap().unwrap();
+        let (ends, _near) = tokio::time::timeout(30 * GRACE_PERIOD, reader).await.unwrap().unwrap();
         assert_eq!(ends.map(|end| end.unwrap_err().kind()), [ErrorKind::ConnectionAborted; 2]);
         assert!(began.elapsed() >= GRACE_PERIOD);
+        assert_eq!(far.read_u8().await.unwrap_err().kind(), ErrorKind::UnexpectedEof);
     }
 }

@@ -4,8 +4,8 @@ use crate::proxy::{self, Proxy, Stream};
 use anyhow::bail;
 use http::header::{CONNECTION, HOST, UPGRADE};
 use http::uri::InvalidUri;
-use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt, Empty};
+use http::{Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::{Body, Bytes};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::Upgraded;
@@ -15,7 +15,10 @@ use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
+use tokio_util::task::AbortOnDropHandle;
 use tower::BoxError;
+
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Connects to the server of a request's absolute URL, through the environment's proxy if there is one, and adapts
 /// the request to that connection. `tls` is called only for HTTPS. The caller adds a timeout.
@@ -58,6 +61,24 @@ where
     // One stream type keeps hyper from being compiled again for each caller.
     let (sender, connection) = http1::handshake(TokioIo::new(Stream::new(stream))).await?;
     Ok((sender, tokio::spawn(connection.with_upgrades())))
+}
+
+/// Sends one request over a connection.
+///
+/// # Errors
+/// If the connection fails, or the response exceeds 1 MiB.
+pub async fn exchange<B>(
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
+    request: Request<B>,
+) -> anyhow::Result<Response<Bytes>>
+where
+    B: Body<Data: Send, Error: Into<BoxError>> + Send + 'static,
+{
+    let (mut sender, connection) = handshake(stream).await?;
+    let _connection = AbortOnDropHandle::new(connection);
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    let body = Limited::new(body.boxed(), MAX_RESPONSE_BYTES).boxed().collect().await;
+    Ok(Response::from_parts(head, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
 }
 
 /// Switches a connection to another protocol.

@@ -115,6 +115,8 @@ pub fn all(cluster: &Cluster) {
         (format!("{config}?tab=yaml"), markup("annotation")),
         (format!("{config}?tab=describe"), markup("value")),
         (format!("/editor/{NS}/configmap/page"), markup("annotation")),
+        (format!("/search?ns={NS}&find=role"), markup("name")),
+        (format!("/volumes?ns={NS}"), "No volumes".into()),
         ("/editor".into(), "Plan before you apply".into()),
         (format!("/resources/roles.rbac.authorization.k8s.io?ns={NS}"), markup("name")),
     ] {

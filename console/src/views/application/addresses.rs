@@ -3,14 +3,16 @@
 //! The nodes of `rkube up` may be unreachable from the browser, for example in a VM. Their ports are forwarded from
 //! `localhost`, and a ConfigMap lists the local ports.
 
-use super::network::{Network, Parent, Port, Route, Rule, Service};
+use super::network::{Network, Parent, Port, Route, Rule, Service, certificates};
 use crate::app::{App, Pod};
 use crate::command::Command;
+use crate::icons;
 use crate::page::Page;
 use crate::route::is_path_segment;
 use crate::source::Missing;
-use crate::{icons, ui};
+use crate::ui::{self, Tone};
 use maud::{Markup, Render, html};
+use rkube_api::acme::{Status, Statuses};
 use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::gateway::hostname;
 use rkube_api::kinds;
@@ -40,6 +42,38 @@ pub struct Address {
     source: ObjectRef,
     /// What the address requires in order to work.
     note: String,
+    certificate: Option<Certificate>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Certificate {
+    secret: String,
+    /// `None` unless rkube obtains it. The Secret is not read, because it has the key.
+    status: Option<Status>,
+}
+
+impl Certificate {
+    fn new(secret: &str, automatic: &Statuses) -> Self {
+        let status =
+            automatic.get(secret).filter(|one| one.problem.is_none() || one.failure().is_some());
+        Certificate { secret: secret.into(), status: status.cloned() }
+    }
+}
+
+impl Render for Certificate {
+    fn render(&self) -> Markup {
+        let Some(Status { issuer, expires, problem, .. }) = &self.status else {
+            let own = format!("Certificate from the Secret {}, not renewed by rkube", self.secret);
+            return html! { (if self.secret.is_empty() { "The default certificate" } else { &own }) };
+        };
+        html! {
+            @match issuer.as_ref().zip(*expires) {
+                Some((issuer, expires)) => { "Certificate by " (issuer) ", valid until " (expires.strftime("%F")) }
+                None => "No certificate yet",
+            }
+            @if let Some(problem) = problem { " " (ui::badge(Tone::Warning, "Failing")) " " (problem.message) }
+        }
+    }
 }
 
 impl Address {
@@ -57,7 +91,7 @@ impl Address {
             }
         };
         let is_link = scheme.is_some() && is_valid && !host.is_empty();
-        Address { text, is_link, source: source.clone(), note: String::new() }
+        Address { text, is_link, source: source.clone(), note: String::new(), certificate: None }
     }
 }
 
@@ -163,6 +197,7 @@ impl Access {
         let port = local.unwrap_or(entrance.port);
         let mut address =
             Address::new(&route.object, Some(entrance.scheme), host, port, &rule.path);
+        address.certificate = entrance.certificate.clone();
         // Browsers resolve the subdomains of `localhost` themselves.
         if local.is_some() && host.rsplit('.').next() != Some(LOCALHOST) {
             address.note = format!("{host} must resolve to 127.0.0.1");
@@ -173,12 +208,16 @@ impl Access {
     fn of_route(&self, route: &Route, service: &Service, listeners: &[Entrance]) -> Vec<Address> {
         let mut addresses = Vec::new();
         for rule in route.rules_for(service) {
-            let (scheme, port) = if rule.has_tls { ("https", 443) } else { ("http", 80) };
+            let (scheme, port) = if rule.secret.is_some() { ("https", 443) } else { ("http", 80) };
             let ingress = route.hosts.first().map(|address| Entrance {
                 scheme,
                 port,
                 address: address.clone(),
                 hostname: String::new(),
+                certificate: rule
+                    .secret
+                    .as_ref()
+                    .map(|secret| Certificate::new(secret, &route.certificates)),
             });
             let matching =
                 listeners.iter().filter(|l| hostname::intersect(&l.hostname, &rule.host));
@@ -196,6 +235,7 @@ struct Entrance {
     address: String,
     /// Empty for all hosts.
     hostname: String,
+    certificate: Option<Certificate>,
 }
 
 /// The HTTP and HTTPS listeners of a Gateway to which a route attaches.
@@ -211,7 +251,9 @@ fn listeners(gateway: &Value, parent: &Parent) -> Vec<Entrance> {
         let is_selected = parent.port.is_none_or(|wanted| wanted == port)
             && parent.section_name.as_ref().is_none_or(|wanted| listener["name"] == *wanted);
         let hostname = text(&listener["hostname"]).into();
-        is_selected.then_some(Entrance { scheme, port, address, hostname })
+        let secret = listener["tls"]["certificateRefs"][0]["name"].as_str();
+        let certificate = secret.map(|secret| Certificate::new(secret, &certificates(gateway)));
+        is_selected.then_some(Entrance { scheme, port, address, hostname, certificate })
     };
     list(&gateway["spec"]["listeners"]).iter().filter_map(entrance).collect()
 }
@@ -304,6 +346,7 @@ impl Addresses {
                         (address)
                         a.muted href=(page.route.link_to(&address.source)) { (address.source) }
                         @if !address.note.is_empty() { div.muted { (address.note) } }
+                        @if let Some(certificate) = &address.certificate { div.muted { (certificate) } }
                     }
                 }
                 @if self.all.len() > MAX_IN_PANEL {

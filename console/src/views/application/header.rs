@@ -67,6 +67,9 @@ fn actions(page: &Page, app: &App) -> Markup {
     }
     html! {
         @if workload.ty.is_scalable() { (action::button(&scale(workload))) }
+        @if workload.ty == AppType::CronJob {
+            @for one in action::of_cron_job((&workload.object).into(), &workload.value) { (action::button(&one)) }
+        }
         @if workload.ty.has_revisions() {
             (action::button(&Action::Restart((&workload.object).into())))
             a.button href=(app.id.link(route, "revisions", &[])) { (icons::UNDO) "Roll back" }

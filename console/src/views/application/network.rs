@@ -5,6 +5,7 @@ use crate::page::Page;
 use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::watch::Objects;
+use rkube_api::acme::{self, Statuses};
 use rkube_api::gateway::hostname;
 use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, text};
@@ -130,6 +131,11 @@ impl Service {
     }
 }
 
+/// The automatic certificates of an Ingress or a Gateway, by the name of their Secret.
+pub fn certificates(object: &Value) -> Statuses {
+    acme::statuses(object["metadata"]["annotations"][acme::STATUS].as_str())
+}
+
 fn balancer_hosts(object: &Value) -> Vec<String> {
     let entries = list(&object["status"]["loadBalancer"]["ingress"]).iter();
     let hosts = entries.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
@@ -145,6 +151,8 @@ pub struct Route {
     pub hosts: Vec<String>,
     /// The Gateways of an HTTPRoute.
     pub parents: Vec<Parent>,
+    /// Those that rkube obtains for an Ingress.
+    pub certificates: Statuses,
     /// Why the route is not served.
     pub problem: Option<(Tone, String)>,
 }
@@ -155,8 +163,8 @@ pub struct Rule {
     pub host: String,
     pub path: String,
     pub service: String,
-    /// Whether an Ingress has a certificate for the host.
-    pub has_tls: bool,
+    /// The Secret with the host's certificate, if an Ingress serves it with TLS.
+    pub secret: Option<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
@@ -171,14 +179,16 @@ pub struct Parent {
 impl Route {
     pub fn of_ingress(ingress: &Value) -> Self {
         let spec = &ingress["spec"];
-        let has_tls = |host: &str| {
-            list(&spec["tls"]).iter().map(|tls| list(&tls["hosts"])).any(|hosts| {
+        let secret = |host: &str| {
+            let tls = list(&spec["tls"]).iter().find(|tls| {
+                let hosts = list(&tls["hosts"]);
                 hosts.is_empty() || hosts.iter().any(|h| hostname::covers(text(h), host))
-            })
+            });
+            tls.map(|tls| text(&tls["secretName"]).to_owned())
         };
         let rule = |host: &str, path: &str, backend: &Value| {
             let service = backend["service"]["name"].as_str()?.into();
-            Some(Rule { host: host.into(), path: path.into(), service, has_tls: has_tls(host) })
+            Some(Rule { host: host.into(), path: path.into(), service, secret: secret(host) })
         };
         let mut rules = Vec::new();
         for entry in list(&spec["rules"]) {
@@ -194,6 +204,7 @@ impl Route {
             rules,
             hosts,
             parents: Vec::new(),
+            certificates: certificates(ingress),
         }
     }
 
@@ -215,7 +226,7 @@ impl Route {
                         host: text(host).into(),
                         path: text(&matched["path"]["value"]).into(),
                         service: text(&backend["name"]).into(),
-                        has_tls: false,
+                        secret: None,
                     }));
                 }
             }
@@ -230,6 +241,7 @@ impl Route {
         let parents =
             parents.filter(|parent| parent["kind"].as_str().is_none_or(|k| k == "Gateway"));
         Route {
+            certificates: Statuses::new(),
             object: ObjectRef::new(kinds::HTTP_ROUTE, namespace(route), name(route)),
             rules,
             hosts: Vec::new(),

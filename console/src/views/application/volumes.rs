@@ -5,8 +5,8 @@ use crate::app::Workload;
 use crate::icons;
 use crate::page::Page;
 use crate::source::Missing;
-use crate::ui::{self, Tone};
-use maud::html;
+use crate::ui::Tone;
+use crate::views::volumes::{copy, protection};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::references::of_pod;
 use rkube_api::object::{is_terminating, text};
@@ -47,17 +47,8 @@ pub fn card(page: &Page, object: &ObjectRef, is_optional: bool) -> Card {
     let card = Card::new(icon, &object.name, Some(page.route.link_to(object))).kind(label);
     match state {
         Ok(Some(State { size, standby: Some(status), phase })) if phase == "Bound" => {
-            let (tone, state) = match status.state {
-                standby::State::Protected => (Tone::Ok, "Protected"),
-                standby::State::Starting => (Tone::Warning, "Copying"),
-                standby::State::Unprotected => (Tone::Warning, "Unprotected"),
-                standby::State::Stranded => (Tone::Error, "Needs promotion"),
-            };
-            card.status(tone, state).fact(size).fact(html! {
-                @if let Some((node, time)) = status.node.zip(status.copied_at) {
-                    "copy on " (node) ", " (ui::age(time)) " old"
-                }
-            })
+            let (tone, state) = protection(&status);
+            card.status(tone, state).fact(size).fact(copy(&status))
         }
         Ok(Some(State { phase, size, .. })) => {
             let tone = match phase.as_str() {

@@ -1,6 +1,7 @@
 //! The columns of a list, and what their cells mean. A table states little more than the names.
 
 use super::row::Row;
+use crate::usage::Cells;
 use crate::watch;
 use rkube_kubectl_core::discovery::ApiResource;
 
@@ -15,6 +16,8 @@ pub struct Column<'a> {
     pub is_wide: bool,
     /// The position of the cell in a row.
     index: usize,
+    /// For a column of usage, whose cells are not in the rows.
+    usage: Option<&'a Cells>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -34,6 +37,8 @@ pub enum Content {
     Node,
     /// The `TYPE/NAME` of an object in the row's namespace.
     Reference,
+    /// CPU or memory.
+    Usage,
     /// Sentences.
     Message,
     Other,
@@ -41,13 +46,28 @@ pub enum Content {
 
 impl<'a> Column<'a> {
     fn of_metadata(name: &'a str, content: Content) -> Self {
-        Column { name, description: "", content, is_wide: false, index: usize::MAX }
+        Column { name, description: "", content, is_wide: false, index: usize::MAX, usage: None }
     }
 
-    pub fn text<'e>(&self, ((namespace, name), row): Entry<'e>) -> &'e str {
+    pub fn of_usage(cells: &'a Cells) -> [Self; 2] {
+        let column = |(name, index)| Column {
+            index,
+            usage: Some(cells),
+            ..Self::of_metadata(name, Content::Usage)
+        };
+        [("CPU", 0), ("Memory", 1)].map(column)
+    }
+
+    pub fn text<'e>(&self, (key @ (namespace, name), row): Entry<'e>) -> &'e str
+    where
+        'a: 'e,
+    {
         match self.content {
             Content::Name => name,
             Content::Namespace => namespace,
+            Content::Usage => {
+                self.usage.and_then(|all| all.get(key)).map_or("", |cells| &cells[self.index])
+            }
             _ => row.cell(self.index),
         }
     }
@@ -62,7 +82,7 @@ pub fn columns<'a>(
     let mut columns = Vec::from_iter(definitions.iter().enumerate().map(|(index, definition)| {
         let watch::Column { name, description, priority, .. } = definition;
         let content = content(resource, definition);
-        Column { name, description, content, is_wide: *priority > 0, index }
+        Column { name, description, content, is_wide: *priority > 0, index, usage: None }
     }));
     // A custom resource may have a second column of that name.
     let mut names = columns.iter_mut().filter(|column| column.content == Content::Name);

@@ -80,7 +80,7 @@ fn rows(page: &Page, resource: &ApiResource) -> Markup {
     let spans_namespaces = resource.namespaced && namespace.is_none();
     match Table::watch(page, resource, &path, spans_namespaces) {
         Ok(table) if table.is_empty() => no_objects(page, resource, namespace),
-        Ok(table) => table.render(route),
+        Ok(table) => table.with_usage(page, namespace).render(route),
         Err(missing) => html! {
             div.panel-body.stack { (missing) @if spans_namespaces { (namespace_hint(page, &missing)) } }
         },

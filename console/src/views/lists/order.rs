@@ -20,7 +20,7 @@ enum Key<'a> {
 /// in both directions, and equal cells keep their order.
 pub fn sorted_range<'a>(
     entries: &[Entry<'a>],
-    column: &Column,
+    column: &Column<'a>,
     is_descending: bool,
     range: Range<usize>,
 ) -> Vec<Entry<'a>> {
@@ -41,7 +41,7 @@ pub fn sorted_range<'a>(
     page.iter().map(|(_, index)| entries[*index]).collect()
 }
 
-fn key<'a>(column: &Column, entry: Entry<'a>) -> Key<'a> {
+fn key<'a>(column: &Column<'a>, entry: Entry<'a>) -> Key<'a> {
     let (text, row) = (column.text(entry), entry.1);
     let number = |value: i64| Key::Number(value.into(), 0);
     let age = |time: Timestamp| number(-time.as_second());

@@ -9,6 +9,7 @@ use crate::page::Page;
 use crate::route::{NO_NAMESPACE, Route, namespace_segment};
 use crate::source::Missing;
 use crate::ui::{self, Tone};
+use crate::usage::{self, Cells};
 use crate::watch::Objects;
 use jiff::Timestamp;
 use maud::{Markup, html};
@@ -34,6 +35,7 @@ pub struct Table<'a> {
     resource: &'a ApiResource,
     rows: Rc<Objects<Row>>,
     with_namespace: bool,
+    usage: Option<Rc<Cells>>,
 }
 
 #[derive(Clone, Copy)]
@@ -55,7 +57,15 @@ impl<'a> Table<'a> {
         with_namespace: bool,
     ) -> Result<Self, Missing> {
         let rows = page.table(path, |row| Some(Row::new(row, Timestamp::now())))?;
-        Ok(Table { resource, rows, with_namespace })
+        Ok(Table { resource, rows, with_namespace, usage: None })
+    }
+
+    /// Adds the columns CPU and Memory to pods and nodes, if the user can read their metrics.
+    pub fn with_usage(self, page: &Page, namespace: Option<&str>) -> Self {
+        let name = self.resource.qualified();
+        let usage =
+            matches!(&*name, "pods" | "nodes").then(|| usage::cells(page, &name, namespace).ok());
+        Table { usage: usage.flatten(), ..self }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -63,7 +73,8 @@ impl<'a> Table<'a> {
     }
 
     pub fn render(&self, route: &Route) -> Markup {
-        let all = columns(self.resource, &self.rows.columns, self.with_namespace);
+        let mut all = columns(self.resource, &self.rows.columns, self.with_namespace);
+        all.extend(self.usage.iter().flat_map(|cells| Column::of_usage(cells)));
         let shown = Vec::from_iter(all.iter().filter(|column| !column.is_wide || is_wide(route)));
         let status = status_column(&all);
         let mut entries = filtered(&self.rows, &shown, route.param(FILTER));
@@ -178,7 +189,7 @@ impl<'a> Table<'a> {
             Content::Status => Some(ui::badge(status::tone(text), text)),
             Content::Ready => status::readiness(text, status)
                 .map(|tone| html! { strong.toned.(tone.class()) { (text) } }),
-            Content::Duration | Content::Message | Content::Other => None,
+            Content::Duration | Content::Usage | Content::Message | Content::Other => None,
         };
         special.unwrap_or_else(|| html! { (text) })
     }
@@ -193,7 +204,9 @@ fn filtered<'a>(rows: &'a Objects<Row>, columns: &[&Column], filter: &str) -> Ve
     let filter = filter.to_lowercase();
     let words = Vec::from_iter(filter.split_whitespace());
     // The browser shows other ages than those in the cells.
-    let searched = columns.iter().filter(|c| !matches!(c.content, Content::Age | Content::Time));
+    let searched = columns
+        .iter()
+        .filter(|c| !matches!(c.content, Content::Age | Content::Time | Content::Usage));
     let mut line = String::new();
     let mut is_match = |entry: Entry| {
         line.clear();
@@ -241,7 +254,8 @@ fn sort<'a>(route: &Route, columns: &'a [Column<'a>]) -> Option<Sort<'a>> {
 fn heading(route: &Route, column: &Column, sort: Option<Sort>) -> Markup {
     let sort = sort.filter(|sort| sort.column.name == column.name);
     let order = sort.map(|sort| if sort.is_descending { "descending" } else { "ascending" });
-    let sign = if order == Some("ascending") { "-" } else { "" };
+    let descends = order.map_or(column.content == Content::Usage, |order| order == "ascending");
+    let sign = if descends { "-" } else { "" };
     let next = format!("{sign}{}", column.name.to_lowercase());
     let description = Some(column.description).filter(|text| !text.is_empty());
     html! {

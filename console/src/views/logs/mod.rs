@@ -1,6 +1,7 @@
 //! The tab with the merged log of an application. [`merge`] runs one [`follow`]er for each container, and
 //! `assets/logs.js` shows their lines.
 
+mod download;
 mod follow;
 mod merge;
 
@@ -57,6 +58,13 @@ pub fn tab(page: &Page, app: &App) -> Markup {
     let pods = loaded_pods.as_deref().unwrap_or_default();
     let targets = targets(pods, &options);
     let count = targets.len();
+    let (namespace, download_key) =
+        (app.id.namespace.clone(), format!("download {}", app.id.url()));
+    if let Ok(download) =
+        page.source(&download_key, async move |feed| download::run(feed, &namespace).await)
+    {
+        download.targets.replace(targets.clone());
+    }
     let notices = ui::loaded(|| {
         let (status, _) = (status.clone()?, loaded_pods.as_ref().map_err(Clone::clone)?);
         if *status.targets.borrow() != targets {
@@ -66,7 +74,10 @@ pub fn tab(page: &Page, app: &App) -> Markup {
     });
     html! {
         div.stack.tight.stream {
-            (toolbar(&page.route, pods, &options))
+            div.row {
+                (toolbar(&page.route, pods, &options))
+                rk-download data-island=(download_key) data-name={ (app.id.name) ".log" } {}
+            }
             div.stack.tight.stream-notices role="status" { (notices) }
             rk-log.ansi data-island=(key) data-generation=[status.ok().map(|status| status.generation)]
                 data-search=(page.route.param("q")) data-max-lines=(MAX_LINES)
@@ -123,7 +134,7 @@ fn toolbar(route: &Route, pods: &[Rc<Pod>], options: &Options<'_>) -> Markup {
     let containers = pods.iter().filter(|pod| options.selects(pod)).flat_map(|pod| &pod.containers);
     let containers = BTreeSet::from_iter(containers.map(|container| container.name.as_str()));
     html! {
-        form.row data-query {
+        form.row.grow data-query {
             (ui::search(route, "q", "Search the log"))
             (select("pod", "Pod", Some("All pods"), pods.iter().map(|pod| pod.name.as_str()), options.pod))
             (select("container", "Container", Some("All containers"), containers, options.container))

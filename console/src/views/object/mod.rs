@@ -3,6 +3,7 @@
 mod data;
 mod describe;
 mod events;
+mod node;
 mod reveal;
 mod summary;
 #[cfg(test)]
@@ -177,13 +178,20 @@ fn actions(page: &Page, subject: &Subject) -> Vec<Action> {
     let target = Target { namespace, resource: subject.resource.qualified(), name: name.clone() };
     let scale =
         replicas(page, subject).map(|replicas| Action::Scale { target: target.clone(), replicas });
+    let drain = subject.is("Node").then(|| Action::Drain { node: name.clone() });
+    let is_cron_job = subject.resource.qualified() == "cronjobs.batch";
+    let schedule = is_cron_job.then(|| action::of_cron_job(target.clone(), subject.object));
     let cordon =
         subject.is("Node").then(|| match subject.object["spec"]["unschedulable"] == true {
             true => Action::Uncordon { node: name },
             false => Action::Cordon { node: name },
         });
     let delete = supports(subject.resource, "delete").then_some(Action::Delete(target));
-    [scale, cordon, delete].into_iter().flatten().collect()
+    schedule
+        .into_iter()
+        .flatten()
+        .chain([scale, cordon, drain, delete].into_iter().flatten())
+        .collect()
 }
 
 /// The desired replicas, if the object has the subresource `scale`.

@@ -1,6 +1,6 @@
 //! The first tab of an object: problems, details, conditions, contents and events.
 
-use super::{Subject, data, events, reveal};
+use super::{Subject, data, events, node, reveal};
 use crate::app::AppId;
 use crate::page::Page;
 use crate::route::Route;
@@ -26,6 +26,7 @@ pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
     let is_secret = secret::is_secret(object);
     html! {
         @if !is_secret { (problems(page, subject)) }
+        @if subject.is("Node") { (node::usage(page, object)) }
         div.columns {
             (ui::panel("Details", || Ok(details(route, subject))))
             (ui::panel("Metadata", || Ok(metadata(route, subject))))
@@ -131,11 +132,7 @@ fn condition_table(conditions: &[Value]) -> Markup {
         @if conditions.len() > MAX_ITEMS { tr { td colspan="5" { (more(conditions.len() - MAX_ITEMS)) } } }
     };
     let headings = ["Type", "Status", "Changed", "Reason", "Message"];
-    html! {
-        div.table.list.conditions tabindex="0" role="group" aria-label="Table of conditions" {
-            table { thead { tr { @for heading in headings { th scope="col" { (heading) } } } } tbody { (rows) } }
-        }
-    }
+    html! { div.conditions { (ui::table("Table of conditions", &headings, rows)) } }
 }
 
 /// Only a condition's name indicates whether it should be true.
@@ -169,7 +166,7 @@ fn pods(page: &Page, node: &str) -> Markup {
         let pods = page.resource("pods")?;
         let path =
             pods.collection(None) + &query(&[("fieldSelector", format!("spec.nodeName={node}"))]);
-        let table = Table::watch(page, &pods, &path, true)?;
+        let table = Table::watch(page, &pods, &path, true)?.with_usage(page, None);
         Ok(match table.is_empty() {
             true => ui::empty(icons::POD, "No pods", "No pod is scheduled to this node."),
             false => table.render(&page.route),

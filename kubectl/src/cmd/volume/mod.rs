@@ -4,6 +4,7 @@ mod call;
 pub mod drain;
 mod tables;
 
+use super::listing::Output;
 use super::undo::confirm;
 use call::{call, perform};
 use jiff::Timestamp;
@@ -24,7 +25,7 @@ pub enum VolumeCommand {
         #[arg(short = 'A', long)]
         all_namespaces: bool,
         #[command(flatten)]
-        output: tables::Output,
+        output: Output,
     },
     /// Back up a claim now, together with the other volumes of its pods
     #[command(after_help = "Examples:
@@ -39,7 +40,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         claim: Claim,
         #[command(flatten)]
-        output: tables::Output,
+        output: Output,
     },
     /// Replace the data of a claim with a backup
     #[command(after_help = "Examples:

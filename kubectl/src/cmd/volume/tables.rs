@@ -1,20 +1,11 @@
 //! Prints lists of volumes and of backups.
 
+use crate::cmd::listing::Output;
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
-use rkube_api::terminal::escape;
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
 use rkube_report::volumes::standby::{State, Status};
 use rkube_report::volumes::{Backup, Row, size_text};
-use serde_json::json;
-
-#[derive(clap::Args, Debug)]
-pub struct Output {
-    /// Output format
-    #[arg(short, long, value_parser = ["json"], value_name = "FORMAT")]
-    output: Option<String>,
-}
 
 pub fn age(ctx: &Context, time: Timestamp) -> String {
     human_duration(ctx.now().duration_since(time).as_secs().max(0))
@@ -72,27 +63,5 @@ impl Output {
                 claim,
             ]
         });
-    }
-
-    fn print<T: serde::Serialize>(
-        &self,
-        ctx: &Context,
-        what: &str,
-        items: &[T],
-        header: &[&str],
-        cells: impl Fn(&T) -> Vec<String>,
-    ) {
-        if self.output.is_some() {
-            return ctx.io.print_raw(format!("{:#}\n", json!(items)));
-        }
-        if items.is_empty() {
-            return ctx.io.note(format!("No {what} found."));
-        }
-        let line =
-            |item| Vec::from_iter(cells(item).iter().map(|cell| escape(cell))).join("\t") + "\n";
-        ctx.io.print(align(
-            &(header.join("\t") + "\n" + &String::from_iter(items.iter().map(line))),
-            TABLE,
-        ));
     }
 }

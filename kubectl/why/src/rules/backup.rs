@@ -9,7 +9,7 @@ use rkube_report::volumes::Status;
 use serde_json::Value;
 
 /// The backups of one node run one after another, so each may be this late.
-const MAX_DELAY: SignedDuration = SignedDuration::from_hours(2);
+pub const MAX_DELAY: SignedDuration = SignedDuration::from_hours(2);
 
 pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
     let status = Status::of(claim);

@@ -4,7 +4,7 @@ use super::capacity::milli;
 use super::{scheduling, standby, status};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
-use crate::object::{event_text, joined, shown, time};
+use crate::object::{event_text, joined, last_seen, shown, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, rescue};
 use jiff::SignedDuration;
@@ -17,6 +17,7 @@ use rkube_api::object::{
     condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
+use rkube_report::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
 use serde_json::{Value, json};
 
 /// How long a provisioner or a resizer may take.
@@ -38,6 +39,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     } else if phase == "Bound" {
         expansion(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(node_gone(cluster, claim));
+        diagnosis.findings.extend(almost_full(cluster, claim));
         standby::examine(cluster, claim, &mut diagnosis);
         super::backup::examine(cluster, claim, &mut diagnosis);
     } else if let Some(finding) = unbound(cluster, claim) {
@@ -46,6 +48,17 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
         waiting(cluster, claim, &mut diagnosis);
     }
     diagnosis
+}
+
+/// The node repeats its event while the claim stays that full.
+fn almost_full(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
+    let events = cluster.quietly(|| cluster.events(claim));
+    let event = events.into_iter().find(|event| event["reason"] == ALMOST_FULL_REASON)?;
+    let age = cluster.now().duration_since(last_seen(event)?).unsigned_abs();
+    let cause = format!("it is almost full: {}", text(&event["message"]));
+    let finding =
+        Finding::warning("VolumeAlmostFull", claim, cause).remedy(super::crash::expand(claim));
+    (age < ALMOST_FULL_INTERVAL * 3 / 2).then(|| finding.remedy(Remedy::new("delete files")))
 }
 
 fn size(claim: &Value) -> &Value {

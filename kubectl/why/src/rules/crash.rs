@@ -301,24 +301,22 @@ fn volume_full(case: &Case, container: Container, path: &str) -> Option<Finding>
     };
     let claim = case.cluster.get(kinds::CLAIM, case.namespace(), wanted).found()?;
     let size = &claim["status"]["capacity"]["storage"];
-    let (state, remedy) = match claim["spec"]["storageClassName"]
-        == rkube_api::docker::DIRECTORY_CLASS
-    {
-        true => ("the disk of its node is full".into(), Remedy::new("free space on that node")),
-        false => {
-            let patch = json!({"spec": {"resources": {"requests": {"storage": scaled(size, 2)}}}});
-            let action = format!(
-                "expand it to {} or more; if it does not grow, run `why` for the claim again",
-                scaled(size, 2)
-            );
-            (
-                format!("the volume is full at {}", plain(size)),
-                Remedy::new(action).patch(claim, &patch),
-            )
-        }
-    };
+    let (state, remedy) =
+        match claim["spec"]["storageClassName"] == rkube_api::docker::DIRECTORY_CLASS {
+            true => ("the disk of its node is full".into(), Remedy::new("free space on that node")),
+            false => (format!("the volume is full at {}", plain(size)), expand(claim)),
+        };
     let cause = format!("{container} of {} fails, because {state}", case.workload.reference);
     Some(Finding::error("VolumeFull", claim, cause).remedy(remedy))
+}
+
+/// The remedy that doubles a claim's size.
+pub fn expand(claim: &Value) -> Remedy {
+    let size = scaled(&claim["status"]["capacity"]["storage"], 2);
+    let action =
+        format!("expand it to {size} or more; if it does not grow, run `why` for the claim again");
+    Remedy::new(action)
+        .patch(claim, &json!({"spec": {"resources": {"requests": {"storage": size}}}}))
 }
 
 /// Reports a full `emptyDir` volume or `/dev/shm`.

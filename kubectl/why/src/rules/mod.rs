@@ -9,6 +9,7 @@ pub mod case;
 mod claim;
 mod compose;
 pub mod container;
+mod control_plane;
 pub mod crash;
 pub mod creation;
 mod disruption;
@@ -96,7 +97,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             if !cluster.is_survey()
                 && diagnosis.findings.iter().all(|finding| {
                     finding.code.starts_with("Backup")
-                        || matches!(&*finding.code, "VolumeUnprotected" | "VolumeDiverged")
+                        || matches!(
+                            &*finding.code,
+                            "VolumeUnprotected" | "VolumeDiverged" | "VolumeAlmostFull"
+                        )
                 })
                 && object["status"]["phase"] == "Bound"
             {
@@ -120,6 +124,9 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
         Some(kinds::NAMESPACE) => {
             let mut diagnosis = namespace::diagnose(cluster, object);
             diagnosis.findings.extend(helm::of_namespace(cluster, name(object)));
+            if name(object) == control_plane::NAMESPACE {
+                diagnosis.findings.extend(control_plane::findings(cluster));
+            }
             diagnosis
         }
         Some(kinds::API_SERVICE) => extension::api_service(cluster, object),

@@ -32,7 +32,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
     Diagnosis { findings, ..Diagnosis::new(summary) }
 }
 
-fn is_ready(node: &Value) -> bool {
+pub fn is_ready(node: &Value) -> bool {
     condition(node, "Ready")["status"] == "True"
 }
 

@@ -47,6 +47,52 @@ fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
 }
 
 #[test]
+fn claim_is_almost_full_while_its_node_repeats_that() {
+    let report = |seconds| {
+        let event =
+            event("PersistentVolumeClaim", "data", "VolumeAlmostFull", "93% of its space is used");
+        why_claim(&Fake::new([
+            claim(json!({})),
+            volume(),
+            node(),
+            with(event, json!({"lastTimestamp": ago(seconds)})),
+        ]))
+    };
+    assert_finds(&report(310), "VolumeAlmostFull", &["93%", "expand it to 2Gi"]);
+    assert_state(&report(500), State::Healthy);
+}
+
+#[test]
+fn control_plane_reports_its_members_and_backups() {
+    let system = json!({"kind": "Namespace", "metadata": {"name": "kube-system"}});
+    let backups = |data: Value| {
+        let map = json!({"kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "rkube-backup-status.v1"}, "data": data});
+        Fake::new([system.clone(), map]).survey()
+    };
+    let status = |seconds, failure: Option<&str>| {
+        json!({"due": ago(seconds), "failure": failure}).to_string()
+    };
+    assert_finds(
+        &backups(json!({"a": status(0, Some("denied"))})),
+        "BackupFailed",
+        &["member a", "denied"],
+    );
+    assert_finds(&backups(json!({"a": status(9000, None)})), "BackupOverdue", &["cluster backup"]);
+    assert_eq!(backups(json!({"a": status(9000, None), "b": status(0, None)})).findings, []);
+
+    let members = |node: Value| {
+        let members = json!({"items": [{"metadata": {"name": "n1"}, "status": {"health": "Unreachable: timed out"}}]});
+        Fake::new([system.clone(), node]).respond("/apis/rkube.dev/v1/members", members).survey()
+    };
+    assert_finds(&members(node()), "MemberUnhealthy", &["timed out", "peer port"]);
+    assert_finds(
+        &members(with(node(), json!({"status": {"conditions": []}}))),
+        "NodeUnreachable",
+        &[],
+    );
+}
+
+#[test]
 fn claim_reports_the_state_of_its_standby_copy() {
     let report = |state: &str, diverged: Value| {
         let status = json!({"uid": "u", "primary": "n1", "node": "n2", "copiedAt": ago(400), "state": state,

@@ -1,0 +1,211 @@
+//! The leader posts the lasting findings of `why -A` to the targets of [`rkube_report::notifications`].
+//!
+//! A message is recorded after it was delivered, so only a leader that fails between the two steps causes a duplicate.
+
+mod deliver;
+mod message;
+mod tracker;
+
+use deliver::deliver;
+use futures::future::{BoxFuture, join_all};
+use jiff::Timestamp;
+use rkube_api::kinds::{CONFIG_MAP, SECRET};
+use rkube_api::object::text;
+use rkube_kubectl_core::client::{Http, JSON};
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::diagnosis::survey;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Io;
+use rkube_kubectl_core::notifications::targets;
+use rkube_report::notifications::{Format, OBJECTS, Status, Target, key};
+use rkube_why::{Options, Report, Severity};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, oneshot};
+use tracker::{Changes, Tracker};
+
+/// The time between two rounds is a quarter of the shortest delay, within these limits.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// In a large cluster, the leader pauses for this many times the duration of a round.
+const PAUSE_FACTOR: u32 = 4;
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(55);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The rules of `why` are written for the stack of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// Runs until the future is dropped.
+pub fn lead(client: kube::Client) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (http, changed) = (Http::new(client, Io::memory("").0, ""), Notify::new());
+        let mut notifier = Notifier::default();
+        let rounds = async {
+            loop {
+                let started = Instant::now();
+                let interval = notifier.round(&http).await.unwrap_or_else(|error| {
+                    tracing::warn!(
+                        error = error.unprefixed(),
+                        "failed to send notifications, will retry"
+                    );
+                    Some(MAX_INTERVAL)
+                });
+                let pause = interval.map(|interval| interval.max(started.elapsed() * PAUSE_FACTOR));
+                let _ =
+                    tokio::time::timeout(pause.unwrap_or(Duration::MAX), changed.notified()).await;
+            }
+        };
+        tokio::join!(rounds, watch_targets(&http, &changed));
+    })
+}
+
+async fn watch_targets(http: &Http, changed: &Notify) {
+    let path =
+        format!("{}?fieldSelector=metadata.name%3D{}", SECRET.collection(OBJECTS.0), OBJECTS.1);
+    loop {
+        let wake = |_| {
+            changed.notify_one();
+            Ok(())
+        };
+        if http.changes(&path, JSON, String::new(), wake).await.is_err() {
+            tokio::time::sleep(MIN_INTERVAL).await;
+        }
+        changed.notify_one();
+    }
+}
+
+#[derive(Default)]
+struct Notifier {
+    /// By target. These are ahead of the ConfigMap after a failed write.
+    statuses: Option<BTreeMap<String, Status>>,
+    trackers: BTreeMap<String, Tracker>,
+    last_heartbeat: Option<Instant>,
+}
+
+impl Notifier {
+    /// Returns the time until the next round, if there are targets.
+    async fn round(&mut self, http: &Http) -> Result<Option<Duration>> {
+        let (targets, stored) = (targets(http).await?, read_statuses(http).await?);
+        let statuses = self.statuses.get_or_insert_with(|| Status::all(&stored));
+        statuses.retain(|name, _| targets.contains_key(name));
+        self.trackers.retain(|name, _| targets.contains_key(name));
+        let mut work = Vec::new();
+        for (name, target) in &targets {
+            let status = statuses.entry(name.clone()).or_default();
+            self.trackers.entry(name.clone()).or_default();
+            status.error = target.as_ref().err().map(Error::unprefixed).or(status.error.take());
+        }
+        let all = targets.values().zip(statuses.values_mut()).zip(self.trackers.values_mut());
+        work.extend(all.filter_map(|((target, status), tracker)| {
+            Some((target.as_ref().ok()?, status, tracker))
+        }));
+
+        let mut tests = Vec::new();
+        for (target, status, _) in
+            work.iter_mut().filter(|(target, status, _)| target.test != status.tested)
+        {
+            tests.push(test(target, status));
+        }
+        // The user is waiting for the result of a test.
+        let has_tested = !join_all(tests).await.is_empty();
+        let (beats, receivers): (Vec<_>, Vec<_>) =
+            work.into_iter().partition(|(target, ..)| target.format == Format::Heartbeat);
+        let delays = receivers.iter().map(|(target, ..)| delay(target) / 4);
+        let interval = delays.fold(MAX_INTERVAL, Duration::min).max(MIN_INTERVAL);
+        if !has_tested {
+            let mut can_notify = targets.values().all(Result::is_ok);
+            if !receivers.is_empty() {
+                let (report, mut sends) = (examine(http).await?, Vec::new());
+                for (target, status, tracker) in receivers {
+                    sends.push(notify(target, status, tracker, &report));
+                }
+                can_notify &= join_all(sends).await.into_iter().all(|is_sent| is_sent);
+            }
+            // A cluster that cannot send notifications must not look healthy.
+            if can_notify
+                && self.last_heartbeat.is_none_or(|last| last.elapsed() >= HEARTBEAT_INTERVAL)
+            {
+                self.last_heartbeat = Some(Instant::now());
+                join_all(Vec::from_iter(
+                    beats.into_iter().map(|(target, status, _)| test(target, status)),
+                ))
+                .await;
+            }
+        }
+        write_statuses(http, stored, statuses).await?;
+        Ok((!targets.is_empty()).then_some(if has_tested { MIN_INTERVAL } else { interval }))
+    }
+}
+
+fn delay(target: &Target) -> Duration {
+    Duration::from_secs(target.delay_seconds.into())
+}
+
+/// Sends a message without findings.
+async fn test(target: &Target, status: &mut Status) {
+    status.error = deliver(target, &Changes::default()).await;
+    status.tested = target.test.clone();
+}
+
+/// Returns whether the target's last request succeeded.
+async fn notify(
+    target: &Target,
+    status: &mut Status,
+    tracker: &mut Tracker,
+    report: &Report,
+) -> bool {
+    let findings = report.findings.iter();
+    let findings = findings.filter(|one| one.severity == Severity::Error || !target.errors_only);
+    let changes = tracker.observe(findings, &status.open, (Instant::now(), delay(target)));
+    if !changes.is_empty() {
+        status.error = deliver(target, &changes).await;
+        match &status.error {
+            None => changes.record(&mut status.open),
+            Some(error) => tracing::warn!(error, "failed to deliver a notification, will retry"),
+        }
+    }
+    status.error.is_none()
+}
+
+/// Runs `why -A` on a separate thread, because its future is not `Send` and computes for long.
+async fn examine(http: &Http) -> Result<Report> {
+    let context = Context::with_http(Default::default(), Io::memory("").0, http.clone());
+    let ((mut sender, receiver), runtime) = (oneshot::channel(), tokio::runtime::Handle::current());
+    std::thread::Builder::new().name("why".into()).stack_size(STACK_BYTES).spawn(move || {
+        runtime.block_on(async {
+            let options = Options { now: Timestamp::now(), live: true };
+            tokio::select! {
+                report = survey(&context, None, &options) => drop(sender.send(report)),
+                () = sender.closed() => {}
+            }
+        });
+    })?;
+    let result = tokio::time::timeout(SURVEY_TIMEOUT, receiver).await.ok().and_then(Result::ok);
+    let report = result.ok_or_else(|| Error::msg("the examination did not complete"))??;
+    match report.is_conclusive() {
+        true => Ok(report),
+        false => Err(Error::msg(report.omissions().join(" "))),
+    }
+}
+
+/// The ConfigMap, or null.
+async fn read_statuses(http: &Http) -> Result<Value> {
+    Ok(http.get_optional(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1)).await?.unwrap_or_default())
+}
+
+async fn write_statuses(http: &Http, stored: Value, all: &BTreeMap<String, Status>) -> Result<()> {
+    if Status::all(&stored) == *all {
+        return Ok(());
+    }
+    let data = Value::from_iter(all.iter().map(|(name, one)| (key(name), json!(one).to_string())));
+    let version = text(&stored["metadata"]["resourceVersion"]);
+    let map = json!({"metadata": {"name": OBJECTS.1, "resourceVersion": version}, "data": data});
+    match stored.is_null() {
+        true => {
+            http.create(&CONFIG_MAP.collection(OBJECTS.0), CONFIG_MAP.typed(map)).await.map(drop)
+        }
+        false => {
+            http.put(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1), &CONFIG_MAP.typed(map)).await.map(drop)
+        }
+    }
+}

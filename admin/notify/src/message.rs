@@ -1,0 +1,150 @@
+//! The request for each format. Names and messages come from the cluster's users, and stay text in each.
+
+use crate::tracker::{Changes, id, summary};
+use anyhow::Result;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::Request;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use http_body_util::Full;
+use jiff::Timestamp;
+use rkube_api::terminal::escape;
+use rkube_report::notifications::{Format, Summary, Target};
+use rkube_why::object::counted;
+use rkube_why::{Finding, Remedy, Report, Severity};
+use serde_json::{Value, json};
+
+/// Slack accepts 3,000 characters in a block, and ntfy 4,096 bytes.
+const MAX_TEXT_BYTES: usize = 2900;
+const MAX_TITLE_BYTES: usize = 140;
+
+pub fn shortened(text: &str, max_bytes: usize) -> String {
+    let end = text.floor_char_boundary(max_bytes);
+    if end < text.len() { format!("{}…", &text[..end]) } else { text.into() }
+}
+
+/// Logs, evidence, changed fields and patches may all contain secrets.
+fn without_details(finding: &Finding) -> Finding {
+    let remedies = finding.remedies.iter().take(1).map(|remedy| Remedy::new(&remedy.action));
+    let object = &finding.object;
+    let details = Remedy::new("show the details and all remedies");
+    let details = match object.namespace.as_str() {
+        "" | "kube-system" => details.run("", "why -A", &[]),
+        namespace => details.run(namespace, "why {}", &[&object.to_string()]),
+    };
+    let remedies = remedies.chain([details]).collect();
+    Finding { evidence: Vec::new(), log: None, change: None, remedies, ..finding.clone() }
+}
+
+/// Returns the title and the text. Without changes, the message is a test.
+fn words(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String) {
+    let subject = |first: &Summary, count: usize| match count - 1 {
+        0 => format!("{} on {}", first.code, first.object),
+        more => format!("{} on {} and {}", first.code, first.object, counted(more, "more finding")),
+    };
+    let mut text = begun.findings_text();
+    text.extend(
+        ended.iter().map(|one| escape(&format!("resolved: {}: {}", one.object, one.cause)) + "\n"),
+    );
+    let title = match (begun.findings.first(), ended.first()) {
+        (Some(first), _) => subject(&summary(first), begun.findings.len()),
+        (None, Some(first)) => format!("Resolved: {}", subject(first, ended.len())),
+        (None, None) => {
+            text = "Notifications from this cluster arrive here.".into();
+            "Test".into()
+        }
+    };
+    let title = escape(&format!("[{}] {title}", target.cluster));
+    (shortened(&title, MAX_TITLE_BYTES), shortened(text.trim_end(), MAX_TEXT_BYTES))
+}
+
+pub fn request(target: &Target, changes: &Changes, now: Timestamp) -> Result<Request<Full<Bytes>>> {
+    let shown =
+        |one: &&Finding| if target.include_logs { (*one).clone() } else { without_details(one) };
+    let findings = changes.begun.iter().map(shown).collect();
+    let begun = Report { time: now, scope: Some(String::new()), findings, ..Report::default() };
+    let (title, text) = words(target, &begun, &Vec::from_iter(changes.ended.values()));
+    let mut request = Request::post(&target.url).header(USER_AGENT, "rkube");
+    if let Some(token) = &target.token {
+        request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+    }
+    let with_id = |id: &str, mut value: Value| {
+        value["id"] = id.into();
+        value
+    };
+    let body = match target.format {
+        Format::Heartbeat => return Ok(request.method("GET").body(Full::default())?),
+        Format::Ntfy => {
+            let has_error = begun.findings.iter().any(|one| one.severity == Severity::Error);
+            // RFC 2047 carries any title in a header.
+            let request = request
+                .header("Title", format!("=?UTF-8?B?{}?=", STANDARD.encode(title)))
+                .header("Priority", if has_error { "high" } else { "default" });
+            return Ok(request
+                .header(CONTENT_TYPE, "text/plain; charset=utf-8")
+                .body(text.into())?);
+        }
+        Format::Slack => {
+            let plain = |text: &str| json!({"type": "plain_text", "text": text, "emoji": false});
+            let blocks = json!([{"type": "header", "text": plain(&title)}, {"type": "section", "text": plain(&text)}]);
+            let preview = title.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+            json!({"text": preview, "mrkdwn": false, "blocks": blocks})
+        }
+        Format::Json => json!({
+            "cluster": target.cluster, "time": format!("{now:.0}"), "test": changes.is_empty(), "title": title, "text": text,
+            "findings": Value::from_iter(begun.findings.iter().map(|one| with_id(&id(one), json!(one)))),
+            "resolved": Value::from_iter(changes.ended.iter().map(|(id, one)| with_id(id, json!(one)))),
+        }),
+    };
+    Ok(request.header(CONTENT_TYPE, "application/json").body(body.to_string().into())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::BodyExt;
+    use rkube_api::kinds;
+    use rkube_why::ObjectRef;
+    use rkube_why::finding::Log;
+
+    async fn sent(format: &str, include_logs: bool, cause: &str) -> (http::HeaderMap, String) {
+        let target = json!({"url": "http://hook.test/", "format": format, "cluster": "<!here>\r\nX: ü",
+            "includeLogs": include_logs, "delaySeconds": 1, "test": ""});
+        let web = ObjectRef::new(kinds::DEPLOYMENT, "shop", "web");
+        let log = Log { pod: "p".into(), container: "c".into(), lines: vec!["SECRET 1".into()] };
+        let finding = Finding::error("ContainerCrashed", &web, cause)
+            .evidence("SECRET 2")
+            .log(log)
+            .remedy(Remedy::new("change the port").patch(&web, &json!({"env": "SECRET 3"})));
+        let changes = Changes { begun: vec![&finding], ..Changes::default() };
+        let target = serde_json::from_value(target).unwrap();
+        let (head, body) = request(&target, &changes, Timestamp::UNIX_EPOCH).unwrap().into_parts();
+        (head.headers, String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn details_are_sent_only_on_request() {
+        for format in ["json", "slack", "ntfy"] {
+            let (_, short) = sent(format, false, "it exits").await;
+            let has = |part| short.contains(part);
+            assert!(has("it exits") && has("change the port") && !has("SECRET"), "{short}");
+            let (_, full) = sent(format, true, "it exits").await;
+            assert!((1..=3).all(|n| full.contains(&format!("SECRET {n}"))), "{full}");
+        }
+    }
+
+    #[tokio::test]
+    async fn users_text_is_no_markup_and_no_header() {
+        let slack: Value =
+            serde_json::from_str(&sent("slack", false, "<!channel>").await.1).unwrap();
+        assert_eq!(
+            slack["text"],
+            r"[&lt;!here&gt;\r\nX: ü] ContainerCrashed on shop/deployment/web"
+        );
+        assert!([0, 1].iter().all(|block| slack["blocks"][block]["text"]["type"] == "plain_text"));
+        let (headers, body) = sent("ntfy", false, "it\nresolved: \x1b[2J").await;
+        assert!(headers["title"].to_str().unwrap().starts_with("=?UTF-8?B?"));
+        assert!(!body.contains("\nresolved") && !body.contains('\x1b'), "{body}");
+    }
+}

@@ -1,0 +1,138 @@
+//! Decides which findings have lasted, and which have ended, for one target. Pure.
+//!
+//! A fault often changes its code or disappears for a moment, as a crash loop does at each start. So a finding is
+//! identified by its object and part, and ends only after an absence. Findings that began or ended at about the same
+//! time are reported together, so that a failed machine causes one message.
+
+use rkube_report::notifications::Summary;
+use rkube_why::{Finding, Severity};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// Keeps the statuses of all targets below the size limit of a ConfigMap.
+const MAX_OPEN: usize = 200;
+const MAX_SUMMARY_BYTES: usize = 160;
+
+pub fn id(finding: &Finding) -> String {
+    let Finding { object, part, code, .. } = finding;
+    let place = if part.is_empty() { code } else { part };
+    let digest = Sha256::digest(format!("{}/{object}/{place}", object.namespace));
+    rkube_api::hex(&digest[..8])
+}
+
+pub fn summary(finding: &Finding) -> Summary {
+    let Finding { object, code, cause, .. } = finding;
+    let name = format!("{}/{object}", object.namespace);
+    let short = |text: &str| crate::message::shortened(text, MAX_SUMMARY_BYTES);
+    Summary { code: code.clone(), object: short(name.trim_start_matches('/')), cause: short(cause) }
+}
+
+/// The content of one message.
+#[derive(Debug, Default)]
+pub struct Changes<'a> {
+    /// The worst first.
+    pub begun: Vec<&'a Finding>,
+    pub ended: BTreeMap<String, Summary>,
+}
+
+impl Changes<'_> {
+    pub fn is_empty(&self) -> bool {
+        self.begun.is_empty() && self.ended.is_empty()
+    }
+
+    pub fn record(&self, open: &mut BTreeMap<String, Summary>) {
+        open.retain(|id, _| !self.ended.contains_key(id));
+        open.extend(self.begun.iter().map(|finding| (id(finding), summary(finding))));
+    }
+}
+
+/// When each finding was seen first and last. A new leader starts without these times, which only delays messages.
+#[derive(Default)]
+pub struct Tracker(BTreeMap<String, (Instant, Instant)>);
+
+impl Tracker {
+    /// `open` has the findings that the target knows.
+    pub fn observe<'a>(
+        &mut self,
+        findings: impl Iterator<Item = &'a Finding>,
+        open: &BTreeMap<String, Summary>,
+        (now, delay): (Instant, Duration),
+    ) -> Changes<'a> {
+        let mut findings = Vec::from_iter(findings.filter(|one| one.severity != Severity::Info));
+        let mut present = BTreeMap::new();
+        findings.retain(|finding| present.insert(id(finding), ()).is_none());
+        self.0.retain(|id, (_, last)| {
+            now - *last <= delay || open.contains_key(id) || present.contains_key(id)
+        });
+        for id in open.keys().chain(present.keys()) {
+            let (_, last) = self.0.entry(id.clone()).or_insert((now, now));
+            *last = if present.contains_key(id) { now } else { *last };
+        }
+
+        let new = findings.into_iter().filter(|finding| !open.contains_key(&id(finding)));
+        let mut begun = due(new.map(|finding| (finding, now - self.0[&id(finding)].0)), delay);
+        begun.truncate(MAX_OPEN.saturating_sub(open.len()));
+        let absent = open.iter().filter(|(id, _)| !present.contains_key(*id));
+        let absent = absent.map(|(id, one)| ((id.clone(), one.clone()), now - self.0[id].1));
+        Changes { begun, ended: due(absent, delay).into_iter().collect() }
+    }
+}
+
+/// Once one item is as old as `delay`, returns it with those that are at least a quarter as old.
+fn due<T>(items: impl Iterator<Item = (T, Duration)>, delay: Duration) -> Vec<T> {
+    let items = Vec::from_iter(items.filter(|(_, age)| *age >= delay / 4));
+    let is_due = items.iter().any(|(_, age)| *age >= delay);
+    items.into_iter().filter(|_| is_due).map(|(item, _)| item).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_api::kinds;
+    use rkube_why::ObjectRef;
+
+    /// Each word is a survey, 30 seconds after the previous one. A letter is a finding, with another code if it is a
+    /// capital. `!` changes the leader first, and `?` makes the delivery fail.
+    fn messages(surveys: &str) -> Vec<String> {
+        let (mut tracker, mut open, mut sent) = (Tracker::default(), BTreeMap::new(), Vec::new());
+        let (start, delay) = (Instant::now(), Duration::from_secs(120));
+        for (survey, round) in surveys.split(' ').zip(0..) {
+            let findings = Vec::from_iter(survey.matches(char::is_alphabetic).map(|letter| {
+                let name = letter.to_lowercase();
+                let code = if name == letter { "ContainerCrashed" } else { "FrequentRestarts" };
+                Finding::error(code, ObjectRef::new(kinds::POD, "", &name), name).part("app")
+            }));
+            if survey.contains('!') {
+                tracker = Tracker::default();
+            }
+            let changes =
+                tracker.observe(findings.iter(), &open, (start + delay / 4 * round, delay));
+            if !changes.is_empty() && !survey.contains('?') {
+                let begun = changes.begun.iter().map(|finding| format!("+{}", finding.cause));
+                let ended = changes.ended.values().map(|summary| format!("-{}", summary.cause));
+                let mut all = Vec::from_iter(begun.chain(ended));
+                all.sort();
+                sent.push(format!("{round}{}", all.concat()));
+                changes.record(&mut open);
+            }
+        }
+        sent
+    }
+
+    #[test]
+    fn lasting_findings_are_sent_once_and_again_at_their_end() {
+        let cases: [(&str, &str, &[&str]); 7] = [
+            ("too short", "a a a a . . . . . . a a", &[]),
+            ("begins and ends", "a a a a a a . . . . .", &["4+a", "9-a"]),
+            ("a crash loop", "a . A . a . . A a A . .  A", &["4+a"]),
+            ("a failed node", "n n nab nab nab nab ab b . . . .", &["4+a+b+n", "9-a-b-n"]),
+            ("a new leader", "a a a a a !a a a a a a !. . . . .", &["4+a", "15-a"]),
+            ("a failed delivery", "a a a a ?a ?a a a", &["6+a"]),
+            ("a later fault", "a a a a a ab ab ab ab ab", &["4+a", "9+b"]),
+        ];
+        for (case, surveys, expected) in cases {
+            assert_eq!(messages(surveys), expected, "{case}");
+        }
+    }
+}

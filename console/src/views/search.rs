@@ -1,0 +1,96 @@
+//! Finds objects of any kind by a part of their name. The names are read once, and not again for each key.
+
+use super::lists::supports;
+use crate::page::{Page, View};
+use crate::route::Route;
+use crate::{icons, ui};
+use futures::StreamExt;
+use maud::{Markup, html};
+use rkube_kubectl_core::client::Http;
+use rkube_kubectl_core::discovery::{self, ApiResource};
+use rkube_kubectl_core::error::Result;
+use rkube_why::ObjectRef;
+use rkube_why::object::joined;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The parameter with words that must all occur in the kind or the name.
+pub const PARAMETER: &str = "find";
+const METADATA: &str =
+    "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json";
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_CONCURRENT_LISTS: usize = 8;
+const MAX_OBJECTS_PER_KIND: usize = 5000;
+const PAGE_ROWS: usize = 100;
+
+#[derive(Default)]
+struct Names {
+    objects: Vec<ObjectRef>,
+    /// The kinds that could not be read, or not completely.
+    incomplete: Vec<String>,
+}
+
+pub fn view(page: &Page) -> View {
+    let namespace = page.route.namespace().map(String::from);
+    let key = format!("names {namespace:?}");
+    let names = page.poll(&key, POLL_INTERVAL, async move |console| {
+        read(&console.http, namespace.as_deref()).await
+    });
+    let body = html! { (ui::header("", "Search", html! {})) (ui::loaded(|| Ok(results(&page.route, &*names?)))) };
+    View { title: "Search".into(), body }
+}
+
+async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
+    let (mut resources, mut seen) = (discovery::discover(http).await?, BTreeSet::new());
+    // Metrics, which cannot be watched, and events only repeat the names of other objects.
+    resources.retain(|one| {
+        let is_within = one.namespaced || namespace.is_none();
+        is_within && supports(one, "watch") && one.kind != "Event" && seen.insert(one.qualified())
+    });
+    let list = async |resource: &ApiResource| {
+        let path = format!("{}?limit={MAX_OBJECTS_PER_KIND}", resource.collection(namespace));
+        http.get_as(&path, METADATA).await
+    };
+    let lists = futures::stream::iter(resources.iter().map(list)).buffered(MAX_CONCURRENT_LISTS);
+    let (mut names, mut lists) = (Names::default(), lists.zip(futures::stream::iter(&resources)));
+    while let Some((list, resource)) = lists.next().await {
+        let list = list.unwrap_or_default();
+        if list.is_null()
+            || list["metadata"]["continue"].as_str().is_some_and(|token| !token.is_empty())
+        {
+            names.incomplete.push(resource.plural.clone());
+        }
+        let typed = |item| ObjectRef {
+            api_version: resource.api_version(),
+            kind: resource.kind.clone(),
+            ..ObjectRef::from(item)
+        };
+        names.objects.extend(rkube_api::object::list(&list["items"]).iter().map(typed));
+    }
+    Ok(names)
+}
+
+fn results(route: &Route, names: &Names) -> Markup {
+    let wanted = route.param(PARAMETER).to_lowercase();
+    let mut found = Vec::from_iter(names.objects.iter().filter(|object| {
+        let (name, kind) = (object.name.to_lowercase(), object.kind.to_lowercase());
+        wanted.split_whitespace().all(|word| name.contains(word) || kind == word)
+    }));
+    // The shortest names are the closest matches, and precede those that controllers derive from them.
+    found.sort_by_key(|object| (object.name.len(), &object.name));
+    let (range, paging) = ui::paging(route, found.len(), PAGE_ROWS);
+    let rows = html! {
+        @for object in &found[range] {
+            tr { td { a href=(route.link_to(object)) { (object.name) } } td { (object.kind) } td.muted { (object.namespace) } }
+        }
+    };
+    html! {
+        section.panel aria-label="Results" {
+            @if found.is_empty() { (ui::empty(icons::SEARCH, "No name matches", "Each word must be in the name, or be the kind.")) }
+            @else { (ui::table("Table", &["Name", "Kind", "Namespace"], rows)) (paging) }
+        }
+        @if !names.incomplete.is_empty() {
+            p.muted { "Not searched completely, for lack of permission or because of their number: " (joined(&names.incomplete)) }
+        }
+    }
+}

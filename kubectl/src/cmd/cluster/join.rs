@@ -1,0 +1,349 @@
+//! `cluster create` and `cluster add`.
+
+use super::kubeconfig::{ContextArgs, update_members};
+use super::machine::{Machine, Role, all, unchanged, words};
+use super::package::{self, Packages, Staged};
+use super::site::Site;
+use super::ssh::Login;
+use futures::future::join_all;
+use rkube_api::object::text;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_why::object::plain;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+/// The prefixes of the settings that every new machine takes from a member, and those that only members take.
+const NODE_SETTINGS: &str =
+    "pod-network pod-mtu upstream-timings registry-mirror ingress- allowed-unsafe-sysctls";
+const MEMBER_SETTINGS: &str = "ip-family cluster-cidr service-cidr load-balancer api-address secure-port tls-san \
+    scheduler-config disable-plans authentication- audit- history- default- node-monitor-";
+
+#[derive(clap::Args, Debug)]
+pub struct CreateArgs {
+    #[command(flatten)]
+    common: Common,
+    /// Number of machines, from the first, that form the control plane; defaults to 3, or to 1 with fewer machines
+    #[arg(long, value_name = "N")]
+    members: Option<usize>,
+    #[command(flatten)]
+    context: ContextArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct AddArgs {
+    #[command(flatten)]
+    common: Common,
+    /// Add machines that only run pods, instead of members of the control plane
+    #[arg(long)]
+    agent: bool,
+}
+
+#[derive(clap::Args, Debug)]
+struct Common {
+    /// SSH destinations such as ann@a, each optionally followed by =IP, the address at which the others reach it
+    #[arg(required = true, value_name = "MACHINE", value_parser = wanted)]
+    machines: Vec<(String, Option<IpAddr>)>,
+    #[command(flatten)]
+    packages: Packages,
+    /// Flags of `rkube server`, or with --agent of `rkube agent`
+    #[arg(last = true, value_name = "FLAGS")]
+    flags: Vec<String>,
+}
+
+fn wanted(text: &str) -> Result<(String, Option<IpAddr>), std::net::AddrParseError> {
+    let Some((destination, address)) = text.split_once('=') else { return Ok((text.into(), None)) };
+    Ok((destination.into(), Some(address.parse()?)))
+}
+
+/// A machine that has not joined yet.
+struct Joiner {
+    machine: Machine,
+    role: Role,
+    flags: Vec<String>,
+}
+
+pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<()> {
+    let Common { machines, packages, flags } = &args.common;
+    let members = args.members.unwrap_or(if machines.len() < 3 { 1 } else { 3 });
+    if !(1..=machines.len()).contains(&members) {
+        return Err(Error::msg("--members must be from 1 to the number of machines"));
+    }
+    let check = async {
+        let role = |index| {
+            if index < members { (Role::Server, &flags[..]) } else { (Role::Agent, &[][..]) }
+        };
+        let mut joiners = connect(login, &args.common, role).await?;
+        let (first, mut site) = (&joiners[0].machine, None);
+        let name = args.context.name_for(ctx, first)?;
+        all(joiners
+            .iter()
+            .map(|one| one.machine.check_identity(&one.machine.name, &first.authority)))?;
+        // The first machine is installed again unless it responds.
+        if first.role() == Some(Role::Server) {
+            site = Site::of(Machine::connect(login, &first.ssh.destination).await?).await.ok();
+        }
+        if let Some(site) = &mut site {
+            joiners = remaining(site, joiners).await?;
+        }
+        Ok((name, site, joiners))
+    };
+    let (name, site, joiners) = check.await.map_err(unchanged)?;
+    let mut staged = prepare(joiners, packages, site.as_ref()).await?.into_iter();
+    let mut site = match site {
+        Some(site) => site,
+        None => {
+            let (first, package) =
+                staged.next().ok_or_else(|| Error::msg("no machine is named"))?;
+            first.start(&package, &[], "").await?;
+            let mut site =
+                Site::of(Machine::connect(login, &first.machine.ssh.destination).await?).await?;
+            first.settle(&mut site).await?;
+            site
+        }
+    };
+    join(ctx, &mut site, staged).await?;
+    args.context.select(ctx, &site, &name).await
+}
+
+pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
+    let role = if args.agent { Role::Agent } else { Role::Server };
+    let check = async {
+        let mut site = Site::open(ctx, login, "").await?;
+        let joiners = connect(login, &args.common, |_| (role, &args.common.flags)).await?;
+        Ok((remaining(&mut site, joiners).await?, site))
+    };
+    let (joiners, mut site) = check.await.map_err(unchanged)?;
+    let staged = prepare(joiners, &args.common.packages, Some(&site)).await?;
+    join(ctx, &mut site, staged).await?;
+    update_members(ctx, &site).await
+}
+
+/// `role` returns the role and the flags for a position in the list.
+async fn connect<'a>(
+    login: &Login,
+    common: &Common,
+    role: impl Fn(usize) -> (Role, &'a [String]),
+) -> Result<Vec<Joiner>> {
+    let machines =
+        Machine::connect_all(login, common.machines.iter().map(|(one, _)| one.as_str())).await?;
+    let mut names = BTreeSet::new();
+    all(machines.into_iter().zip(&common.machines).enumerate().map(
+        |(index, (machine, (_, address)))| {
+            if !names.insert(machine.name.clone()) || machine.name == "localhost" {
+                let why = format!(
+                    "its name, {}, is not unique; change it with `hostnamectl hostname NAME`",
+                    machine.name
+                );
+                return Err(machine.ssh.error(&why));
+            }
+            let (role, typed) = role(index);
+            let own = ["node-ip", "advertise-address"].into_iter().take(if role == Role::Server {
+                2
+            } else {
+                1
+            });
+            // The name is saved, because the host name may change.
+            let mut flags = vec![format!("--node-name={}", machine.name)];
+            flags.extend(
+                own.filter_map(|flag| Some(format!("--{flag}={}", (*address)?)))
+                    .chain(typed.iter().cloned()),
+            );
+            Ok(Joiner { machine, role, flags })
+        },
+    ))
+}
+
+/// Drops the machines that have joined already, and records how they were reached.
+async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>> {
+    all(joiners.iter().map(|Joiner { machine: Machine { name, authority, ssh, .. }, .. }| {
+        match authority.is_empty() && site.node(name).is_some() {
+            true => Err(ssh.error(&format!(
+                "the cluster has another node {name}; see `rkubectl cluster remove --lost`"
+            ))),
+            false => Ok(()),
+        }
+    }))?;
+    all(joiners
+        .iter()
+        .map(|one| one.machine.check_identity(&one.machine.name, &site.entry.authority)))?;
+    let mut remaining = Vec::new();
+    for joiner in joiners {
+        let Machine { name, ssh, .. } = &joiner.machine;
+        if joiner.machine.role() == Some(joiner.role) && site.trouble(name).is_none() {
+            ssh.say("is already in the cluster, and keeps its settings");
+            site.record(name, Some(&ssh.destination)).await?;
+        } else {
+            remaining.push(joiner);
+        }
+    }
+    Ok(remaining)
+}
+
+/// Checks all machines, installs their packages, and checks them again with the programs that the packages added.
+async fn prepare(
+    joiners: Vec<Joiner>,
+    packages: &Packages,
+    site: Option<&Site>,
+) -> Result<Vec<(Joiner, Staged)>> {
+    let check = async |joiner: &Joiner| {
+        let staged = packages.stage(&joiner.machine).await?;
+        let running = site.and_then(|site| site.version(&site.entry.name));
+        if let Some(running) = running.filter(|running| *running != staged.version) {
+            let why = format!(
+                "the package is {}, and the cluster runs {running}; upgrade it first",
+                staged.version
+            );
+            return Err(joiner.machine.ssh.error(&why));
+        }
+        joiner.check(&staged, site, staged.has_dependencies()).await.map(|()| staged)
+    };
+    let staged = match all(join_all(joiners.iter().map(check)).await) {
+        Ok(staged) => Vec::from_iter(joiners.into_iter().zip(staged)),
+        Err(error) => {
+            package::clean(joiners.iter().map(|joiner| &joiner.machine)).await;
+            return Err(unchanged(error));
+        }
+    };
+    let install = async |(joiner, staged): &(Joiner, Staged)| {
+        staged.install(&joiner.machine).await?;
+        joiner.check(staged, site, false).await
+    };
+    all(join_all(staged.iter().map(install)).await).map(|_| staged)
+}
+
+async fn join(
+    ctx: &Context,
+    site: &mut Site,
+    joiners: impl IntoIterator<Item = (Joiner, Staged)>,
+) -> Result<()> {
+    for (joiner, staged) in joiners {
+        let (role, flag) =
+            if joiner.role == Role::Server { ("any", "join") } else { ("node", "server") };
+        let url =
+            site.member(&site.entry.name).map_or("", |member| text(&member["spec"]["apiURL"]));
+        let mut flags = inherited(&site.entry.settings, joiner.role, &joiner.flags);
+        flags.extend([format!("--{flag}={url}"), "--token=-".into()]);
+        let create = [
+            "rkube",
+            "token",
+            "create",
+            "--ttl=10m",
+            "--description=rkubectl cluster",
+            "--role",
+            role,
+        ];
+        joiner.start(&staged, &flags, &site.entry.run(&create).await?).await?;
+        joiner.settle(site).await?;
+    }
+    if site.members.len().is_multiple_of(2) {
+        ctx.io.warn("an even number of members tolerates no more failures than one fewer; add another member");
+    }
+    Ok(())
+}
+
+impl Joiner {
+    async fn check(
+        &self,
+        staged: &Staged,
+        site: Option<&Site>,
+        skips_programs: bool,
+    ) -> Result<()> {
+        let mut flags =
+            site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags));
+        let pairs = flags.iter().filter_map(|flag| flag.split_once('='));
+        let files = pairs.filter(|(name, _)| name.ends_with("-config") || name.ends_with("-file"));
+        let files = String::from_iter(files.map(|(name, file)| {
+            let why = words([format!("copy {file} from a member, which has it in {name}")]);
+            format!("test -f {} || {{ echo {why} >&2; exit 1; }}; ", words([file]))
+        }));
+        flags.extend(
+            self.flags
+                .iter()
+                .cloned()
+                .chain((self.role == Role::Agent).then(|| "--server=unused".into())),
+        );
+        let (program, role) = (staged.unpacked(), self.role.name());
+        // Warnings are shown by the second check.
+        let (skip, warnings) = if skips_programs { ("--skip-programs", "") } else { ("", "2>&1") };
+        let script =
+            format!("{files}{program} install --dry-run {skip} {role} {} {warnings}", words(flags));
+        if skips_programs {
+            self.machine.ssh.run(&script).await.map(drop)
+        } else {
+            self.machine.ssh.show(&script).await
+        }
+    }
+
+    /// The output is dropped, because that of the first member has join tokens.
+    async fn start(&self, staged: &Staged, flags: &[String], token: &str) -> Result<()> {
+        let (ssh, role) = (&self.machine.ssh, self.role.name());
+        ssh.say(&format!("starting the {role}"));
+        let script = format!(
+            "{} install {role} {}",
+            staged.program(),
+            words(flags.iter().chain(&self.flags))
+        );
+        ssh.feed(&script, token.as_bytes()).await.map(drop)
+    }
+
+    async fn settle(&self, site: &mut Site) -> Result<()> {
+        let Machine { name, ssh, .. } = &self.machine;
+        let has_node = !self.flags.iter().any(|flag| flag == "--no-agent")
+            && self.machine.settings["no-agent"] != true;
+        let unregistered = |site: &Site| {
+            (has_node && site.node(name).is_none()).then(|| format!("{name} has no node"))
+        };
+        site.wait(|site| site.trouble(name).or_else(|| unregistered(site))).await?;
+        site.record(name, Some(&ssh.destination)).await?;
+        package::clean([&self.machine]).await;
+        ssh.say("ready");
+        Ok(())
+    }
+}
+
+/// The flags for those settings of a member that all machines should share, unless they are among `own`.
+fn inherited(settings: &Value, role: Role, own: &[String]) -> Vec<String> {
+    let shared = [NODE_SETTINGS, if role == Role::Server { MEMBER_SETTINGS } else { "" }];
+    let is_shared = |key: &str| {
+        shared.iter().flat_map(|all| all.split_whitespace()).any(|one| key.starts_with(one))
+    };
+    let is_own =
+        |key: &str| own.iter().any(|flag| flag.split('=').next() == Some(&format!("--{key}")));
+    let settings = settings
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, _)| is_shared(key) && !is_own(key));
+    let flags = settings.flat_map(|(key, value)| {
+        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
+        values.filter_map(move |value| match value {
+            Value::Null | Value::Bool(false) => None,
+            Value::Bool(true) => Some(format!("--{key}")),
+            value => Some(format!("--{key}={}", plain(value))),
+        })
+    });
+    flags.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_machine_inherits_shared_settings_but_not_those_of_one_machine() {
+        let settings = serde_json::json!({"cluster-cidr": "10.1.0.0/16", "tls-san": ["x", "y"], "upstream-timings": true,
+            "pod-mtu": 1300, "disable-plans": false, "node-ip": "10.0.0.1", "token": "t", "backup-to": "/b"});
+        let flags = |role, own: &str| {
+            let mut flags = inherited(&settings, role, &[own.into()]);
+            flags.sort();
+            flags.join(" ")
+        };
+        assert_eq!(
+            flags(Role::Server, "--pod-mtu"),
+            "--cluster-cidr=10.1.0.0/16 --tls-san=x --tls-san=y --upstream-timings"
+        );
+        assert_eq!(flags(Role::Agent, ""), "--pod-mtu=1300 --upstream-timings");
+    }
+}

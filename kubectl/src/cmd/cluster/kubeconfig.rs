@@ -1,0 +1,187 @@
+//! Merges a cluster's administrator into the user's kubeconfig.
+
+use super::machine::{Machine, is_same_cluster};
+use super::site::{EXTENSION, Site, extension};
+use super::ssh::{self, Login};
+use crate::cmd::user::{cluster_name, endpoint};
+use rkube_api::object::{name, text};
+use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME};
+use rkube_kubectl_core::client::Http;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::flags::GlobalFlags;
+use rkube_kubectl_core::kubeconfig::{self, Kubeconfig, SECTIONS, named_entry};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args, Debug)]
+pub struct KubeconfigArgs {
+    /// SSH destination of a member; defaults to a member of the current context's cluster
+    machine: Option<String>,
+    #[command(flatten)]
+    context: ContextArgs,
+}
+
+#[derive(clap::Args, Debug, Default)]
+pub struct ContextArgs {
+    /// Name of the cluster and the context in your kubeconfig; defaults to the name of the first machine
+    #[arg(long)]
+    name: Option<String>,
+    /// URL at which this computer reaches the API; defaults to the hosts to which ssh connects
+    #[arg(long, value_name = "URL", value_parser = endpoint)]
+    endpoint: Option<String>,
+}
+
+pub async fn run(ctx: &Context, login: &Login, args: &KubeconfigArgs) -> Result<()> {
+    let Some(destination) = &args.machine else {
+        let site = Site::open(ctx, login, "").await?;
+        return args.context.select(ctx, &site, &args.context.name_for(ctx, &site.entry)?).await;
+    };
+    let mut site = Site::of(Machine::connect(login, destination).await?).await?;
+    let (name, member) = (args.context.name_for(ctx, &site.entry)?, site.entry.name.clone());
+    site.record(&member, Some(destination)).await?;
+    args.context.select(ctx, &site, &name).await
+}
+
+/// Updates the members in the current context's cluster, and nothing else.
+pub async fn update_members(ctx: &Context, site: &Site) -> Result<()> {
+    let (config, name) = (Kubeconfig::load_own(&ctx.flags)?, cluster_name(ctx).await?);
+    let old = config.entry("clusters", &name).unwrap_or(&Value::Null);
+    let addresses = addresses(site, extension(old)["endpoint"].as_str()).await?;
+    kubeconfig::update(&config.file_of("clusters", &name), |file| {
+        set_addresses(named_entry(file, "clusters", &name).0, &addresses);
+        Ok(())
+    })
+}
+
+/// The servers for the API, and the content of [`EXTENSION`].
+async fn addresses(site: &Site, endpoint: Option<&str>) -> Result<(Vec<String>, Value)> {
+    let (mut servers, mut members) = (Vec::from_iter(endpoint.map(String::from)), json!({}));
+    for member in &site.members {
+        let destination = site.destination(name(member));
+        members[name(member)] = destination.into();
+        let url = text(&member["spec"]["apiURL"]);
+        let port = url.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(443);
+        servers.extend(match site.recorded(name(member)) {
+            _ if endpoint.is_some() => None,
+            Some(_) => Some(format!(
+                "https://{}",
+                rkube_api::uri::authority(&ssh::host(destination).await?, port)
+            )),
+            None => Some(url.into()),
+        });
+    }
+    Ok((servers, json!({"members": members, "endpoint": endpoint})))
+}
+
+fn set_addresses(cluster: &mut Value, (servers, ssh): &(Vec<String>, Value)) {
+    let mut extensions = cluster["extensions"].as_array().cloned().unwrap_or_default();
+    extensions.retain(|one| ![EXTENSION, MEMBERS_EXTENSION].contains(&text(&one["name"])));
+    extensions.push(json!({"name": MEMBERS_EXTENSION, "extension": {"servers": servers.get(1..)}}));
+    extensions.push(json!({"name": EXTENSION, "extension": ssh}));
+    cluster["extensions"] = extensions.into();
+    cluster["server"] = json!(servers.first());
+    // Every member's certificate has this name, but not the addresses that NAT adds.
+    cluster["tls-server-name"] = SERVER_NAME.into();
+}
+
+impl ContextArgs {
+    pub fn name_for(&self, ctx: &Context, member: &Machine) -> Result<String> {
+        let config = Kubeconfig::load_own(&ctx.flags)?;
+        choose_name(
+            &config,
+            self.name.as_deref(),
+            (&member.name, &member.ssh.destination),
+            &member.authority,
+        )
+    }
+
+    /// Writes the entries of this name, and makes their context the current one.
+    pub async fn select(&self, ctx: &Context, site: &Site, name: &str) -> Result<()> {
+        let config = Kubeconfig::load_own(&ctx.flags)?;
+        let admin = site.entry.run(&["rkube", "kubeconfig"]).await?;
+        let admin =
+            rkube_api::yaml::parse_value(&admin).map_err(|error| Error::msg(error.to_string()))?;
+        let earlier =
+            config.entry("clusters", name).and_then(|old| extension(old)["endpoint"].as_str());
+        let addresses = addresses(site, self.endpoint.as_deref().or(earlier)).await?;
+        let path = config.file_of("clusters", name);
+        kubeconfig::update(&path, |file| {
+            // Only these fields are taken from the machine: others could make a client run a command.
+            let (cluster, _) = named_entry(file, "clusters", name);
+            cluster["certificate-authority-data"] =
+                admin["clusters"][0]["cluster"]["certificate-authority-data"].clone();
+            set_addresses(cluster, &addresses);
+            let keys = ["client-certificate-data", "client-key-data"];
+            *named_entry(file, "users", name).0 =
+                Value::from_iter(keys.map(|key| (key, admin["users"][0]["user"][key].clone())));
+            let (context, _) = named_entry(file, "contexts", name);
+            (context["cluster"], context["user"]) = (name.into(), name.into());
+            Ok(())
+        })?;
+        kubeconfig::update(&config.file_of("current-context", ""), |file| {
+            file["current-context"] = name.into();
+            Ok(())
+        })?;
+        ctx.io.line(format!("The current context is now {name}, in {}.", path.display()));
+
+        let flags = GlobalFlags { context: Some(name.into()), ..GlobalFlags::default() };
+        let http =
+            Http::connect(&Kubeconfig::load_own(&ctx.flags)?, &flags, ctx.io.clone()).await?;
+        if !matches!(tokio::time::timeout(PROBE_TIMEOUT, http.get("/version")).await, Ok(Ok(_))) {
+            ctx.io.warn(&format!(
+                "this computer cannot reach the API at {}. Open that port, or set another address with `rkubectl \
+                 cluster kubeconfig --endpoint URL`",
+                http.server
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// An existing name is reused only if an earlier command has given it to this cluster or to this machine.
+fn choose_name(
+    config: &Kubeconfig,
+    wanted: Option<&str>,
+    (member, destination): (&str, &str),
+    authority: &str,
+) -> Result<String> {
+    let is_own = |name: &&str| {
+        let cluster = config.entry("clusters", name).unwrap_or(&Value::Null);
+        let (known, members) =
+            (kubeconfig::authority(cluster).unwrap_or_default(), &extension(cluster)["members"]);
+        members.is_object()
+            && (members[member] == destination
+                || is_same_cluster(&String::from_utf8_lossy(&known), authority))
+    };
+    let existing =
+        rkube_api::object::list(&config.value["clusters"]).iter().map(|one| text(&one["name"]));
+    let name = wanted.or(existing.clone().find(is_own)).unwrap_or(member);
+    match is_own(&name) || SECTIONS.iter().all(|(section, _)| config.entry(section, name).is_none())
+    {
+        true => Ok(name.into()),
+        false => Err(Error::msg(format!(
+            "your kubeconfig already has an entry {name}; choose another with --name"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_of_other_clusters_are_never_replaced() {
+        let ours =
+            json!({"extensions": [{"name": EXTENSION, "extension": {"members": {"a": "ann@a"}}}]});
+        let value = json!({"clusters": [{"name": "site", "cluster": ours}], "users": [{"name": "b", "user": {}}]});
+        let config = Kubeconfig { value, files: Vec::new() };
+        let name = |wanted, machine| choose_name(&config, wanted, machine, "").ok();
+        assert_eq!(name(None, ("a", "ann@a")).as_deref(), Some("site"));
+        assert_eq!(name(None, ("a", "other")).as_deref(), Some("a"));
+        assert_eq!(name(Some("site"), ("a", "other")), None);
+        assert_eq!(name(None, ("b", "b")), None);
+    }
+}

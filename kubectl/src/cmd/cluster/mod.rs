@@ -1,0 +1,66 @@
+//! `cluster`: installs, extends and upgrades a cluster over the system's `ssh`.
+//!
+//! These commands never use the API directly: they run `rkube` and `rkubectl` on the machines, so they also work through
+//! a jump host. Each derives its remaining steps from what it finds, so it can be repeated after an interruption.
+
+mod backup;
+mod join;
+mod kubeconfig;
+mod machine;
+mod package;
+mod remove;
+mod site;
+mod ssh;
+mod upgrade;
+
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::Result;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum ClusterCommand {
+    /// Install rkube on machines, join them, and add the cluster to your kubeconfig
+    #[command(after_help = "Examples:
+  # Create a cluster that tolerates the failure of one machine
+  rkubectl cluster create a b c
+
+  # Use the machines' private addresses, and encrypt the pods' traffic
+  rkubectl cluster create ann@a=10.0.0.1 ann@b=10.0.0.2 -- --pod-network wireguard")]
+    Create(join::CreateArgs),
+    /// Install rkube on machines, and join them to the cluster
+    #[command(after_help = "Examples:
+  # Add a machine that only runs pods
+  rkubectl cluster add d --agent")]
+    Add(join::AddArgs),
+    /// Drain a machine, remove it from the cluster, and uninstall rkube with its data
+    #[command(after_help = "Examples:
+  # Move the volumes of d to other machines, and remove it
+  rkubectl cluster remove d --move-volumes")]
+    Remove(remove::RemoveArgs),
+    /// Install a new version on one machine at a time; containers keep running
+    #[command(after_help = "Examples:
+  # Upgrade to the packages in a directory
+  rkubectl cluster upgrade --package target/package")]
+    Upgrade(upgrade::UpgradeArgs),
+    /// Enable scheduled backups of the cluster's objects and volumes
+    #[command(after_help = "Examples:
+  # Back up to a bucket, with the AWS_* credentials of this shell
+  rkubectl cluster backup https://s3.example.com/bucket/site --passphrase-file passphrase")]
+    Backup(backup::BackupArgs),
+    /// Add a cluster to your kubeconfig, or renew its administrator's certificate there
+    #[command(after_help = "Examples:
+  # Get access to the cluster of which a is a member
+  rkubectl cluster kubeconfig a")]
+    Kubeconfig(kubeconfig::KubeconfigArgs),
+}
+
+pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
+    let login = &ssh::Login::new(&ctx.io);
+    match command {
+        ClusterCommand::Create(args) => join::create(ctx, login, &args).await,
+        ClusterCommand::Add(args) => join::add(ctx, login, &args).await,
+        ClusterCommand::Remove(args) => remove::run(ctx, login, &args).await,
+        ClusterCommand::Upgrade(args) => upgrade::run(ctx, login, &args).await,
+        ClusterCommand::Backup(args) => backup::run(ctx, login, &args).await,
+        ClusterCommand::Kubeconfig(args) => kubeconfig::run(ctx, login, &args).await,
+    }
+}

@@ -1,0 +1,286 @@
+//! `cluster remove`.
+
+use super::kubeconfig::update_members;
+use super::machine::{Machine, unchanged};
+use super::site::{Site, is_healthy_voter, is_ready};
+use super::ssh::Login;
+use crate::cmd::undo::confirm;
+use rkube_api::claims::LOCAL_NODE;
+use rkube_api::kinds::{CLAIM, VOLUME};
+use rkube_api::object::{name, namespace, text};
+use rkube_api::standby::RECORD;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::volumes::standby::Status;
+use serde_json::Value;
+
+const DRAIN: [&str; 6] = [
+    "rkubectl",
+    "drain",
+    "--ignore-daemonsets",
+    "--delete-emptydir-data",
+    "--move-volumes",
+    "--timeout=10m",
+];
+
+#[derive(clap::Args, Debug)]
+pub struct RemoveArgs {
+    /// Name of the node or member
+    name: String,
+    /// Move its volumes to other machines; without this, only volumes with a standby copy are moved
+    #[arg(long)]
+    move_volumes: bool,
+    /// Remove a machine that is permanently gone, without connecting to it; its volumes are lost
+    #[arg(long, conflicts_with = "move_volumes")]
+    lost: bool,
+    /// Proceed without confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Data that exists only on one node.
+#[derive(Debug, PartialEq)]
+enum Data {
+    Claim {
+        namespace: String,
+        name: String,
+        has_standby: bool,
+    },
+    /// What cannot be moved, with its remedy.
+    Fixed(String),
+}
+
+impl std::fmt::Display for Data {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Data::Claim { namespace, name, .. } => write!(f, "the volume {namespace}/{name}"),
+            Data::Fixed(what) => f.write_str(what),
+        }
+    }
+}
+
+fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
+    let own = volumes.iter().filter(|volume| volume["metadata"]["annotations"][LOCAL_NODE] == node);
+    let own = own.map(|volume| match volume["status"]["phase"] == "Bound" {
+        true => {
+            let [namespace, name] =
+                ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]).into());
+            Data::Claim {
+                namespace,
+                name,
+                has_standby: volume["metadata"]["annotations"][RECORD].is_string(),
+            }
+        }
+        false => Data::Fixed(format!(
+            "the PersistentVolume {}, which has no claim (bind or delete it)",
+            name(volume)
+        )),
+    });
+    let has_diverged = |claim: &&Value| {
+        Status::of(claim).is_some_and(|all| all.diverged.iter().any(|one| one.node == node))
+    };
+    let diverged = claims.iter().filter(has_diverged).map(|claim| {
+        Data::Fixed(format!(
+            "writes to {}/{} from before a failover (export or discard them)",
+            namespace(claim),
+            name(claim)
+        ))
+    });
+    own.chain(diverged).collect()
+}
+
+fn check_quorum(members: &[Value], removed: &str) -> Result<()> {
+    let others = Vec::from_iter(
+        members.iter().filter(|one| name(one) != removed && one["spec"]["voter"] == true),
+    );
+    match others.iter().filter(|one| is_healthy_voter(one)).count() {
+        _ if others.is_empty() => Err(Error::msg(
+            "it is the last member; docs/uninstall.md describes how to remove a cluster",
+        )),
+        healthy if healthy * 2 > others.len() => Ok(()),
+        healthy => Err(Error::msg(format!(
+            "only {healthy} of the other {} members are healthy, which is no quorum",
+            others.len()
+        ))),
+    }
+}
+
+async fn data(site: &Site, node: &str) -> Result<Vec<Data>> {
+    Ok(data_on(node, &site.list(VOLUME).await?, &site.list(CLAIM).await?))
+}
+
+fn listed<'a>(data: impl IntoIterator<Item = &'a Data>) -> String {
+    data.into_iter().map(|one| format!("\n  {one}")).collect()
+}
+
+pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> {
+    let name = &args.name;
+    let mut site = Site::open(ctx, login, name).await.map_err(unchanged)?;
+    let (machine, effects) = check(login, &site, args).await.map_err(unchanged)?;
+    effects.iter().for_each(|effect| ctx.io.line(effect));
+    if !args.yes {
+        confirm(ctx)?;
+    }
+    let entry = &site.entry;
+    if machine.is_some() && site.node(name).is_some_and(is_ready) {
+        entry.ssh.show(&entry.command(&[&DRAIN[..], &[name]].concat())).await?;
+        // A drain moves only the volumes of pods. A move may include several.
+        for _ in 0..data(&site, name).await?.len() {
+            if let Some(Data::Claim { namespace, name, .. }) = data(&site, name).await?.first() {
+                entry
+                    .ssh
+                    .show(&entry.command(&[
+                        "rkubectl",
+                        "volume",
+                        "move",
+                        "--namespace",
+                        namespace,
+                        name,
+                    ]))
+                    .await?;
+            }
+        }
+    }
+    if let (Some(_), left @ [_, ..]) = (&machine, &data(&site, name).await?[..]) {
+        return Err(Error::msg(format!(
+            "{name} was not removed, because it still has:{}",
+            listed(left)
+        )));
+    }
+    if site.member(name).is_some() {
+        entry.ssh.show(&entry.command(&["rkube", "member", "remove", name])).await?;
+    }
+    if let Some(machine @ Machine { service: Some((programs, _)), package_manager, .. }) = &machine
+    {
+        machine.ssh.say("uninstalling");
+        machine.run(&["rkube", "uninstall", "--delete-data"]).await?;
+        if programs == "/usr/bin" && !package_manager.is_empty() {
+            let remove =
+                if package_manager.ends_with("dnf") { "rpm --erase" } else { "dpkg --purge" };
+            machine.ssh.run(&format!("{remove} rkube")).await?;
+        }
+    }
+    entry.run(&["rkubectl", "delete", "node", "--ignore-not-found", name]).await?;
+    site.record(name, None).await?;
+    update_members(ctx, &site).await?;
+    ctx.io.line(format!("{name} is removed."));
+    Ok(())
+}
+
+/// Returns the machine unless it is lost, and what the user must know.
+async fn check(
+    login: &Login,
+    site: &Site,
+    args: &RemoveArgs,
+) -> Result<(Option<Machine>, Vec<String>)> {
+    let (name, mut effects) = (&*args.name, Vec::new());
+    if !site.names().contains(name) && site.recorded(name).is_none() {
+        return Err(Error::msg(format!(
+            "the cluster has no machine {name}, but {}",
+            Vec::from_iter(site.names()).join(", ")
+        )));
+    }
+    if site.member(name).is_some() {
+        check_quorum(&site.members, name)?;
+        if site.entry.name == name {
+            return Err(Error::msg(
+                "no other member is known; name one with `rkubectl cluster kubeconfig MACHINE`",
+            ));
+        }
+        effects.extend(
+            (site.members.len() == 3)
+                .then(|| "The two members that remain tolerate no failure.".into()),
+        );
+    }
+    let data = data(site, name).await?;
+    if args.lost {
+        if site.node(name).is_some_and(is_ready) || site.member(name).is_some_and(is_healthy_voter)
+        {
+            return Err(Error::msg(format!("{name} responds; remove it without --lost")));
+        }
+        effects.push(format!("This removes {name}, which keeps its keys; docs/security.md describes how to revoke them."));
+        if !data.is_empty() {
+            effects.push(format!(
+                "This data is lost, unless you promote a copy or restore a backup:{}",
+                listed(&data)
+            ));
+        }
+        return Ok((None, effects));
+    }
+    let hint =
+        |error| Error::Plain(format!("{error}\nIf the machine is permanently gone, add --lost."));
+    let machine = Machine::connect(login, site.destination(name)).await.map_err(hint)?;
+    machine.check_identity(name, &site.entry.authority)?;
+    if machine.service.is_none() && site.trouble(name).is_none() {
+        return Err(machine.ssh.error("rkube is not installed as a service"));
+    }
+    let can_move = |one: &&Data| matches!(one, Data::Claim { has_standby, .. } if *has_standby || args.move_volumes);
+    if let kept @ [_, ..] = &Vec::from_iter(data.iter().filter(|one| !can_move(one)))[..] {
+        let advice = if args.move_volumes {
+            ""
+        } else {
+            "\n--move-volumes moves the volumes of claims first."
+        };
+        return Err(Error::msg(format!(
+            "removing {name} would lose:{}{advice}",
+            listed(kept.iter().copied())
+        )));
+    }
+    if site.node(name).is_some() {
+        site.entry.run(&[&DRAIN[..], &["--dry-run=client", name]].concat()).await?;
+    }
+    effects.extend(
+        (!data.is_empty()).then(|| format!("This moves to other machines:{}", listed(&data))),
+    );
+    effects.push(format!(
+        "This replaces the pods on {name}, and deletes {} there, with standby copies and the data that restores and moves \
+         have replaced.",
+        machine.data_dir()
+    ));
+    if machine.settings["backup-to"].is_string() {
+        effects.push("Its backups of the cluster's objects end; `rkubectl cluster backup` enables them on another member.".into());
+    }
+    Ok((Some(machine), effects))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn remaining_members_must_form_a_quorum() {
+        let members = |healths: &[&str]| {
+            let member = |(health, name)| json!({"metadata": {"name": name}, "spec": {"voter": true}, "status": {"health": health}});
+            Vec::from_iter(healths.iter().zip(["a", "b", "c"]).map(member))
+        };
+        let is_allowed = |healths, removed| check_quorum(&members(healths), removed).is_ok();
+        assert!(is_allowed(&["Ok", "Ok", "Unreachable"], "c") && is_allowed(&["Ok", "Ok"], "a"));
+        assert!(!is_allowed(&["Ok", "Ok", "Unreachable"], "a") && !is_allowed(&["Ok"], "a"));
+    }
+
+    #[test]
+    fn released_volumes_and_diverged_writes_count_as_data() {
+        let volume = |node, phase| {
+            json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: node}}, "status": {"phase": phase},
+                "spec": {"claimRef": {"namespace": "shop", "name": "data"}}})
+        };
+        let status =
+            json!({"uid": "u", "diverged": [{"node": "c", "time": "2026-01-01T00:00:00Z"}]})
+                .to_string();
+        let claim = json!({"metadata": {"namespace": "shop", "name": "db", "uid": "u",
+            "annotations": {"rkube.dev/standby-status.v1": status}}});
+        let data = data_on(
+            "c",
+            &[volume("a", "Bound"), volume("c", "Bound"), volume("c", "Released")],
+            &[claim],
+        );
+        assert!(
+            matches!(
+                data[..],
+                [Data::Claim { has_standby: false, .. }, Data::Fixed(_), Data::Fixed(_)]
+            ),
+            "{data:?}"
+        );
+    }
+}

@@ -1,0 +1,87 @@
+//! The members, their backups and the notifications. These findings belong to the namespace kube-system.
+
+use super::backup::MAX_DELAY;
+use crate::cluster::Cluster;
+use crate::object::ObjectRef;
+use crate::{Finding, Remedy};
+use rkube_api::kinds;
+use rkube_api::object::{list, name, text};
+use rkube_report::{backups, notifications};
+use serde_json::Value;
+
+pub const NAMESPACE: &str = "kube-system";
+
+pub fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let read = |(within, name): (&str, &str)| {
+        cluster.quietly(|| cluster.get(kinds::CONFIG_MAP, within, name)).found()
+    };
+    let mut all = members(cluster);
+    all.extend(read(backups::CONFIG_MAP).into_iter().flat_map(|map| backups(cluster, map)));
+    all.extend(read(notifications::OBJECTS).into_iter().flat_map(deliveries));
+    all
+}
+
+fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let read = || cluster.path("/apis/rkube.dev/v1/members", "list members").found();
+    let members = cluster.is_live().then(|| cluster.quietly(read)).flatten();
+    let finding = |member: &Value| {
+        let health = text(&member["status"]["health"]);
+        let node = cluster.quietly(|| cluster.get(kinds::NODE, "", name(member))).found();
+        // The finding of its node covers a machine that is down.
+        let is_down = node.is_some_and(|node| !super::node::is_ready(node));
+        let action = match health.split(':').next()? {
+            "" | "Ok" => return None,
+            "Unreachable" if is_down => return None,
+            "Unreachable" | "NoLeader" => {
+                "check that it runs, and that the members reach each other's peer port"
+            }
+            "ClockSkew" => "synchronize the clocks of the members",
+            _ => "correct on that machine what the message names",
+        };
+        let (api_version, kind) = ("rkube.dev/v1".into(), "Member".into());
+        let object =
+            ObjectRef { api_version, kind, name: name(member).into(), ..Default::default() };
+        let cause = format!("this member of the control plane is unhealthy: {health}");
+        Some(Finding::error("MemberUnhealthy", object, cause).remedy(Remedy::new(action)))
+    };
+    members.into_iter().flat_map(|all| list(&all["items"])).filter_map(finding).collect()
+}
+
+/// A member that has stopped reporting is a fault only if no other one creates backups.
+fn backups(cluster: &Cluster<'_>, map: &Value) -> Vec<Finding> {
+    let entries = map["data"].as_object().into_iter().flatten();
+    let (late, current): (Vec<(&String, backups::Status)>, Vec<_>) = entries
+        .filter_map(|(member, json)| Some((member, serde_json::from_str(text(json)).ok()?)))
+        .partition(|(_, status): &(_, backups::Status)| {
+            cluster.now().duration_since(status.due) > MAX_DELAY
+        });
+    let overdue = late.iter().filter(|_| current.is_empty()).map(|(member, status)| {
+        let cause = format!(
+            "member {member} has not backed up the cluster, which was due at {:.0}",
+            status.due
+        );
+        let elsewhere = Remedy::new("enable backups on another member");
+        Finding::warning("BackupOverdue", map, cause)
+            .part(*member)
+            .since(Some(status.due))
+            .remedy(Remedy::new("start that member"))
+            .remedy(elsewhere.run("", "cluster backup LOCATION --passphrase-file FILE", &[]))
+    });
+    let failed = current.iter().filter_map(|(member, status)| {
+        let cause =
+            format!("member {member} failed to back up the cluster: {}", status.failure.as_ref()?);
+        let remedy = Remedy::new("correct what the message names; it tries again every minute");
+        Some(Finding::warning("BackupFailed", map, cause).part(*member).remedy(remedy))
+    });
+    overdue.chain(failed).collect()
+}
+
+fn deliveries(map: &Value) -> Vec<Finding> {
+    let finding = |(target, status): (String, notifications::Status)| {
+        let cause = format!("notifications to {target} fail: {}", status.error?);
+        let remedy = Remedy::new("correct what the message names, and send a test message");
+        let remedy = remedy.run("", "notify test {}", &[&target]);
+        Some(Finding::warning("NotificationFailed", map, cause).part(target).remedy(remedy))
+    };
+    notifications::Status::all(map).into_iter().filter_map(finding).collect()
+}

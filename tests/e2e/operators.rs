@@ -1,0 +1,29 @@
+//! Users, notifications and the `cluster` commands that need no systemd, on three members. The steps are in
+//! `operators.sh`. `make test-vms` runs the other `cluster` commands.
+
+use crate::Test;
+use crate::cluster::Cluster;
+use crate::volume_backups::{start_with, step};
+use rkube_testing::machines::Machines;
+
+pub const TESTS: &[Test] = &[("users, notifications and ssh", site)];
+
+fn site(_: &Cluster) {
+    let mut machines =
+        start_with("operators.sh", 3, &format!("ROOT={}", env!("CARGO_MANIFEST_DIR")));
+    let leader = machines.leader();
+    let other = if leader == 'b' { 'c' } else { 'b' };
+    step(
+        &machines,
+        other,
+        &format!("start_hook {}; fill_volume {other}", Machines::address(other)),
+    );
+    step(&machines, other, "users");
+    for name in Machines::ALL {
+        step(&machines, name, &format!("start_sshd {name}"));
+    }
+    step(&machines, other, &format!("over_ssh {other}"));
+    step(&machines, other, "faults");
+    machines.power_off(leader);
+    step(&machines, other, &format!("reports_node {leader}"));
+}

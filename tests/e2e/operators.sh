@@ -1,0 +1,111 @@
+# The steps of operators.rs, which use the functions of volume_backups.sh.
+
+start_hook() {
+    setsid -f python3 "$ROOT/tests/common/hook.py" "$1" 8090 requests >hook.log 2>&1
+    echo "http://$1:8090" >hook
+    echo 'a-token' >token-file
+    retry "curl -f $(cat hook)"
+}
+
+# Its node reports it within a minute.
+fill_volume() {
+    claim data local
+    k cordon $(echo a b c | tr -d "$1")
+    app filler 'sleep 100000' data
+    k uncordon a b c
+    fallocate -l $(($(df -B1 --output=avail "$(dir data)" | tail -1) * 95 / 100)) "$(dir data)/large"
+}
+
+users() {
+    k create namespace shop
+    rejects 'not found' k user create ann --role edit -n typo
+    rejects 'not found' k user create ann --role editor -n shop
+    k user create ann --role edit -n shop --endpoint https://10.8.0.97:6443 >ann.yaml
+    rejects 'user ann exists' k user create ann --role view -A
+    prints 'ann +edit in shop .* 89d' k user list
+    echo 'services: {web: {image: "registry.rkube.local/web:1", restart: always, stop_grace_period: 1s}}' >compose.yaml
+    KUBECONFIG=ann.yaml k compose -p shop up -d --wait
+    rejects Forbidden env KUBECONFIG=ann.yaml rkubectl get pods -n default
+    rejects Forbidden env KUBECONFIG=ann.yaml rkubectl get --raw '/rkube/v1/usage?namespace=default'
+    rejects Forbidden env KUBECONFIG=ann.yaml rkubectl get --raw '/rkube/v1/usage?node=a'
+    prints series env KUBECONFIG=ann.yaml rkubectl get --raw '/rkube/v1/usage?namespace=shop'
+    prints ' ann +created deployment/web' k history -n shop
+
+    # A revocation through another member ends a running command.
+    KUBECONFIG=ann.yaml timeout 100 rkubectl exec deploy/web -- sh -c 'echo started; sleep 1000' >session 2>&1 &
+    retry 'grep started session'
+    k user revoke ann
+    rejects 'logged in' env KUBECONFIG=ann.yaml rkubectl get pods
+    wait $! && is failure success || is 1 $?
+    is '' "$(k get rolebindings -n shop -o name)"
+    rejects 'no user ann' k user revoke ann
+
+    k user create ann --role view -A --expires 5s >brief.yaml
+    rejects 'logged in' env KUBECONFIG=ann.yaml rkubectl get pods
+    KUBECONFIG=brief.yaml timeout 100 rkubectl get pods -A -w >watched 2>&1 && is failure success || is 1 $?
+    grep filler watched
+    prints 'ann +view in all namespaces .* expired' k user list
+}
+
+# Makes the machine look as if rkube were its service.
+start_sshd() {
+    mkdir -p /run/etc/upper /run/etc/work /var/empty /run/systemd/system
+    mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
+    mkdir -p /etc/rkube /etc/systemd/system
+    echo "ExecStart=$(command -v rkube) server" >/etc/systemd/system/rkube.service
+    echo "{node-name: $1, data-dir: $RKUBE_DATA_DIR}" >/etc/rkube/config.yaml
+    grep -q ^sshd: /etc/passwd || echo 'sshd:x:65533:65533::/var/empty:/bin/false' >>/etc/passwd
+    [ -e key ] || "$ROOT/target/openssh/bin/ssh-keygen" -qt ed25519 -N '' -f key
+    "$ROOT/target/openssh/bin/sshd" -f /dev/null -h "$PWD/key" -o "AuthorizedKeysFile $PWD/key.pub" -o 'StrictModes no' -o 'PidFile none'
+}
+
+over_ssh() {
+    printf 'Host %s\nHostName 10.8.0.%s\n' a 97 b 98 c 99 >ssh_config
+    printf '%s\n' 'Host *' "IdentityFile $PWD/key" 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' >>ssh_config
+    mkdir -p bin
+    printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$ROOT/target/openssh/bin/ssh" "$PWD/ssh_config" >bin/ssh
+    chmod +x bin/ssh
+    export PATH=$PWD/bin:$PATH HOME=$PWD/home KUBECONFIG=
+    k config set-context other --cluster other
+    rejects 'already has an entry other' k cluster kubeconfig a --name other
+    prints 'context is now a' k cluster kubeconfig a
+    is 'a other' "$(k config get-contexts -o name | xargs)"
+    prints filler k get pods
+    rejects 'the volume default/data' k cluster remove "$1" --yes
+    rejects 'confirm with --yes' k cluster remove "$1" --move-volumes
+    rejects 'remove it without --lost' k cluster remove "$1" --lost --yes
+    rejects 'needs a package' k cluster upgrade --package bin
+    rejects 'Nothing was changed' k cluster add 10.8.0.200
+    sed -i 's/10.8.0.9[89]/10.8.0.97/' ssh_config
+    rejects "its name is a, not $1" k cluster remove "$1" --move-volumes --yes
+    is '' "$(k get nodes -o jsonpath='{..unschedulable}')"
+}
+
+# sent FIELD: the code and the object of each finding that was sent, or resolved.
+sent() {
+    jq -r "select(.path == \"/json\") | .body | fromjson | .$1[] | \"\(.code) \(.object | .name? // .)\"" requests
+}
+
+faults() {
+    rejects '403 Forbidden' k notify add closed "$(cat hook)/closed" --format slack
+    prints 'notify test closed' k why -A
+    k notify remove closed
+    k notify add ops "$(cat hook)/json" --format json --token-file token-file --delay 16s
+    k notify add alive "$(cat hook)/alive" --format heartbeat
+    prints 'ops +json +10.8.0.9. +0 +Ok' k notify list
+    prints 'accepted a test message' k notify test ops
+    is 'Bearer a-token' "$(jq -r 'select(.path == "/json") | .token' requests | sort -u)"
+    k run broken --image registry.rkube.local/web:1 --command -- sh -c 'echo pass""word; exit 3'
+    retry 'sent findings | grep "ContainerCrashed broken" && sent findings | grep "VolumeAlmostFull data"'
+    is '' "$(grep password requests)"
+    retry '[ $(grep -c "/alive.*GET" requests) -gt 1 ]'
+    retry 'k get --raw "/rkube/v1/usage?namespace=default&labelSelector=app%3Dfiller" | jq -e ".series[0].samples[0][1] > 0"'
+    k delete pod broken --wait=false
+    retry 'sent resolved | grep default/pod/broken'
+}
+
+# The new leader reports the old one, and repeats nothing.
+reports_node() {
+    retry "sent findings | grep 'NodeUnreachable $1'"
+    is "ContainerCrashed broken,NodeUnreachable $1,VolumeAlmostFull data" "$(sent findings | sort | paste -sd,)"
+}
