@@ -7,7 +7,7 @@ out=${1:?usage: build.sh DIRECTORY}
 release=${RELEASE:-trixie}
 packages="linux-image-cloud-$(dpkg --print-architecture) systemd-sysv udev dbus openssh-server libnss-myhostname
     containerd runc crun containernetworking-plugins nftables iptables iproute2 e2fsprogs procps curl restic
-    btrfs-progs"
+    btrfs-progs sudo"
 
 stamp=$({ cat "$0"; echo "$release"; } | sha256sum)
 [ "$(cat "$out/.made-by" 2>/dev/null)" = "$stamp" ] && exit

@@ -3,13 +3,14 @@
 # run.sh ssh MACHINE      opens a shell on one of the VMs
 # run.sh test             also runs the rest of the manual's commands, and failure tests
 # run.sh standby          runs only the tests of standby volumes
+# run.sh tutorial         runs the tutorial and the other `rkubectl cluster` commands
 # run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
 # Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 image=$root/target/vms/image
 work=$root/target/vms/run
-if [ "${1:?play, ssh, test, standby or node}" = ssh ]; then
+if [ "${1:?play, ssh, test, standby, tutorial or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The VMs can reach only each other, and terminate with this process.
@@ -69,8 +70,12 @@ boot_all() {
 }
 wire a b c
 boot_all
+if [ "$1" = tutorial ]; then
+    . "$root/tests/vms/tutorial.sh"
+    log "passed"
+    exit
+fi
 run_page install
-run_page tutorial
 run_page high-availability
 if [ "$1" = play ]; then
     log "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C stops and deletes the VMs"

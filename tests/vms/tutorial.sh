@@ -1,0 +1,132 @@
+# Runs the tutorial's second part from this namespace, which is the laptop, and then the other `cluster` commands.
+# Sourced by run.sh. The machines have no rkube yet. The laptop also stands for the CA, the bucket, Docker Hub and ntfy.
+
+laptop=192.168.77.1
+cd "$work"
+mkdir -p bin home/.ssh store/bucket checkout/manifests
+cp -r "$root/manifests/counter" checkout/manifests
+ip link set lo up
+openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -addext subjectAltName=IP:$laptop -out ca.pem -keyout ca.key 2>/dev/null
+jq -n --arg at $laptop '{pebble: {listenAddress: "\($at):14000", managementListenAddress: "\($at):15000",
+    certificate: "ca.pem", privateKey: "ca.key", httpPort: 80}}' >pebble.json
+echo "{version: 0.1, storage: {filesystem: {rootdirectory: $work/hub}}, http: {addr: '$laptop:5000'}}" >hub.yaml
+{
+    pebble-challtestsrv -dns01 $laptop:53 -management $laptop:8055 -http01= -https01= -tlsalpn01= -defaultIPv4="$(address a)" -defaultIPv6= &
+    PEBBLE_VA_NOSLEEP=1 pebble -config pebble.json -dnsserver $laptop:53 &
+    "$root/target/s3/bin/rclone" serve s3 store --auth-key KEY,SECRET --addr $laptop:9000 &
+    docker-registry serve hub.yaml &
+    python3 "$root/tests/common/hook.py" $laptop 8090 requests &
+} >services.log 2>&1
+export no_proxy='*' NO_PROXY='*' HOME=$work/home KUBECONFIG= PATH=$work/bin:$root/target/static/$(dpkg --print-architecture):$PATH
+within 30 skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/web_1" docker://$laptop:5000/library/busybox
+within 30 curl -sf --cacert ca.pem -o root.pem https://$laptop:15000/roots/0
+
+# a admits root. b needs sudo with a password, and greets on stdout. c is behind a jump host.
+for machine in a b c; do
+    on $machine "rm *.deb web.tar; echo nameserver $laptop >/etc/resolv.conf; mkdir /etc/rkube
+        echo 'registry-mirror: [docker.io=http://$laptop:5000]' >/etc/rkube/config.yaml"
+done
+on b "useradd -mG sudo -s /bin/bash ann && echo 'ann:open sesame' | chpasswd && cp -r .ssh ~ann && chown -R ann ~ann &&
+    echo 'printf Welcome' >~ann/.bashrc"
+printf '%s\n' 'Host b' 'User ann' 'Host c' 'ProxyJump a' 'Host *' | cat - ssh >ssh_config
+printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$work/ssh_config" >bin/ssh
+chmod +x bin/ssh
+hash -r
+rkubectl config set-context other --cluster other
+
+# rejects PATTERN ARGUMENT...
+rejects() {
+    ! rkubectl "${@:2}" </dev/null >said 2>&1 && grep -Ee "$1" said || { cat said; echo "expected a failure with $1"; return 1; }
+}
+is_untouched() { for machine in a b c; do on $machine '! ls -d /usr/bin/rkube /var/lib/rkube /var/lib/rkube-setup 2>/dev/null | grep .'; done; }
+has_message() { jq -r 'select(.path == "/alerts") | .body' "$work/requests" | grep -E "$1"; }
+
+log "a failed check on one machine changes none"
+rejects 'b: sudo needs a password' cluster create a b c
+RKUBE_SUDO_PASSWORD=wrong rejects 'b: .*(Sorry|incorrect)' cluster create a b c
+export RKUBE_SUDO_PASSWORD='open sesame'
+rejects 'not unique' cluster create a b root@a
+rejects 'already has an entry other' cluster create a b c --name other
+rejects 'unexpected argument' cluster create a b c -- --pod-netwrok vxlan
+on c 'mkdir /var/lib/rkube && mount -o ro -t tmpfs none /var/lib/rkube'
+rejects 'c: .*cannot run on this machine' cluster create a b c
+on c 'umount /var/lib/rkube && rmdir /var/lib/rkube'
+is_untouched
+
+log "create is interrupted while the second member starts"
+rkubectl cluster create a b c >created &
+within 600 grep 'b: starting' created
+kill -KILL $! || true
+
+# run_laptop ADDRESS: runs the lines of a part of the tutorial.
+run_laptop() {
+    while read -r line <&3; do
+        log "$line"
+        line=${line//https:\/\/HOST\/BUCKET\/PREFIX/http://$laptop:9000/bucket/site}
+        line=${line//https:\/\/ntfy.sh\/TOPIC/http://$laptop:8090/alerts}
+        line=${line//accept-terms=true/accept-terms=true --from-literal=directory=https://$laptop:14000/dir --from-file=ca=$work/ca.pem}
+        eval "${line#*\$ }" </dev/null >"$work/printed"
+        cat "$work/printed"
+    done 3< <(sed -n "$1p" "$root/docs/tutorial.md" | grep '^ *laptop\$ ')
+}
+curl() { command curl --cacert "$work/root.pem" --resolve "shop.example.com:443:$(address "${survivor:-a}")" "$@"; }
+cd checkout
+run_laptop '1,/^## Switch off/'
+rkubectl config get-contexts other
+within 60 rkubectl volume backup -n counter data
+visit=$(date +%s)
+status() { rkubectl get -n counter pvc data -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}' | jq -er "$1"; }
+within 200 eval '[ "$(status .state)" = protected ] && (($(date -d "$(status .copiedAt)" +%s) > visit))'
+
+victim=$(status .primary)
+survivor=$(tr abc bca <<<"$victim")
+log "$victim loses power"
+power_off "$victim"
+failure=$SECONDS
+run_laptop '/^## Switch off/,$'
+grep 'Hello, visitor 2' "$work/printed"
+echo "the site responds $((SECONDS - failure)) s after the failure"
+within 300 has_message "^error: node/$victim: its agent has stopped reporting"
+echo "the notification arrives $((SECONDS - failure)) s after the failure"
+cd "$work"
+rejects 'needs a healthy cluster' cluster upgrade
+power_on "$victim"
+within 600 has_message "^resolved: node/$victim"
+[ "$(has_message "^error: node/$victim" | wc -l)" = 1 ]
+
+log "a repeated command changes nothing, and an upgrade keeps the containers"
+rkubectl cluster create a b c | tee said
+[ "$(grep -c 'already in the cluster' said)" = 3 ]
+running() { rkubectl get pods -n counter -o jsonpath='{..containerStatuses[*].containerID}'; }
+before=$(running)
+rkubectl cluster upgrade --force
+[ "$(running)" = "$before" ]
+rkubectl cluster kubeconfig b
+
+log "a is removed with its volumes, and returns as an agent"
+printf '%s\n' 'Host b' 'User ann' 'Host *' | cat - ssh >ssh_config
+rkubectl cordon b c
+echo 'services: {keep: {image: busybox, entrypoint: sleep 9999, init: true, restart: always, volumes: [data:/data]}}
+volumes: {data: {}}' >compose.yaml
+rkubectl compose -p keep up -d
+rkubectl compose -p keep exec -T keep sh -c 'echo precious >/data/file'
+rkubectl uncordon b c
+within 120 rkubectl volume discard-diverged -n counter data --yes
+within 60 eval '[ "$(status ".diverged | length")" = 0 ]'
+rejects 'the volume keep/data' cluster remove a --yes
+rejects 'confirm with --yes' cluster remove a --move-volumes
+rejects 'remove it without --lost' cluster remove a --lost --yes
+rkubectl cluster remove a --move-volumes --yes
+on a '! ls -d /usr/bin/rkube /var/lib/rkube 2>/dev/null | grep .'
+within 120 eval 'rkubectl compose -p keep exec -T keep cat /data/file | grep precious'
+rkubectl cluster add "a=$(address a)" --agent
+on a "grep '^registry-mirror: .*$laptop' /etc/rkube/config.yaml"
+rkubectl cluster backup http://$laptop:9000/bucket/site --passphrase-file ~/passphrase
+
+log "a is lost"
+power_off a
+within 120 eval 'rkubectl get node a | grep NotReady'
+rkubectl cluster remove a --lost --yes
+[ "$(rkubectl get nodes -o name | xargs)" = 'node/b node/c' ]
+survivor=b
+within 120 curl -f https://shop.example.com/
