@@ -3,6 +3,7 @@
 use crate::tls_secret::Leaf;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The ConfigMap with the [`Settings`].
@@ -92,6 +93,13 @@ pub type Statuses = BTreeMap<String, Status>;
 /// Parses the annotation [`STATUS`].
 pub fn statuses(annotation: Option<&str>) -> Statuses {
     annotation.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// The certificates that rkube obtains for an object.
+pub fn automatic(object: &Value) -> Statuses {
+    let mut all = statuses(object["metadata"]["annotations"][STATUS].as_str());
+    all.retain(|_, status| status.problem.is_none() || status.failure().is_some());
+    all
 }
 
 /// The state of an automatic certificate.

@@ -17,6 +17,16 @@ pub const CA_HASHES: &str = "rkube.dev/ca-hashes";
 /// The Node annotation that holds the node's public key.
 pub const NODE_KEY: &str = "rkube.dev/public-key";
 
+/// The group of all nodes.
+pub const NODES: &str = "system:nodes";
+/// Precedes a node's name in its user name.
+pub const NODE_PREFIX: &str = "system:node:";
+
+/// The name of the node that a user is, if it is one.
+pub fn node_name<'a>(user: &'a str, groups: &[String]) -> Option<&'a str> {
+    user.strip_prefix(NODE_PREFIX).filter(|_| groups.iter().any(|group| group == NODES))
+}
+
 /// The hex SHA-256 of a certificate's DER encoding. Join tokens pin this hash.
 pub fn ca_hash(der: &[u8]) -> String {
     crate::hex(&Sha256::digest(der))

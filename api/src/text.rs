@@ -26,6 +26,12 @@ impl NotText {
     }
 }
 
+/// The text, or its beginning and an ellipsis.
+pub fn shortened(text: &str, max_bytes: usize) -> String {
+    let end = text.floor_char_boundary(max_bytes);
+    if end < text.len() { format!("{}…", &text[..end]) } else { text.into() }
+}
+
 /// Shortens an error message that quotes oversized input. The cause is usually at the end, so the middle is dropped.
 pub fn abbreviate(mut message: String) -> String {
     const KEPT_BYTES: usize = 1000;

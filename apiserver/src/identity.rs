@@ -6,6 +6,7 @@
 //! external authenticator (see `users`).
 
 use jiff::Timestamp;
+use rkube_api::authority::{NODE_PREFIX, node_name};
 use rkube_api::{ApiError, Reason};
 use rustls::pki_types::UnixTime;
 use serde_json::{Value, json};
@@ -20,9 +21,7 @@ pub struct Peer(pub SocketAddr);
 
 /// The group whose members may do everything.
 pub const MASTERS: &str = "system:masters";
-/// The group of all nodes.
-pub const NODES: &str = "system:nodes";
-const NODE_PREFIX: &str = "system:node:";
+pub use rkube_api::authority::NODES;
 
 /// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -128,7 +127,7 @@ impl Identity {
 
     /// Returns the node name if the user is a node.
     pub fn node_name(&self) -> Option<&str> {
-        self.is_in(NODES).then(|| self.user.strip_prefix(NODE_PREFIX)).flatten()
+        node_name(&self.user, &self.groups)
     }
 }
 

@@ -5,14 +5,11 @@ use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
+use rkube_kubectl_core::thread;
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
-use tokio::sync::oneshot;
-
-/// The stack of a main thread on Linux, for which rkubectl's commands are written.
-const STACK_BYTES: usize = 8 << 20;
 
 pub struct Console {
     /// The API client, with the user's credentials.
@@ -60,7 +57,7 @@ impl Console {
             let code = rkube_kubectl::run(&context, verb).await;
             Ok(Output { code, stdout: stdout.text(), stderr: stderr.text() })
         };
-        on_thread(false, work).await?
+        thread::run(false, work).await?.ok_or_else(internal_error)?
     }
 
     /// Runs work that would delay other tabs on a separate thread, with a context whose streams are in memory. Dropping
@@ -70,27 +67,8 @@ impl Console {
         work: impl AsyncFnOnce(Context) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let context = self.context.for_command(None, Io::memory("").0);
-        on_thread(true, async move || work(context).await).await?
+        thread::run(true, async move || work(context).await).await?.ok_or_else(internal_error)?
     }
-}
-
-async fn on_thread<T: Send + 'static>(
-    is_cancellable: bool,
-    work: impl AsyncFnOnce() -> T + Send + 'static,
-) -> Result<T> {
-    let (mut sender, receiver) = oneshot::channel();
-    let runtime = tokio::runtime::Handle::current();
-    std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
-        runtime.block_on(async {
-            let result = tokio::select! {
-                result = work() => result,
-                () = sender.closed(), if is_cancellable => return,
-            };
-            // The tab may have been closed.
-            let _ = sender.send(result);
-        });
-    })?;
-    receiver.await.map_err(|_| internal_error())
 }
 
 /// What the user sees of a panic.

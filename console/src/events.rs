@@ -4,6 +4,7 @@ use crate::ui::{self, Tone};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_api::object::{number, text};
+use rkube_api::text::shortened;
 use rkube_why::ObjectRef;
 use rkube_why::object::last_seen;
 use serde_json::Value;
@@ -35,7 +36,7 @@ impl Event {
             object: ObjectRef { namespace, api_version, kind, name },
             is_warning: event["type"] == "Warning",
             reason: text(&event["reason"]).into(),
-            message: ui::shortened(text(&event["message"]).trim(), MAX_MESSAGE_BYTES),
+            message: shortened(text(&event["message"]).trim(), MAX_MESSAGE_BYTES),
             count: number(&event["count"]).max(number(&event["series"]["count"])),
             revision: text(&event["metadata"]["resourceVersion"]).parse().unwrap_or_default(),
         })

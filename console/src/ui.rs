@@ -197,9 +197,3 @@ pub fn paging_by(
     };
     (range, links)
 }
-
-/// The text, or its beginning and an ellipsis.
-pub fn shortened(text: &str, max_bytes: usize) -> String {
-    let end = text.floor_char_boundary(max_bytes);
-    if end < text.len() { format!("{}…", &text[..end]) } else { text.into() }
-}

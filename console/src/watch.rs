@@ -7,7 +7,7 @@ use rkube_api::object::{list, text};
 use rkube_api::uri::escape;
 use rkube_kubectl_core::client::{JSON, TABLE};
 use rkube_kubectl_core::discovery::ApiResource;
-use rkube_kubectl_core::error::{Error, Result, Status};
+use rkube_kubectl_core::error::{Error, Result, Status, found};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -143,10 +143,7 @@ impl Page {
                 let found = match feed.http().get(&request.page("")).await {
                     Err(error) if error.status().is_some() => {
                         // The user may be allowed to get the object, but not to list it.
-                        feed.set(match feed.http().get(&path).await {
-                            Err(error) if error.is_not_found() => None,
-                            result => Some(result?),
-                        });
+                        feed.set(found(feed.http().get(&path).await)?);
                         sleep(POLL_INTERVAL).await;
                         continue;
                     }

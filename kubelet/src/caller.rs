@@ -33,8 +33,7 @@ impl Caller {
 
     /// The caller's name, if it is a node.
     pub fn node(&self) -> Option<&str> {
-        let is_node = self.groups.iter().any(|group| group == "system:nodes");
-        self.user.strip_prefix("system:node:").filter(|_| is_node)
+        rkube_api::authority::node_name(&self.user, &self.groups)
     }
 
     /// Whether the caller is in `system:masters`, which may do everything.

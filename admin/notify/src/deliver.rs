@@ -1,9 +1,10 @@
 //! Sends one message to a target.
 
-use crate::message::{request, shortened};
+use crate::message::request;
 use crate::tracker::Changes;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
+use rkube_api::text::shortened;
 use rkube_report::notifications::Target;
 use rkube_transport::http::{connect, exchange};
 use rkube_transport::tls::{self, Verifier};

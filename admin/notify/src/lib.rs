@@ -16,13 +16,14 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::diagnosis::survey;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::notifications::targets;
+use rkube_kubectl_core::notifications::{status_map, targets};
+use rkube_kubectl_core::thread;
 use rkube_report::notifications::{Format, OBJECTS, Status, Target, key};
 use rkube_why::{Options, Report, Severity};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tracker::{Changes, Tracker};
 
 /// The time between two rounds is a quarter of the shortest delay, within these limits.
@@ -32,8 +33,6 @@ const MAX_INTERVAL: Duration = Duration::from_secs(30);
 const PAUSE_FACTOR: u32 = 4;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(55);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The rules of `why` are written for the stack of a main thread.
-const STACK_BYTES: usize = 8 << 20;
 
 /// Runs until the future is dropped.
 pub fn lead(client: kube::Client) -> BoxFuture<'static, ()> {
@@ -85,7 +84,7 @@ struct Notifier {
 impl Notifier {
     /// Returns the time until the next round, if there are targets.
     async fn round(&mut self, http: &Http) -> Result<Option<Duration>> {
-        let (targets, stored) = (targets(http).await?, read_statuses(http).await?);
+        let (targets, stored) = (targets(http).await?, status_map(http).await?);
         let statuses = self.statuses.get_or_insert_with(|| Status::all(&stored));
         statuses.retain(|name, _| targets.contains_key(name));
         self.trackers.retain(|name, _| targets.contains_key(name));
@@ -170,27 +169,15 @@ async fn notify(
 /// Runs `why -A` on a separate thread, because its future is not `Send` and computes for long.
 async fn examine(http: &Http) -> Result<Report> {
     let context = Context::with_http(Default::default(), Io::memory("").0, http.clone());
-    let ((mut sender, receiver), runtime) = (oneshot::channel(), tokio::runtime::Handle::current());
-    std::thread::Builder::new().name("why".into()).stack_size(STACK_BYTES).spawn(move || {
-        runtime.block_on(async {
-            let options = Options { now: Timestamp::now(), live: true };
-            tokio::select! {
-                report = survey(&context, None, &options) => drop(sender.send(report)),
-                () = sender.closed() => {}
-            }
-        });
-    })?;
-    let result = tokio::time::timeout(SURVEY_TIMEOUT, receiver).await.ok().and_then(Result::ok);
+    let work =
+        async move || survey(&context, None, &Options { now: Timestamp::now(), live: true }).await;
+    let result =
+        tokio::time::timeout(SURVEY_TIMEOUT, thread::run(true, work)).await.unwrap_or(Ok(None))?;
     let report = result.ok_or_else(|| Error::msg("the examination did not complete"))??;
     match report.is_conclusive() {
         true => Ok(report),
         false => Err(Error::msg(report.omissions().join(" "))),
     }
-}
-
-/// The ConfigMap, or null.
-async fn read_statuses(http: &Http) -> Result<Value> {
-    Ok(http.get_optional(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1)).await?.unwrap_or_default())
 }
 
 async fn write_statuses(http: &Http, stored: Value, all: &BTreeMap<String, Status>) -> Result<()> {

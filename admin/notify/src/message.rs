@@ -10,6 +10,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http_body_util::Full;
 use jiff::Timestamp;
 use rkube_api::terminal::escape;
+use rkube_api::text::shortened;
 use rkube_report::notifications::{Format, Summary, Target};
 use rkube_why::object::counted;
 use rkube_why::{Finding, Remedy, Report, Severity};
@@ -18,11 +19,6 @@ use serde_json::{Value, json};
 /// Slack accepts 3,000 characters in a block, and ntfy 4,096 bytes.
 const MAX_TEXT_BYTES: usize = 2900;
 const MAX_TITLE_BYTES: usize = 140;
-
-pub fn shortened(text: &str, max_bytes: usize) -> String {
-    let end = text.floor_char_boundary(max_bytes);
-    if end < text.len() { format!("{}…", &text[..end]) } else { text.into() }
-}
 
 /// Logs, evidence, changed fields and patches may all contain secrets.
 fn without_details(finding: &Finding) -> Finding {

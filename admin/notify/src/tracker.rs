@@ -4,10 +4,11 @@
 //! identified by its object and part, and ends only after an absence. Findings that began or ended at about the same
 //! time are reported together, so that a failed machine causes one message.
 
+use rkube_api::text::shortened;
 use rkube_report::notifications::Summary;
 use rkube_why::{Finding, Severity};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// Keeps the statuses of all targets below the size limit of a ConfigMap.
@@ -24,7 +25,7 @@ pub fn id(finding: &Finding) -> String {
 pub fn summary(finding: &Finding) -> Summary {
     let Finding { object, code, cause, .. } = finding;
     let name = format!("{}/{object}", object.namespace);
-    let short = |text: &str| crate::message::shortened(text, MAX_SUMMARY_BYTES);
+    let short = |text: &str| shortened(text, MAX_SUMMARY_BYTES);
     Summary { code: code.clone(), object: short(name.trim_start_matches('/')), cause: short(cause) }
 }
 
@@ -60,20 +61,20 @@ impl Tracker {
         (now, delay): (Instant, Duration),
     ) -> Changes<'a> {
         let mut findings = Vec::from_iter(findings.filter(|one| one.severity != Severity::Info));
-        let mut present = BTreeMap::new();
-        findings.retain(|finding| present.insert(id(finding), ()).is_none());
+        let mut present = BTreeSet::new();
+        findings.retain(|finding| present.insert(id(finding)));
         self.0.retain(|id, (_, last)| {
-            now - *last <= delay || open.contains_key(id) || present.contains_key(id)
+            now - *last <= delay || open.contains_key(id) || present.contains(id)
         });
-        for id in open.keys().chain(present.keys()) {
+        for id in open.keys().chain(&present) {
             let (_, last) = self.0.entry(id.clone()).or_insert((now, now));
-            *last = if present.contains_key(id) { now } else { *last };
+            *last = if present.contains(id) { now } else { *last };
         }
 
         let new = findings.into_iter().filter(|finding| !open.contains_key(&id(finding)));
         let mut begun = due(new.map(|finding| (finding, now - self.0[&id(finding)].0)), delay);
         begun.truncate(MAX_OPEN.saturating_sub(open.len()));
-        let absent = open.iter().filter(|(id, _)| !present.contains_key(*id));
+        let absent = open.iter().filter(|(id, _)| !present.contains(*id));
         let absent = absent.map(|(id, one)| ((id.clone(), one.clone()), now - self.0[id].1));
         Changes { begun, ended: due(absent, delay).into_iter().collect() }
     }

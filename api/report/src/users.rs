@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use rkube_api::object::{is_terminating, name, text};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "rkube.dev/user.v1";
@@ -45,6 +46,11 @@ impl User {
 
 pub fn secret_name(user: &str) -> String {
     format!("{SECRET_PREFIX}{user}")
+}
+
+/// The value of [`User::digest`].
+pub fn digest(token: &str) -> String {
+    rkube_api::hex(&Sha256::digest(token))
 }
 
 /// The name that a token claims.

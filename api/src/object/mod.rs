@@ -63,6 +63,11 @@ pub fn is_ready(pod: &Value) -> bool {
     !is_terminating(pod) && condition(pod, "Ready")["status"] == "True"
 }
 
+/// Whether a node reports that it is ready.
+pub fn is_node_ready(node: &Value) -> bool {
+    condition(node, "Ready")["status"] == "True"
+}
+
 /// Whether a pod in this phase never runs again.
 pub fn is_final_phase(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")

@@ -3,8 +3,7 @@
 use crate::identity::Identity;
 use crate::storage::Storage;
 use jiff::Timestamp;
-use ring::digest::{SHA256, digest};
-use rkube_report::users::{NAMESPACE, User, name_in, secret_name};
+use rkube_report::users::{NAMESPACE, User, digest, name_in, secret_name};
 use rkube_store::{Key, Scope, View};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +20,7 @@ impl Credential {
     /// `None` for other kinds of tokens.
     pub fn of(token: &str) -> Option<Self> {
         let name = name_in(token)?.into();
-        Some(Credential(name, rkube_api::hex(digest(&SHA256, token.as_bytes()).as_ref())))
+        Some(Credential(name, digest(token)))
     }
 
     /// `None` if the credential is not valid.

@@ -3,8 +3,7 @@
 use super::request::Request;
 use super::{CLIENT_SIGNER, KUBELET_CLIENT_SIGNER, KUBELET_SERVING_SIGNER, LEGACY_SIGNER};
 use crate::identity::NODES;
-
-const NODE_PREFIX: &str = "system:node:";
+use rkube_api::authority::NODE_PREFIX;
 
 /// Checks whether `signer` may sign the request for these usages. Returns `None` if the signer is not built in.
 pub fn check(signer: &str, request: &Request, usages: &[&str]) -> Option<Result<(), String>> {

@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt};
 use maud::{Markup, html};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::diagnosis;
-use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::error::{Result, found};
 use rkube_why::{ObjectRef, Options, Report};
 use serde_json::Value;
 use std::cell::{Cell, RefCell};
@@ -183,10 +183,7 @@ async fn examine(context: &Context, subject: &Subject) -> Result<Report> {
 
 async fn fetch(context: &Context, object: &ObjectRef) -> Result<Option<Value>> {
     let resource = context.resource(&object.type_name()).await?;
-    match context.http().await?.get(&resource.path(Some(&object.namespace), &object.name)).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
+    found(context.http().await?.get(&resource.path(Some(&object.namespace), &object.name)).await)
 }
 
 /// Also returns how long a future computed, as opposed to waited.

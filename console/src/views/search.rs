@@ -6,6 +6,7 @@ use crate::route::Route;
 use crate::{icons, ui};
 use futures::StreamExt;
 use maud::{Markup, html};
+use rkube_api::meta::ACCEPT_METADATA;
 use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::discovery::{self, ApiResource};
 use rkube_kubectl_core::error::Result;
@@ -16,8 +17,6 @@ use std::time::Duration;
 
 /// The parameter with words that must all occur in the kind or the name.
 pub const PARAMETER: &str = "find";
-const METADATA: &str =
-    "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json";
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_CONCURRENT_LISTS: usize = 8;
 const MAX_OBJECTS_PER_KIND: usize = 5000;
@@ -49,7 +48,7 @@ async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
     });
     let list = async |resource: &ApiResource| {
         let path = format!("{}?limit={MAX_OBJECTS_PER_KIND}", resource.collection(namespace));
-        http.get_as(&path, METADATA).await
+        http.get_as(&path, ACCEPT_METADATA).await
     };
     let lists = futures::stream::iter(resources.iter().map(list)).buffered(MAX_CONCURRENT_LISTS);
     let (mut names, mut lists) = (Names::default(), lists.zip(futures::stream::iter(&resources)));

@@ -2,20 +2,17 @@
 
 use super::args::{Ansi, ProjectFlags};
 use rkube_api::kinds::{self, Kind};
+use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{name, text, uid};
 use rkube_compose_planner::{labels, names};
 use rkube_kubectl_core::build::Progress;
 use rkube_kubectl_core::client::{Http, PatchType, escape};
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::simulation::Simulation;
 use serde_json::{Value, json};
 
 const FIELD_MANAGER: &str = "rkubectl-compose";
-
-/// The `Accept` header of a list without the contents of its objects.
-const ACCEPT_METADATA: &str =
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// The kind of an object or of a reference.
 pub fn kind_named(name: &str) -> Result<Kind> {
@@ -33,14 +30,6 @@ pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"][key].as_str()
-}
-
-/// Turns NotFound into `None`.
-pub fn found(result: Result<Value>) -> Result<Option<Value>> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 /// The namespace of a project: that of `--namespace`, or else one with the project's name. The namespace of the

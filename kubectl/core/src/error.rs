@@ -197,6 +197,14 @@ impl Error {
     }
 }
 
+/// Turns NotFound into `None`.
+pub fn found(result: Result<Value>) -> Result<Option<Value>> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 impl From<std::io::Error> for Error {
     fn from(e: std::io::Error) -> Self {
         Error::Message(e.to_string())

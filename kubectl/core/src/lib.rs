@@ -37,6 +37,7 @@ pub mod progress;
 pub mod resource;
 pub mod simulation;
 pub mod stream;
+pub mod thread;
 pub mod threeway;
 pub mod values;
 

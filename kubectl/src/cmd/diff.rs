@@ -7,7 +7,7 @@ use rkube_kubectl_core::apply::prune::candidates;
 use rkube_kubectl_core::change::ValidateFlag;
 use rkube_kubectl_core::client::{PatchType, query};
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::error_positions::with_positions;
 use rkube_kubectl_core::manifest::FileFlags;
 use rkube_kubectl_core::platform::create_private_dir;
@@ -192,11 +192,7 @@ async fn versions(ctx: &Context, args: &DiffArgs, info: &Info, mode: Mode) -> Re
     let http = ctx.http().await?;
     let mut left = CONFLICT_RETRIES;
     loop {
-        let live = match http.get(&info.path()).await {
-            Ok(live) => Some(live),
-            Err(e) if e.is_not_found() => None,
-            Err(e) => return Err(e),
-        };
+        let live = found(http.get(&info.path()).await)?;
         match merged(ctx, args, info, live.as_ref(), mode).await {
             Ok(then) => return Ok((live, then)),
             // The object changed after it was read. Retry, or the diff would include that change.

@@ -6,13 +6,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use http::Uri;
-use rkube_api::kinds::{CONFIG_MAP, SECRET};
+use rkube_api::kinds::SECRET;
 use rkube_kubectl_core::client::{Http, PatchType};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::duration;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::read_text;
-use rkube_kubectl_core::notifications::targets;
+use rkube_kubectl_core::notifications::{status_map, targets};
 use rkube_report::notifications::{Format, MAX_TARGETS, OBJECTS, Status, Target, key};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -173,9 +173,7 @@ async fn store(http: &Http, name: &str, target: Option<&Target>) -> Result<()> {
 }
 
 async fn statuses(http: &Http) -> Result<BTreeMap<String, Status>> {
-    Ok(Status::all(
-        &http.get_optional(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1)).await?.unwrap_or_default(),
-    ))
+    Ok(Status::all(&status_map(http).await?))
 }
 
 async fn await_test(ctx: &Context, name: &str, target: &Target) -> Result<()> {

@@ -4,7 +4,6 @@ use super::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use ring::digest::{SHA256, digest};
 use rkube_api::hex;
 use rkube_api::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, Kind, ROLE_BINDING, SECRET};
 use rkube_api::object::{name, namespace, text};
@@ -109,7 +108,7 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
     http.get(&CLUSTER_ROLE.path("", role)).await?;
     let cluster = cluster_entry(ctx, args).await?;
     let token = format!("{TOKEN_PREFIX}{name}.{}", random::<32>()?);
-    let digest = hex(digest(&SHA256, token.as_bytes()).as_ref());
+    let digest = users::digest(&token);
     let expires =
         Timestamp::from_second((ctx.now() + args.expires).as_second()).unwrap_or_default();
     let secret = User { name: name.clone(), digest, expires }.secret();

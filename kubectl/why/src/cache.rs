@@ -4,6 +4,7 @@ use crate::collection::{Builder, Collection, DecodedBytes};
 use crate::source::{ReadError, Source};
 use futures::StreamExt;
 use rkube_api::kinds::Kind;
+use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{name, namespace, text};
 use rkube_api::uri::escape;
 use serde::Deserialize;
@@ -17,8 +18,6 @@ const PAGE_SIZE: usize = 500;
 /// The items of lists are released when their JSON exceeds this size. Decoded, they take 15 times as much.
 const MAX_DECODED_BYTES: usize = 256 << 10;
 const JSON: &str = "application/json";
-const METADATA_LIST: &str =
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Format {
@@ -69,7 +68,7 @@ impl Request {
                 Ok(Response::Json(self.complete(serde_json::from_slice(&body).map_err(invalid)?)))
             }
             Format::List => self.pages(source, JSON, decoded_bytes).await,
-            Format::Metadata => self.pages(source, METADATA_LIST, decoded_bytes).await,
+            Format::Metadata => self.pages(source, ACCEPT_METADATA, decoded_bytes).await,
         }
     }
 

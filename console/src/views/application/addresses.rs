@@ -3,7 +3,7 @@
 //! The nodes of `rkube up` may be unreachable from the browser, for example in a VM. Their ports are forwarded from
 //! `localhost`, and a ConfigMap lists the local ports.
 
-use super::network::{Network, Parent, Port, Route, Rule, Service, certificates};
+use super::network::{Network, Parent, Port, Route, Rule, Service};
 use crate::app::{App, Pod};
 use crate::command::Command;
 use crate::icons;
@@ -12,7 +12,7 @@ use crate::route::is_path_segment;
 use crate::source::Missing;
 use crate::ui::{self, Tone};
 use maud::{Markup, Render, html};
-use rkube_api::acme::{Status, Statuses};
+use rkube_api::acme::{self, Status, Statuses};
 use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::gateway::hostname;
 use rkube_api::kinds;
@@ -54,9 +54,7 @@ struct Certificate {
 
 impl Certificate {
     fn new(secret: &str, automatic: &Statuses) -> Self {
-        let status =
-            automatic.get(secret).filter(|one| one.problem.is_none() || one.failure().is_some());
-        Certificate { secret: secret.into(), status: status.cloned() }
+        Certificate { secret: secret.into(), status: automatic.get(secret).cloned() }
     }
 }
 
@@ -252,7 +250,7 @@ fn listeners(gateway: &Value, parent: &Parent) -> Vec<Entrance> {
             && parent.section_name.as_ref().is_none_or(|wanted| listener["name"] == *wanted);
         let hostname = text(&listener["hostname"]).into();
         let secret = listener["tls"]["certificateRefs"][0]["name"].as_str();
-        let certificate = secret.map(|secret| Certificate::new(secret, &certificates(gateway)));
+        let certificate = secret.map(|secret| Certificate::new(secret, &acme::automatic(gateway)));
         is_selected.then_some(Entrance { scheme, port, address, hostname, certificate })
     };
     list(&gateway["spec"]["listeners"]).iter().filter_map(entrance).collect()

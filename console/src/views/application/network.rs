@@ -131,11 +131,6 @@ impl Service {
     }
 }
 
-/// The automatic certificates of an Ingress or a Gateway, by the name of their Secret.
-pub fn certificates(object: &Value) -> Statuses {
-    acme::statuses(object["metadata"]["annotations"][acme::STATUS].as_str())
-}
-
 fn balancer_hosts(object: &Value) -> Vec<String> {
     let entries = list(&object["status"]["loadBalancer"]["ingress"]).iter();
     let hosts = entries.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
@@ -204,7 +199,7 @@ impl Route {
             rules,
             hosts,
             parents: Vec::new(),
-            certificates: certificates(ingress),
+            certificates: acme::automatic(ingress),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Finds the lines of the editor's text that errors and warnings refer to. No I/O.
 
-use crate::ui::shortened;
 use rkube_api::object::text;
+use rkube_api::text::shortened;
 use rkube_api::yaml::{self, Position, YamlError};
 use rkube_kubectl_core::error::Error;
 use rkube_kubectl_core::error_positions::field_errors;

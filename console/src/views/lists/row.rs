@@ -1,7 +1,7 @@
 //! What a list keeps of a table's row: the text of its cells.
 
-use crate::ui;
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::text::shortened;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -63,7 +63,7 @@ fn cell_text(cell: Value) -> Box<str> {
         other => other.to_string(),
     };
     match text.len() > MAX_CELL_BYTES {
-        true => ui::shortened(&text, MAX_CELL_BYTES).into(),
+        true => shortened(&text, MAX_CELL_BYTES).into(),
         false => text.into(),
     }
 }

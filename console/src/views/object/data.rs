@@ -5,6 +5,7 @@ use crate::route::Route;
 use crate::ui;
 use maud::{Markup, html};
 use rkube_api::object::text;
+use rkube_api::text::shortened;
 use rkube_why::object::counted;
 use serde_json::Value;
 
@@ -52,7 +53,7 @@ pub fn value(key: &str, content: &str, max_bytes: usize) -> Markup {
     html! {
         div.copyable {
             // The parser would drop a line break that directly follows `<pre>`.
-            pre tabindex="0" { code { (ui::shortened(content, max_bytes)) } }
+            pre tabindex="0" { code { (shortened(content, max_bytes)) } }
             @if is_whole && !content.contains(['\r', '\0']) {
                 button.quiet type="button" data-copy aria-label={ "Copy " (key) } { (icons::COPY) }
             }

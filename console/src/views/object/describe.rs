@@ -8,6 +8,7 @@ use maud::{Markup, html};
 use rkube_api::kinds::POD;
 use rkube_api::object::text;
 use rkube_api::selector::LabelSelector;
+use rkube_api::text::shortened;
 use rkube_kubectl_core::client::{TABLE, query};
 use rkube_kubectl_core::error::{Error, Result};
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub fn panel(page: &Page, subject: &Subject) -> Markup {
             }
             let output = console.execute(&command, "").await?;
             match output.code {
-                0 => Ok(ui::shortened(&output.stdout, MAX_OUTPUT_BYTES)),
+                0 => Ok(shortened(&output.stdout, MAX_OUTPUT_BYTES)),
                 _ => Err(Error::msg(output.stderr.trim())),
             }
         });

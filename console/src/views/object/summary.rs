@@ -10,6 +10,7 @@ use crate::{findings, icons, secret};
 use maud::{Markup, html};
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::object::{list, text};
+use rkube_api::text::shortened;
 use rkube_kubectl_core::client::query;
 use rkube_why::ObjectRef;
 use rkube_why::object::time;
@@ -81,7 +82,7 @@ fn metadata(route: &Route, subject: &Subject) -> Markup {
         html! { a.chip href=(url) { (label) } }
     });
     let annotations = pairs("annotations").map(|(key, value)| {
-        html! { span.annotation.mono { span.muted { (key) ": " } (ui::shortened(value, MAX_TEXT_BYTES)) } }
+        html! { span.annotation.mono { span.muted { (key) ": " } (shortened(value, MAX_TEXT_BYTES)) } }
     });
     let owners = list(&metadata["ownerReferences"]).iter().map(|owner| {
         let [api_version, kind, name] =
@@ -120,7 +121,7 @@ fn more(omitted: usize) -> Markup {
 fn condition_table(conditions: &[Value]) -> Markup {
     let rows = html! {
         @for condition in conditions.iter().take(MAX_ITEMS) {
-            @let field = |name: &str| ui::shortened(text(&condition[name]), MAX_TEXT_BYTES);
+            @let field = |name: &str| shortened(text(&condition[name]), MAX_TEXT_BYTES);
             tr data-key=(field("type")) {
                 td { (field("type")) }
                 td { (ui::badge(condition_tone(&field("type"), &field("status")), field("status"))) }

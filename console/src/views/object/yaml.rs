@@ -4,6 +4,7 @@ use super::Subject;
 use crate::page::Page;
 use crate::{icons, secret, ui};
 use maud::{Markup, html};
+use rkube_api::text::shortened;
 use rkube_api::yaml_text;
 use serde_json::Value;
 
@@ -18,9 +19,8 @@ pub fn panel(page: &Page, subject: &Subject) -> Markup {
     let text = yaml_text::to_string(&object);
     let lines = Vec::from_iter(text.lines());
     let (range, paging) = ui::paging(&page.route, lines.len(), PAGE_LINES);
-    let shown = String::from_iter(
-        lines[range].iter().map(|line| ui::shortened(line, MAX_LINE_BYTES) + "\n"),
-    );
+    let shown =
+        String::from_iter(lines[range].iter().map(|line| shortened(line, MAX_LINE_BYTES) + "\n"));
     let is_masked = secret::is_secret(&object);
     let note =
         html! { @if is_masked { span.muted { "Values are hidden. Reveal them in the summary." } } };

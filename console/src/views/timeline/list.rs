@@ -10,6 +10,7 @@ use crate::{diff, icons};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
+use rkube_api::text::shortened;
 use rkube_report::history::{Change, Operation, Origin};
 use rkube_why::object::counted;
 
@@ -145,7 +146,7 @@ impl List<'_> {
             strong.toned[event.is_warning] { (escape(&event.reason)) } " "
             (self.object(&object.namespace, &object.type_name(), &object.name, object.to_string()))
             @if event.count > 1 { span.muted { " · " (event.count) " times" } }
-            div.entry-message { (ui::shortened(&event.message, MAX_MESSAGE_BYTES)) }
+            div.entry-message { (shortened(&event.message, MAX_MESSAGE_BYTES)) }
         }
     }
 

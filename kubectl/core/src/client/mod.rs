@@ -264,14 +264,6 @@ impl Http {
         self.value(Method::GET, path, JSON, JSON, Vec::new()).await
     }
 
-    /// Gets an object that may not exist.
-    pub async fn get_optional(&self, path: &str) -> Result<Option<Value>> {
-        self.get(path)
-            .await
-            .map(Some)
-            .or_else(|error| if error.is_not_found() { Ok(None) } else { Err(error) })
-    }
-
     /// Gets an object and decodes it.
     pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         let body = self.bytes(Method::GET, path, JSON, JSON, Vec::new()).await?;

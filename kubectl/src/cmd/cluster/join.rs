@@ -265,10 +265,9 @@ impl Joiner {
                 .chain((self.role == Role::Agent).then(|| "--server=unused".into())),
         );
         let (program, role) = (staged.unpacked(), self.role.name());
+        let skip = if skips_programs { "--skip-programs" } else { "" };
+        let script = format!("{files}{program} install --dry-run {skip} {role} {}", words(flags));
         // Warnings are shown by the second check.
-        let (skip, warnings) = if skips_programs { ("--skip-programs", "") } else { ("", "2>&1") };
-        let script =
-            format!("{files}{program} install --dry-run {skip} {role} {} {warnings}", words(flags));
         if skips_programs {
             self.machine.ssh.run(&script).await.map(drop)
         } else {

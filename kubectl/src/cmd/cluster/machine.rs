@@ -87,7 +87,7 @@ impl Machine {
         all(results)
     }
 
-    pub async fn examine(ssh: Ssh) -> Result<Self> {
+    async fn examine(ssh: Ssh) -> Result<Self> {
         let output = ssh.run(&PROBE.replace("\\\n", "")).await?;
         let [architecture, host, init, manager, command, config] =
             output.splitn(6, '\n').collect::<Vec<_>>()[..]

@@ -2,12 +2,12 @@
 
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
-use super::site::{Site, is_healthy_voter, is_ready};
+use super::site::{Site, is_healthy_voter};
 use super::ssh::Login;
 use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::kinds::{CLAIM, VOLUME};
-use rkube_api::object::{name, namespace, text};
+use rkube_api::object::{is_node_ready, name, namespace, text};
 use rkube_api::standby::RECORD;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -122,7 +122,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
         confirm(ctx)?;
     }
     let entry = &site.entry;
-    if machine.is_some() && site.node(name).is_some_and(is_ready) {
+    if machine.is_some() && site.node(name).is_some_and(is_node_ready) {
         entry.ssh.show(&entry.command(&[&DRAIN[..], &[name]].concat())).await?;
         // A drain moves only the volumes of pods. A move may include several.
         for _ in 0..data(&site, name).await?.len() {
@@ -194,7 +194,8 @@ async fn check(
     }
     let data = data(site, name).await?;
     if args.lost {
-        if site.node(name).is_some_and(is_ready) || site.member(name).is_some_and(is_healthy_voter)
+        if site.node(name).is_some_and(is_node_ready)
+            || site.member(name).is_some_and(is_healthy_voter)
         {
             return Err(Error::msg(format!("{name} responds; remove it without --lost")));
         }

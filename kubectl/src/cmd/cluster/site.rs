@@ -3,7 +3,7 @@
 use super::machine::{Machine, Role, is_same_cluster};
 use super::ssh::Login;
 use rkube_api::kinds::{CONFIG_MAP, Kind, NODE};
-use rkube_api::object::{condition, list, name, text};
+use rkube_api::object::{condition, is_node_ready, list, name, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::kubeconfig::authority;
@@ -33,10 +33,6 @@ pub fn extension(cluster: &Value) -> &Value {
 
 pub fn is_healthy_voter(member: &Value) -> bool {
     member["spec"]["voter"] == true && member["status"]["health"] == "Ok"
-}
-
-pub fn is_ready(node: &Value) -> bool {
-    condition(node, "Ready")["status"] == "True"
 }
 
 impl Site {
@@ -154,7 +150,7 @@ impl Site {
                 let [role, health] = ["role", "health"].map(|field| text(&member["status"][field]));
                 Some(format!("member {name} is not healthy ({role}, {health})"))
             }
-            (_, Some(node)) if !is_ready(node) => Some(format!(
+            (_, Some(node)) if !is_node_ready(node) => Some(format!(
                 "node {name} is not ready: {}",
                 text(&condition(node, "Ready")["message"])
             )),

@@ -4,15 +4,12 @@ use super::line::Line;
 use super::wanted::Wanted;
 use crate::cmd::set_common::pod_spec;
 use clap::builder::StyledStr;
+use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::{discovery, pods, resource};
 use serde_json::json;
-
-/// Completion needs only metadata: no specs, and no Secret data.
-const ACCEPT_METADATA: &str =
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// A completion candidate.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +84,7 @@ async fn kinds(ctx: &Context) -> Vec<String> {
 async fn names(ctx: &Context, kind: &str, everywhere: bool) -> Result<Vec<String>> {
     let namespace = ctx.namespace().await?;
     let path = ctx.resource(kind).await?.collection((!everywhere).then_some(&namespace));
+    // Completion needs only metadata: no specs, and no Secret data.
     let objects = ctx.http().await?.get_as(&path, ACCEPT_METADATA).await?;
     Ok(list(&objects["items"]).iter().map(|o| text(&o["metadata"]["name"]).into()).collect())
 }

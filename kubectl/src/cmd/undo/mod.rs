@@ -15,7 +15,7 @@ use rkube_kubectl_core::at;
 use rkube_kubectl_core::change::{ChangeFlags, DryRun};
 use rkube_kubectl_core::client::{PatchType, escape as escape_path};
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::resource::Info;
 use rkube_report::diff::Diff;
 use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
@@ -81,10 +81,7 @@ struct Step {
 
 pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
     let info = one_object(ctx, &args.resource).await?;
-    let live = match ctx.http().await?.get(&info.path()).await {
-        Err(error) if error.is_not_found() => None,
-        live => Some(live?),
-    };
+    let live = found(ctx.http().await?.get(&info.path()).await)?;
     let undo = Undo { ctx, info, live };
     if let Some(live) =
         undo.live.as_ref().filter(|live| live["metadata"]["deletionTimestamp"].is_string())

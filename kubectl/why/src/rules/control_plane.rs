@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::object::ObjectRef;
 use crate::{Finding, Remedy};
 use rkube_api::kinds;
-use rkube_api::object::{list, name, text};
+use rkube_api::object::{is_node_ready, list, name, text};
 use rkube_report::{backups, notifications};
 use serde_json::Value;
 
@@ -28,7 +28,7 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
         let health = text(&member["status"]["health"]);
         let node = cluster.quietly(|| cluster.get(kinds::NODE, "", name(member))).found();
         // The finding of its node covers a machine that is down.
-        let is_down = node.is_some_and(|node| !super::node::is_ready(node));
+        let is_down = node.is_some_and(|node| !is_node_ready(node));
         let action = match health.split(':').next()? {
             "" | "Ok" => return None,
             "Unreachable" if is_down => return None,

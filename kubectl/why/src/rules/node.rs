@@ -5,17 +5,17 @@ use crate::object::{condition_text, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use rkube_api::kinds;
-use rkube_api::object::{condition, is_finished, list, name, text};
+use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
     let mut findings = condition_faults(node);
-    let summary = match (is_ready(node), findings.is_empty()) {
+    let summary = match (is_node_ready(node), findings.is_empty()) {
         (true, true) => "ready",
         (true, false) => "degraded",
         (false, _) => "not ready",
     };
-    if !is_ready(node) && !cluster.is_survey() {
+    if !is_node_ready(node) && !cluster.is_survey() {
         let pods = cluster.list_where(kinds::POD, "", &format!("spec.nodeName={}", name(node)));
         let pods = pods.unwrap_or_default().iter().filter(|pod| !is_finished(pod));
         findings = Vec::from_iter(
@@ -30,10 +30,6 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
         );
     }
     Diagnosis { findings, ..Diagnosis::new(summary) }
-}
-
-pub fn is_ready(node: &Value) -> bool {
-    condition(node, "Ready")["status"] == "True"
 }
 
 /// The faults that a node's conditions report.
@@ -104,7 +100,7 @@ pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
         return Vec::new();
     }
     match cluster.get(kinds::NODE, "", wanted) {
-        Read::Found(node) if !is_ready(node) => Vec::from_iter(
+        Read::Found(node) if !is_node_ready(node) => Vec::from_iter(
             condition_faults(node)
                 .into_iter()
                 .filter(|finding| finding.severity == Severity::Error),

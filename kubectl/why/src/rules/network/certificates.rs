@@ -6,7 +6,7 @@ use crate::remedy::command;
 use crate::{Diagnosis, Finding, Remedy};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::acme::{self, Cause, Problem, Status, Statuses};
+use rkube_api::acme::{self, Cause, Problem, Status};
 use rkube_api::kinds;
 use rkube_api::object::{list, namespace, text};
 use rkube_api::tls_secret::Leaf;
@@ -16,13 +16,6 @@ use serde_json::{Value, json};
 /// begin earlier.
 const EXPIRY_NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 const CREATE: &str = "create secret tls {} --cert=CERT_FILE --key=KEY_FILE";
-
-/// The certificates that rkube obtains for an object.
-pub fn automatic(object: &Value) -> Statuses {
-    let mut all = acme::statuses(object["metadata"]["annotations"][acme::STATUS].as_str());
-    all.retain(|_, status| status.problem.is_none() || status.failure().is_some());
-    all
-}
 
 /// The namespace, the name and the required hosts of each TLS Secret. A listener may spread its hosts over several.
 fn secrets(object: &Value) -> impl Iterator<Item = (&str, &str, &[Value])> {
@@ -37,7 +30,7 @@ fn secrets(object: &Value) -> impl Iterator<Item = (&str, &str, &[Value])> {
 }
 
 pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis) {
-    let (automatic, now) = (automatic(object), cluster.now());
+    let (automatic, now) = (acme::automatic(object), cluster.now());
     for (name, status) in &automatic {
         diagnosis.details.extend((!name.is_empty()).then(|| describe(name, status)));
         diagnosis.in_progress |= status.expires.is_none() && status.problem.is_none();

@@ -28,7 +28,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
     }
     certificates::examine(cluster, gateway, &mut diagnosis);
     let awaits_certificate =
-        certificates::automatic(gateway).values().any(|one| one.expires.is_none());
+        rkube_api::acme::automatic(gateway).values().any(|one| one.expires.is_none());
     for listener in list(&status["listeners"]) {
         let part = format!("listener {}", text(&listener["name"]));
         let routes = counted(number(&listener["attachedRoutes"]), "route");
