@@ -6,7 +6,7 @@
 
 use rkube_api::text::shortened;
 use rkube_report::notifications::Summary;
-use rkube_why::{Finding, Severity};
+use rkube_why::{Finding, ObjectRef, Severity};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,7 +17,10 @@ const MAX_SUMMARY_BYTES: usize = 160;
 
 pub fn id(finding: &Finding) -> String {
     let Finding { object, part, code, .. } = finding;
-    let place = if part.is_empty() { code } else { part };
+    id_at(object, if part.is_empty() { code } else { part })
+}
+
+fn id_at(object: &ObjectRef, place: &str) -> String {
     let digest = Sha256::digest(format!("{}/{object}/{place}", object.namespace));
     rkube_api::hex(&digest[..8])
 }
@@ -63,6 +66,7 @@ impl Tracker {
         let mut findings = Vec::from_iter(findings.filter(|one| one.severity != Severity::Info));
         let mut present = BTreeSet::new();
         findings.retain(|finding| present.insert(id(finding)));
+        present.extend(findings.iter().flat_map(|finding| masked_by(finding, open)).cloned());
         self.0.retain(|id, (_, last)| {
             now - *last <= delay || open.contains_key(id) || present.contains(id)
         });
@@ -80,6 +84,19 @@ impl Tracker {
     }
 }
 
+/// The open findings that an error of their object may hide: an unreachable node reports no disk pressure, and a full
+/// volume is not almost full. Different parts of an object are independent.
+fn masked_by<'a>(
+    finding: &Finding,
+    open: &'a BTreeMap<String, Summary>,
+) -> impl Iterator<Item = &'a String> {
+    let object = summary(finding).object;
+    open.iter().filter_map(move |(id, other)| {
+        let overlaps = || finding.part.is_empty() || *id == id_at(&finding.object, &other.code);
+        (finding.severity == Severity::Error && other.object == object && overlaps()).then_some(id)
+    })
+}
+
 /// Once one item is as old as `delay`, returns it with those that are at least a quarter as old.
 fn due<T>(items: impl Iterator<Item = (T, Duration)>, delay: Duration) -> Vec<T> {
     let items = Vec::from_iter(items.filter(|(_, age)| *age >= delay / 4));
@@ -91,7 +108,6 @@ fn due<T>(items: impl Iterator<Item = (T, Duration)>, delay: Duration) -> Vec<T>
 mod tests {
     use super::*;
     use rkube_api::kinds;
-    use rkube_why::ObjectRef;
 
     /// Each word is a survey, 30 seconds after the previous one. A letter is a finding, with another code if it is a
     /// capital. `!` changes the leader first, and `?` makes the delivery fail.
@@ -119,6 +135,30 @@ mod tests {
             }
         }
         sent
+    }
+
+    #[test]
+    fn fault_that_becomes_worse_is_not_resolved() {
+        let on = |name| ObjectRef::new(kinds::POD, "ns", name);
+        let error = |code, part| Finding::error(code, on("a"), "").part(part);
+        let almost_full = || Finding::warning("VolumeAlmostFull", on("a"), "");
+        let cases = [
+            (almost_full(), error("VolumeFull", "app"), [0, 0, 2]),
+            (error("NodePressure", "DiskPressure"), error("NodeUnreachable", ""), [0, 0, 2]),
+            (error("ContainerCrashed", "app"), error("ContainerCrashed", "proxy"), [0, 1, 1]),
+            (error("VolumeFull", "app"), almost_full(), [0, 1, 1]),
+            (almost_full(), Finding::error("VolumeLost", on("b"), ""), [0, 1, 1]),
+        ];
+        for (first, second, expected) in cases {
+            let (mut tracker, mut open) = (Tracker::default(), BTreeMap::new());
+            let ended = [Some(&first), Some(&second), None].map(|found| {
+                let changes =
+                    tracker.observe(found.into_iter(), &open, (Instant::now(), Duration::ZERO));
+                changes.record(&mut open);
+                changes.ended.len()
+            });
+            assert_eq!(ended, expected, "{} and then {}", first.code, second.code);
+        }
     }
 
     #[test]

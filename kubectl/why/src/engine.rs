@@ -265,6 +265,9 @@ fn merge(findings: Vec<Finding>) -> Vec<Finding> {
             }
         }
     }
+    let superseded = merged.iter().filter_map(|f| Some((f.supersedes()?, f.object.clone())));
+    let superseded = BTreeSet::from_iter(superseded);
+    merged.retain(|f| !superseded.contains(&(f.code.as_str(), f.object.clone())));
     for Finding { affected, object, .. } in &mut merged {
         affected.retain(|other| other.object != *object);
         // Of an object's entries, one with a symptom is kept.

@@ -3,6 +3,7 @@
 use crate::object::ObjectRef;
 use crate::remedy::Remedy;
 use jiff::Timestamp;
+use rkube_report::diagnostics::ALMOST_FULL_REASON;
 use serde::{Deserialize, Serialize};
 
 /// How serious a finding is. The worst sorts first.
@@ -152,6 +153,11 @@ impl Finding {
     pub fn warning_if(self, is_mild: bool) -> Self {
         let limit = if is_mild { Severity::Warning } else { Severity::Error };
         Finding { severity: self.severity.max(limit), ..self }
+    }
+
+    /// The code of an earlier stage of the same fault, which is not reported beside this finding.
+    pub(crate) fn supersedes(&self) -> Option<&'static str> {
+        (self.code == "VolumeFull").then_some(ALMOST_FULL_REASON)
     }
 
     /// The remedies, followed by the undo of the likely cause.

@@ -22,6 +22,8 @@ use serde_json::{Value, json};
 
 /// How long a provisioner or a resizer may take.
 const PROVISION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
+/// The reasons of the events with which a resizer and a node complete an expansion.
+const EXPANDED_REASONS: [&str; 2] = ["VolumeResizeSuccessful", "FileSystemResizeSuccessful"];
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     let class = match class_name(claim) {
@@ -50,11 +52,18 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
     diagnosis
 }
 
-/// The node repeats its event while the claim stays that full.
+/// The node repeats its event while the claim stays that full. The event is outdated after an expansion, and
+/// when the claim has been created again.
 fn almost_full(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let events = cluster.quietly(|| cluster.events(claim));
-    let event = events.into_iter().find(|event| event["reason"] == ALMOST_FULL_REASON)?;
-    let age = cluster.now().duration_since(last_seen(event)?).unsigned_abs();
+    let newest = |reason: &str| events.iter().copied().find(|event| event["reason"] == reason);
+    let event = newest(ALMOST_FULL_REASON)?;
+    let seen = last_seen(event)?;
+    let expansions = EXPANDED_REASONS.into_iter().filter_map(newest).filter_map(last_seen);
+    if expansions.chain(time(&claim["metadata"]["creationTimestamp"])).any(|at| at >= seen) {
+        return None;
+    }
+    let age = cluster.now().duration_since(seen).unsigned_abs();
     let cause = format!("it is almost full: {}", text(&event["message"]));
     let finding =
         Finding::warning("VolumeAlmostFull", claim, cause).remedy(super::crash::expand(claim));

@@ -46,20 +46,38 @@ fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
     );
 }
 
+fn claim_event(reason: &str, seconds: i64) -> Value {
+    let event = event("PersistentVolumeClaim", "data", reason, "93% of its space is used");
+    with(event, json!({"metadata": {"name": reason}, "lastTimestamp": ago(seconds)}))
+}
+
 #[test]
-fn claim_is_almost_full_while_its_node_repeats_that() {
-    let report = |seconds| {
-        let event =
-            event("PersistentVolumeClaim", "data", "VolumeAlmostFull", "93% of its space is used");
+fn claim_is_almost_full_until_the_event_is_outdated() {
+    let report = |created, expanded, reported| {
         why_claim(&Fake::new([
-            claim(json!({})),
+            claim(json!({"metadata": {"creationTimestamp": ago(created)}})),
             volume(),
             node(),
-            with(event, json!({"lastTimestamp": ago(seconds)})),
+            claim_event("VolumeResizeSuccessful", expanded),
+            claim_event("VolumeAlmostFull", reported),
         ]))
     };
-    assert_finds(&report(310), "VolumeAlmostFull", &["93%", "expand it to 2Gi"]);
-    assert_state(&report(500), State::Healthy);
+    assert_finds(&report(900, 800, 310), "VolumeAlmostFull", &["93%", "expand it to 2Gi"]);
+    assert_state(&report(900, 800, 500), State::Healthy);
+    assert_state(&report(900, 10, 310), State::Healthy);
+    assert_state(&report(10, 800, 310), State::Healthy);
+}
+
+#[test]
+fn full_claim_is_not_also_almost_full() {
+    let mounts = spec(json!({"volumeMounts": [{"name": "d", "mountPath": "/data"}]}));
+    let others = [claim(json!({})), volume(), claim_event("VolumeAlmostFull", 5)];
+    let fake = app(&with(mounting(), mounts), crashed(1, "Error"), others);
+    assert_finds(&why_claim(&fake), "VolumeAlmostFull", &[]);
+    let fake = fake.log("p", "app", "write /data/x: no space left on device");
+    for report in [why_claim(&fake), why(&fake), fake.survey()] {
+        assert_finds(&report, "VolumeFull", &["full at 1Gi"]);
+    }
 }
 
 #[test]
