@@ -3,7 +3,7 @@
 //! Containers use the device by its number and hold no reference that the kernel counts. The device is therefore
 //! attached without autoclear, and detached once no pod directory has it mounted.
 
-use super::tools::run;
+use super::tools::{BUSY_RETRY_DELAY, BUSY_TIMEOUT, run};
 use super::{Backend, CreateError, Volumes, users};
 use anyhow::{Context as _, Result};
 use nix::errno::Errno;
@@ -13,6 +13,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 const SYS_BLOCK_DIR: &str = "/sys/block";
 
@@ -138,6 +139,11 @@ pub fn attached(home: &Path) -> Option<PathBuf> {
 fn detach(home: &Path) -> Result<()> {
     let Some(device) = attached(home) else { return Ok(()) };
     run("losetup", ["--detach".as_ref(), device.as_os_str()])?;
+    // The kernel defers this while another program probes the device, which `attach` must then not reuse.
+    let deadline = Instant::now() + BUSY_TIMEOUT;
+    while attached(home).is_some() && Instant::now() < deadline {
+        std::thread::sleep(BUSY_RETRY_DELAY);
+    }
     Ok(())
 }
 

@@ -2,19 +2,21 @@
 //!
 //! `mount` attaches a loop device that the kernel detaches with the last unmount, so no crash leaks one.
 
-use super::tools::{ToolError, run, unmount};
+use super::tools::{BUSY_RETRY_DELAY, ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir};
 use crate::mounts::is_mount;
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 /// Space for the metadata that does not depend on the size of the file system.
 const FIXED_OVERHEAD: u64 = 2 * MIB;
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The size of an image whose file system holds `bytes` of data. The additional eighth covers the inode
 /// tables (one sixteenth of the image), bitmaps and the blocks that ext4 reserves.
@@ -101,21 +103,32 @@ pub fn file(home: &Path) -> PathBuf {
 }
 
 /// Unmounts the volume, resizes it and mounts it again, provided that it is not in use.
-fn grow_offline(home: &Path) -> Result<()> {
+pub(super) fn grow_offline(home: &Path) -> Result<()> {
     let image = file(home);
     unmount(&home.join("mount")).map_err(|error| {
         anyhow!("the volume can be expanded only when it is not in use ({error})")
     })?;
-    let resized = match device(&image) {
-        // A process that has it mounted elsewhere would keep writing during the resize.
-        Ok(_) => Err(anyhow!("the volume can be expanded only when no pod uses it")),
-        Err(_) => {
-            let check = run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()]);
-            check.and_then(|_| run("resize2fs", [&image]))?;
-            Ok(())
-        }
-    };
+    let resized = await_detached(&image).and_then(|()| {
+        run("e2fsck", ["-f".as_ref(), "-p".as_ref(), image.as_os_str()])?;
+        run("resize2fs", [&image])?;
+        Ok(())
+    });
     mount(home).and(resized)
+}
+
+/// The kernel detaches an unmounted device only when other programs, such as udev or `losetup`, have closed it.
+fn await_detached(image: &Path) -> Result<()> {
+    let deadline = Instant::now() + DETACH_TIMEOUT;
+    while let Some(device) = find_device(image)? {
+        // A process that has it mounted elsewhere would keep writing during the resize.
+        let is_mounted = Path::new(&device.replacen("/dev", "/sys/fs/ext4", 1)).exists();
+        ensure!(
+            !is_mounted && Instant::now() < deadline,
+            "the volume can be expanded only when no pod uses it"
+        );
+        std::thread::sleep(BUSY_RETRY_DELAY);
+    }
+    Ok(())
 }
 
 fn mount(home: &Path) -> Result<()> {
@@ -146,13 +159,14 @@ pub fn open(home: &Path, file_system: &str, options: &str) -> Result<()> {
 
 /// The loop device that is attached to a file.
 pub fn device(image: &Path) -> Result<String, ToolError> {
+    find_device(image)?.ok_or_else(|| ToolError::Failed {
+        tool: "losetup",
+        message: format!("no loop device is attached to {}", image.display()),
+    })
+}
+
+fn find_device(image: &Path) -> Result<Option<String>, ToolError> {
     let options = ["--noheadings", "--output", "NAME", "--associated"].map(OsStr::new);
     let found = run("losetup", options.into_iter().chain([image.as_os_str()]))?;
-    match found.lines().next() {
-        Some(device) => Ok(device.trim().to_owned()),
-        None => Err(ToolError::Failed {
-            tool: "losetup",
-            message: format!("no loop device is attached to {}", image.display()),
-        }),
-    }
+    Ok(found.lines().next().map(|device| device.trim().to_owned()))
 }

@@ -152,6 +152,20 @@ fn an_image_holds_the_requested_bytes_and_one_file_per_4_kib() {
 }
 
 #[test]
+fn offline_expansion_waits_for_a_program_that_probes_the_device() {
+    with_own_mounts(|config| {
+        let volume = Volumes::new(config).put_as("a", 4 * MIB, &[BackendKind::Image]).unwrap();
+        let home = config.data_dir.join("volumes/a");
+        let device = File::open(image::device(&image::file(&home)).unwrap()).unwrap();
+        let mut probe = std::process::Command::new("sleep").arg("1").stdin(device).spawn().unwrap();
+        let grown = image::grow_offline(&home);
+        probe.wait().unwrap();
+        grown.unwrap();
+        assert!(volume.path.is_dir());
+    });
+}
+
+#[test]
 fn the_reported_free_space_fits_a_claim_with_its_metadata() {
     for free in [7 * MIB, 100 * MIB, 4097 * MIB, 1 << 40] {
         let needed = image::size_for(image::capacity_of(free));

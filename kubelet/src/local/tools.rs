@@ -12,8 +12,8 @@ use thiserror::Error;
 
 /// How long a busy mount is retried. A child process that another thread starts holds a copy of every open file until
 /// it calls exec, so a mount can be busy briefly after its last file was closed.
-const BUSY_TIMEOUT: Duration = Duration::from_millis(500);
-const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
+pub const BUSY_TIMEOUT: Duration = Duration::from_millis(500);
+pub const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// Why a tool failed.
 #[derive(Debug, Error)]
