@@ -1,7 +1,7 @@
 //! Generates the service's configuration file: every flag with its help text, commented out unless
 //! it is set.
 
-use super::{Cli, Command};
+use super::{Cli, Command, ServerArgs};
 use anyhow::{Context, Result, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
@@ -18,13 +18,22 @@ pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
     let (data, node, server) = match config.cli()?.command {
         Command::Server(args) => {
             let (address, no_agent) = ((args.bind_address, args.secure_port).into(), args.no_agent);
-            let server = Server { address, joins: args.peers.join.is_some(), no_agent };
+            let invalid = validate(&args).err();
+            let server = Server { address, joins: args.peers.join.is_some(), no_agent, invalid };
             (args.data, args.node, Some(server))
         }
         Command::Agent(args) => (args.data, args.node, None),
         _ => bail!("the service's role must be server or agent"),
     };
     Ok(Service { role, config: config.text()?, data, node, server })
+}
+
+/// The checks of a starting server that need neither its environment nor its files, which may be provided later.
+fn validate(args: &ServerArgs) -> Result<()> {
+    if args.backup.backup_to.is_some() {
+        rkube_admin::backup::Scheduled::schedule(&args.backup)?;
+    }
+    args.network.check()
 }
 
 /// A role's flags as the service will parse them, that is, without the caller's environment.

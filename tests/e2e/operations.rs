@@ -282,6 +282,24 @@ fn installed(_: &Cluster) {
             .fails()
             .contains("`rkube server` is already installed")
     );
+    let settings = shell("cat /etc/rkube/config.yaml");
+    for (flags, expected) in [
+        ("--secure-prot 1", "--secure-port"),
+        ("--cluster-cidr fd01::/48", "same IP families"),
+        (
+            "--backup-to /b --backup-passphrase-file /p --backup-schedule daily",
+            "--backup-schedule: ",
+        ),
+    ] {
+        let error = machine.shell(&format!("rkube install server {flags}")).fails();
+        assert!(error.contains(expected) && !error.contains("config.yaml"), "{error}");
+        assert_eq!(shell("cat /etc/rkube/config.yaml"), settings);
+    }
+    shell("echo 'cluster-cidr: fd01::/48' >>/etc/rkube/config.yaml");
+    assert!(machine.shell("rkube upgrade").fails().contains("same IP families"));
+    shell(
+        "cd /etc/rkube; echo RKUBE_SERVICE_CIDR=fd02::/64 >environment; rkube install --dry-run server; rm environment",
+    );
     shell("rkube stop --all; test -d data/server");
     machine.assert_nothing_left();
     shell("rkube uninstall --delete-data; test ! -e data");

@@ -75,6 +75,8 @@ over_ssh() {
     rejects 'confirm with --yes' k cluster remove "$1" --move-volumes
     rejects 'remove it without --lost' k cluster remove "$1" --lost --yes
     rejects 'needs a package' k cluster upgrade --package bin
+    rejects 'backup-schedule: ' k cluster backup /backups --passphrase-file unwritten --schedule daily
+    [ ! -e unwritten ]
     rejects 'Nothing was changed' k cluster add 10.8.0.200
     sed -i 's/10.8.0.9[89]/10.8.0.97/' ssh_config
     rejects "its name is a, not $1" k cluster remove "$1" --move-volumes --yes

@@ -7,7 +7,7 @@ pub mod cleanup;
 mod programs;
 mod systemd;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Error, Result, bail, ensure};
 use args::{CleanupArgs, InstallArgs, Role};
 use rkube_admin::args::DataDir;
 use rkube_admin::{client, member, token};
@@ -20,13 +20,16 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use systemd::{UNIT_FILE, systemctl};
+use systemd::{ENVIRONMENT_FILE, UNIT_FILE, systemctl};
 use tokio::net::TcpStream;
 
 const CONFIG_DIR: &str = "/etc/rkube";
 const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
 /// The configuration of a new installation. Making this the flag's default would break pods on existing nodes.
 const INITIAL_CONFIG: &str = "seccomp-default: true";
+/// Settings that are valid only together.
+const NETWORK_VARIABLES: [&str; 3] =
+    ["RKUBE_IP_FAMILY", "RKUBE_CLUSTER_CIDR", "RKUBE_SERVICE_CIDR"];
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,6 +55,8 @@ pub struct Server {
     pub joins: bool,
     /// Whether the server runs without a node.
     pub no_agent: bool,
+    /// Why the server would exit with these settings. It can still be stopped and uninstalled.
+    pub invalid: Option<Error>,
 }
 
 /// Parses the text of a configuration file, followed by flags, as `rkube server` or `rkube agent` would.
@@ -63,7 +68,7 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     if let Some(other) = installed.filter(|role| *role != args.role) {
         bail!("`rkube {}` is already installed; remove it with `rkube uninstall`", other.name());
     }
-    let service = Service::new(args.role, &with_token(&args.flags)?, parse)?;
+    let service = Service::new(args.role, &with_token(&args.flags)?, parse)?.validated()?;
     let setup = service.setup(installed.is_some());
     // Without a running systemd, this may be an image for other machines.
     let report = match systemd::is_running() {
@@ -112,9 +117,9 @@ pub fn installed_setup(parse: ParseService) -> Result<Option<Setup>> {
     role.map(|role| Ok(Service::new(role, &[], parse)?.setup(true))).transpose()
 }
 
-/// `rkube upgrade`. Changes nothing if this version cannot parse the configuration.
+/// `rkube upgrade`. Changes nothing if this version rejects the configuration.
 pub async fn upgrade(parse: ParseService) -> Result<()> {
-    Service::installed(parse)?.start(false).await
+    Service::installed(parse)?.validated()?.start(false).await
 }
 
 /// Runs `rkube stop`.
@@ -196,7 +201,12 @@ impl Service {
             Err(error) if error.kind() == ErrorKind::NotFound => parse(role, INITIAL_CONFIG, flags),
             file => {
                 let read = || parse(role, &rkube_api::text::decode(file?)?, flags);
-                read().with_context(|| format!("failed to load the settings in {CONFIG_FILE}"))
+                let headline = |error: &Error| error.to_string().lines().next().map(String::from);
+                read().map_err(|error| match parse(role, "", flags) {
+                    // The flags cause the same error without the file.
+                    Err(own) if !flags.is_empty() && headline(&own) == headline(&error) => own,
+                    _ => error.context(format!("failed to load the settings in {CONFIG_FILE}")),
+                })
             }
         };
         service.inspect_err(|error| {
@@ -206,6 +216,18 @@ impl Service {
                 help.exit();
             }
         })
+    }
+
+    /// Fails if the server would reject its settings. Only warns if the service's environment may complete them.
+    fn validated(mut self) -> Result<Self> {
+        if let Some(error) = self.server.as_mut().and_then(|server| server.invalid.take()) {
+            let variables = std::fs::read_to_string(ENVIRONMENT_FILE).unwrap_or_default();
+            let is_network =
+                |line: &str| NETWORK_VARIABLES.iter().any(|name| line.starts_with(name));
+            ensure!(variables.lines().any(is_network), error);
+            eprintln!("warning: without {ENVIRONMENT_FILE}, the settings are invalid: {error:#}");
+        }
+        Ok(self)
     }
 
     fn has_node(&self) -> bool {

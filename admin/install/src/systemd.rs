@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 pub const UNIT_FILE: &str = "/etc/systemd/system/rkube.service";
+pub const ENVIRONMENT_FILE: &str = "/etc/rkube/environment";
 
 /// Whether systemd is this machine's init system.
 pub fn is_running() -> bool {
@@ -26,7 +27,7 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=exec
-EnvironmentFile=-/etc/rkube/environment
+EnvironmentFile=-{ENVIRONMENT_FILE}
 ExecStart={command}
 Restart=always
 RestartSec=3

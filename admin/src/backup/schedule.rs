@@ -36,9 +36,7 @@ impl Scheduled {
         let (Some(place), Some(file)) = (&args.backup_to, &args.backup_passphrase_file) else {
             return Ok(None);
         };
-        let schedule = Schedule::parse(&args.backup_schedule, TimeZone::UTC)
-            .map_err(|why| anyhow!("--backup-schedule: {why}"))?;
-        schedule.next(Timestamp::now()).context("--backup-schedule: the schedule never fires")?;
+        let schedule = Self::schedule(args)?;
         Ok(Some(Scheduled {
             location: Location::parse(place).context("invalid --backup-to")?,
             passphrase: Arc::new(Passphrase::read(file)?),
@@ -46,6 +44,14 @@ impl Scheduled {
             keep: args.backup_keep.get(),
             newest: Gauge::default(),
         }))
+    }
+
+    /// Parses `--backup-schedule`.
+    pub fn schedule(args: &BackupSchedule) -> Result<Schedule> {
+        let schedule = Schedule::parse(&args.backup_schedule, TimeZone::UTC)
+            .map_err(|why| anyhow!("--backup-schedule: {why}"))?;
+        schedule.next(Timestamp::now()).context("--backup-schedule: the schedule never fires")?;
+        Ok(schedule)
     }
 
     /// Creates backups on schedule until the future is dropped.

@@ -32,6 +32,13 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
     let credentials = credentials(&args.location)?;
     let site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let member = choose(login, &site).await.map_err(unchanged)?;
+    let mut flags = vec!["server", "--backup-volumes", "--backup-to", &args.location];
+    flags.extend(["--backup-passphrase-file", PASSPHRASE]);
+    flags.extend(args.schedule.iter().flat_map(|schedule| ["--backup-schedule", schedule]));
+    member
+        .run(&[&["rkube", "install", "--dry-run"], &flags[..]].concat())
+        .await
+        .map_err(unchanged)?;
     let existing = match member.settings["backup-passphrase-file"].as_str() {
         Some(file) => Some(member.ssh.run(&format!("head -n 1 {}", words([file]))).await?),
         None => None,
@@ -63,13 +70,9 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
          systemd-run --quiet --wait --pipe --collect --property=EnvironmentFile={ENVIRONMENT}.new {create}; \
          mv {new} {PASSPHRASE}; mv {ENVIRONMENT}.new {ENVIRONMENT}"
     );
-    let mut install =
-        vec!["rkube", "install", "server", "--backup-volumes", "--backup-to", &args.location];
-    install.extend(["--backup-passphrase-file", PASSPHRASE]);
-    install.extend(args.schedule.iter().flat_map(|schedule| ["--backup-schedule", schedule]));
     let created = member.ssh.feed(&script, format!("{passphrase}\n{credentials}").as_bytes()).await;
     member.ssh.say(&format!("created {}", created.map_err(unchanged)?.trim()));
-    member.run(&install).await?;
+    member.run(&[&["rkube", "install"], &flags[..]].concat()).await?;
     member.ssh.say("backs up the cluster's objects and volumes on schedule");
     Ok(())
 }
