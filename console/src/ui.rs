@@ -109,9 +109,18 @@ fn callout(tone: Tone, icon: Icon, message: impl Render) -> Markup {
 
 /// A table that scrolls sideways.
 pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
+    table_with_head(
+        label,
+        html! { @for heading in headings { th scope="col" { (heading) } } },
+        rows,
+    )
+}
+
+/// A [`table`] whose `th` elements come from the caller.
+pub fn table_with_head(label: &str, head: Markup, rows: Markup) -> Markup {
     html! {
         div.table.list tabindex="0" role="group" aria-label=(label) {
-            table { thead { tr { @for heading in headings { th scope="col" { (heading) } } } } tbody { (rows) } }
+            table { thead { tr { (head) } } tbody { (rows) } }
         }
     }
 }

@@ -92,12 +92,11 @@ impl<'a> Table<'a> {
         html! {
             div.row.list-summary { (self.count(entries.len())) @if let Some(counts) = counts { (counts) } }
             @if !visible.is_empty() {
-                div.table.list tabindex="0" role="group" aria-label="Table" {
-                    table {
-                        thead { tr { @for column in &shown { (heading(route, column, sort)) } } }
-                        tbody { @for entry in visible { (self.row(route, &shown, status, entry)) } }
-                    }
-                }
+                (ui::table_with_head(
+                    "Table",
+                    html! { @for column in &shown { (heading(route, column, sort)) } },
+                    html! { @for entry in visible { (self.row(route, &shown, status, entry)) } },
+                ))
                 (paging)
             } @else if !self.rows.is_partial {
                 (ui::empty(icons::SEARCH, "Nothing matches the filter", html! {
