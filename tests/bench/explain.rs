@@ -1,8 +1,9 @@
-//! `why`, `history` and `plan` on a cluster with 10,000 pods, and what the history adds to the cost of a write.
+//! `why`, `history`, `plan` and notifications on a cluster with 10,000 pods, and the history's cost for each write.
 
 use crate::connection::{Connection, Credentials};
 use crate::large::deployment;
 use crate::load::over;
+use crate::ports::free_port;
 use crate::process::{Server, block_on, cpu_all_us, load, median, memory_mb, rkubectl_path};
 use crate::scale::HollowNodes;
 use crate::{Measurement, Target};
@@ -73,6 +74,37 @@ pub fn commands() -> Vec<Measurement> {
     nodes.stop();
     server.stop();
     results
+}
+
+/// What the surveys for a notification target add to the idle leader of that cluster.
+pub fn notifications() -> Vec<Measurement> {
+    const PERIOD: Duration = Duration::from_secs(120);
+    let (server, _) = Server::start();
+    let nodes = HollowNodes::start(&server, NODES);
+    block_on(fill(&server));
+    std::thread::sleep(FLUSH_DELAY);
+    let usage = || {
+        let before = cpu_all_us(server.pid());
+        std::thread::sleep(PERIOD);
+        let seconds = (cpu_all_us(server.pid()) - before) / 1e6;
+        (seconds / PERIOD.as_secs_f64() * 100.0, memory_mb(server.pid(), "VmHWM:"))
+    };
+    let (idle_cpu, idle_memory) = usage();
+    // A target is added even if its test message fails.
+    let add = format!("notify add bench http://127.0.0.1:{} --format json", free_port());
+    assert!(rkubectl(&server, &add, 1).contains("added"));
+    let (cpu, memory) = usage();
+    nodes.stop();
+    server.stop();
+    vec![Measurement {
+        name: "notifications for 10,000 pods",
+        value: cpu - idle_cpu,
+        unit: "% of a core",
+        target: Target::Below(20.0),
+        note: format!(
+            "{idle_cpu:.1} % without them; peak memory from {idle_memory:.0} to {memory:.0} MB"
+        ),
+    }]
 }
 
 /// Creates the Deployments, and waits until all their pods are available.

@@ -118,6 +118,7 @@ const GROUPS: &[Group] = &[
     group("workloads", false, || show(workloads::thousand_pods())),
     group("workloads-ended", false, || show(workloads::finished_jobs())),
     group("explain", false, || show(explain::commands())),
+    group("notifications", false, || show(explain::notifications())),
     group("history", false, || show(explain::write_cost())),
     group("console", true, || show(console::all())),
     group("scheduler", false, || show(scheduler::alone::decisions())),
