@@ -36,6 +36,8 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("HelmReleasePending", &[]),
     ("ServiceLinkConflict", &["enableServiceLinks"]),
     ("StatusUpdateFailed", &[]),
+    ("NotificationFailed", &[]),
+    ("VolumeAlmostFull", &[]),
     ("VolumeFull", &[]),
     ("VolumeLost", &[]),
     ("BackupFailed", &[]),

@@ -69,6 +69,16 @@ fn claim_is_almost_full_until_the_event_is_outdated() {
 }
 
 #[test]
+fn expansion_is_not_the_cause_of_an_almost_full_claim() {
+    let change = json!({"revision": 9, "time": ago(8), "author": {"user": "alice"}, "origin": "User", "operation": "Update",
+        "object": {"group": "", "kind": "PersistentVolumeClaim", "namespace": "ns", "name": "data"},
+        "diff": {"fields": [{"path": "spec.resources.requests.storage", "old": "1Gi", "new": "2Gi"}]}});
+    let fake = Fake::new([claim(json!({})), volume(), node(), claim_event("VolumeAlmostFull", 20)]);
+    let report = why_claim(&fake.respond("/rkube/v1/history/", json!({"changes": [change]})));
+    assert_eq!(report.findings[0].change, None);
+}
+
+#[test]
 fn full_claim_is_not_also_almost_full() {
     let mounts = spec(json!({"volumeMounts": [{"name": "d", "mountPath": "/data"}]}));
     let others = [claim(json!({})), volume(), claim_event("VolumeAlmostFull", 5)];
