@@ -146,7 +146,7 @@ services:
     <<: *once
     user: '1000'
     command: ['trap \"echo reloaded\" HUP; trap \"exit 6\" USR1; while :; do sleep 0.1; done']
-    ulimits: {nofile: {soft: 512, hard: 700}}
+    ulimits: {nofile: {soft: 512, hard: 700}, locks: {soft: 5, hard: 7}}
     healthcheck: {test: 'false', interval: 1s, retries: 1}
   each: {<<: *server, deploy: {mode: global}}";
     let project = Project::new(cluster, "further", file);
@@ -158,7 +158,9 @@ services:
     eventually("the failed check", 10, || {
         project.compose("ps app").ok().contains("(unhealthy)").then_some(())
     });
-    assert_eq!(project.sh("app", "ulimit -Sn; ulimit -Hn"), "512\n700\n");
+    assert_eq!(project.sh("app", "awk '/open files/ {print $4, $5}' /proc/1/limits"), "512 700\n");
+    // In an exec, runc before 1.1.13 races with Go's runtime to set `nofile` (opencontainers/runc#4195).
+    assert_eq!(project.sh("app", "ulimit -Sx; ulimit -Hx"), "5\n7\n");
     assert_eq!(project.compose("exec -u root app id -u").ok(), "0\n");
     assert_has(&project.compose("top app").ok(), &["further-app-1", "1000", "trap"]);
     assert_has(&project.compose("stats --no-stream app").ok(), &["MEM USAGE", "further-app-1"]);
