@@ -162,7 +162,7 @@ test-slow: packages images clients
 	@rm -f target/test-times
 	$(TIMED) build cargo build --workspace --all-targets
 	@$(MAKE) suite-members
-	@$(MAKE) --jobs 2 $(addprefix suite-,e2e tools $(filter-out e2e members scenario,$(SUITES)) $(SEPARATE) anywhere)
+	@$(MAKE) --jobs 2 --keep-going $(addprefix suite-,e2e tools $(filter-out e2e members scenario,$(SUITES)) $(SEPARATE) anywhere)
 	@cat target/test-times
 
 ## Run `test`, then `test-slow`
