@@ -124,7 +124,7 @@ has_logged() { is "$(rkubectl logs confined -c "$1" | xargs)" "$2"; }
 apparmor() {
     log "AppArmor applies each container's profile, and a container whose profile is not loaded does not run"
     pod confined "$(confined default 'type: RuntimeDefault')" "$(confined none 'type: Unconfined')" \
-        "$(confined local 'type: Localhost, localhostProfile: trial' 'touch /denied || :')" \
+        "$(confined local 'type: Localhost, localhostProfile: trial' 'touch /denied 2>&1 || :')" \
         "$(confined missing 'type: Localhost, localhostProfile: missing')"
     within 180 has_logged default 'cri-containerd.apparmor.d (enforce)'
     within 90 has_logged none unconfined
