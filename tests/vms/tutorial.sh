@@ -5,6 +5,11 @@ laptop=192.168.77.1
 cd "$work"
 mkdir -p bin home/.ssh store/bucket checkout/manifests
 cp -r "$root/manifests/counter" checkout/manifests
+# The packages of the next version have the same code, and name another commit.
+static=$root/target/static/$(dpkg --print-architecture)
+cp -r "$static" binaries
+LC_ALL=C sed -i "s/$("$static/rkube" --version | grep -Eo '[0-9a-f]{12}')/abcabcabcabc/g" binaries/rkube
+"$root/packaging/build.sh" next binaries "$(uname -m)-unknown-linux-gnu"
 ip link set lo up
 openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -addext subjectAltName=IP:$laptop -out ca.pem -keyout ca.key 2>/dev/null
 jq -n --arg at $laptop '{pebble: {listenAddress: "\($at):14000", managementListenAddress: "\($at):15000",
@@ -17,7 +22,7 @@ echo "{version: 0.1, storage: {filesystem: {rootdirectory: $work/hub}}, http: {a
     docker-registry serve hub.yaml &
     python3 "$root/tests/common/hook.py" $laptop 8090 requests &
 } >services.log 2>&1
-export no_proxy='*' NO_PROXY='*' HOME=$work/home KUBECONFIG= PATH=$work/bin:$root/target/static/$(dpkg --print-architecture):$PATH
+export no_proxy='*' NO_PROXY='*' HOME=$work/home KUBECONFIG= PATH=$work/bin:$static:$PATH
 within 30 skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/web_1" docker://$laptop:5000/library/busybox
 within 30 curl -sf --cacert ca.pem -o root.pem https://$laptop:15000/roots/0
 
@@ -99,11 +104,14 @@ rkubectl cluster create a b c | tee said
 [ "$(grep -c 'already in the cluster' said)" = 3 ]
 running() { rkubectl get pods -n counter -o jsonpath='{..containerStatuses[*].containerID}'; }
 before=$(running)
-rkubectl cluster upgrade --force
+rkubectl cluster upgrade --package next | tee said
+[ "$(grep -c 'runs .*+abcabcabcabc' said) $(grep -c restarting said)" = '3 3' ]
+rkubectl cluster upgrade --package next | tee said
+[ "$(grep -c restarting said)" = 0 ]
 [ "$(running)" = "$before" ]
 rkubectl cluster kubeconfig b
 
-log "a is removed with its volumes, and returns as an agent"
+log "a is removed with its volumes, and returns as an agent from the tarball"
 printf '%s\n' 'Host b' 'User ann' 'Host *' | cat - ssh >ssh_config
 rkubectl cordon b c
 echo 'services: {keep: {image: busybox, entrypoint: sleep 9999, init: true, restart: always, volumes: [data:/data]}}
@@ -119,7 +127,10 @@ rejects 'remove it without --lost' cluster remove a --lost --yes
 rkubectl cluster remove a --move-volumes --yes
 on a '! ls -d /usr/bin/rkube /var/lib/rkube 2>/dev/null | grep .'
 within 120 eval 'rkubectl compose -p keep exec -T keep cat /data/file | grep precious'
-rkubectl cluster add "a=$(address a)" --agent
+rejects 'the cluster runs .*abcabcabcabc' cluster add a --agent
+rkubectl cluster add "a=$(address a)" --agent --package next/*.tar.gz
+rkubectl cluster upgrade --package next --force | tee said
+[ "$(grep -c restarting said)" = 3 ]
 on a "grep '^registry-mirror: .*$laptop' /etc/rkube/config.yaml"
 rkubectl cluster backup http://$laptop:9000/bucket/site --passphrase-file ~/passphrase
 
