@@ -231,7 +231,7 @@ pub(crate) struct Remembered {
     outcomes: HashMap<u128, StoredOutcome>,
     /// Ids in entries up to this index may be forgotten, so it is unknown whether a request that
     /// was sent before it was applied.
-    forgotten: u64,
+    pub(crate) forgotten: u64,
 }
 
 impl Remembered {

@@ -65,7 +65,6 @@ struct SimFile {
 struct DirChange(Vec<(PathBuf, Option<u64>)>);
 
 /// A part of the unsynced data that a power loss may keep or lose independently.
-#[cfg(test)]
 #[derive(Clone)]
 enum Unsynced {
     Allocation(u64, usize),
@@ -135,7 +134,6 @@ impl SimDisk {
         self.0.lock().unsynced().len()
     }
 
-    #[cfg(test)]
     /// An independent copy of the disk after a power loss that keeps the parts for whose number `keep` returns true.
     pub(crate) fn after_loss(&self, mut keep: impl FnMut(usize) -> bool) -> Self {
         let inner = self.0.lock();
@@ -267,7 +265,6 @@ impl Inner {
         self.dir_changes.push(change);
     }
 
-    #[cfg(test)]
     fn unsynced(&self) -> Vec<Unsynced> {
         let mut parts = Vec::new();
         for (number, file) in &self.files {

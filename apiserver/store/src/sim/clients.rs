@@ -279,6 +279,9 @@ impl World {
     /// Serves a read from the current state if it was confirmed, and otherwise returns the error.
     pub(super) fn served(&mut self, token: u64, p: &Process, result: Result<(), StoreError>) {
         match result {
+            Ok(()) if p.reads_since_frame.contains(&token) && !p.replica.core().is_only_voter() => {
+                self.fail(p.identity.member_id, "it serves a read that no other member confirmed")
+            }
             Ok(()) => {
                 let keys = self.calls.get(&token).map(|c| c.keys.clone()).unwrap_or_default();
                 self.serve(token, p, &keys, false);

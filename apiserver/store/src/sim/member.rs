@@ -94,7 +94,7 @@ pub(super) struct Process {
     /// When the process was restarted, or 0 for a member's first process.
     pub(super) begun: u64,
     pub(super) replica: Replica<u64>,
-    identity: Identity,
+    pub(super) identity: Identity,
     cipher: Arc<Cipher>,
     pub(super) history: Arc<History>,
     pub(super) log: Log,
@@ -112,6 +112,8 @@ pub(super) struct Process {
     pub(super) closing: Option<u32>,
     /// The members that have sent a frame, and can therefore be responded to.
     pub(super) known: BTreeSet<u64>,
+    /// The tokens of the reads that need another member's confirmation, and arrived after the last frame.
+    pub(super) reads_since_frame: BTreeSet<u64>,
 }
 
 /// The last entry and the term that are on disk.
@@ -214,6 +216,7 @@ pub(super) fn open(
         revision,
         closing: None,
         known: BTreeSet::new(),
+        reads_since_frame: BTreeSet::new(),
     })
 }
 

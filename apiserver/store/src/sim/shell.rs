@@ -1,7 +1,7 @@
 //! The simulated shell around a replica: the driver, log, snapshot and clock threads as events.
 
 use super::clients::{Request, Response};
-use super::member::{self, LogReport, Process};
+use super::member::{self, LogReport, Machine, Process};
 use super::plan::{MS, SECOND};
 use super::{Input, SimEvent, World};
 use crate::codec::ENTRY_VERSION;
@@ -211,6 +211,7 @@ impl World {
         match input {
             Input::Frame { from, frame } => {
                 p.known.insert(from);
+                p.reads_since_frame.clear();
                 if p.replica.state().roster.is_removed(from) {
                     self.notify_removed(id, from);
                 } else {
@@ -284,7 +285,12 @@ impl World {
                 p.replica.propose(item, token);
             }
             Request::Change(change) => p.replica.change(&change, token),
-            Request::Read { .. } => p.replica.read(token),
+            Request::Read { .. } => {
+                if !p.replica.core().is_only_voter() {
+                    p.reads_since_frame.insert(token);
+                }
+                p.replica.read(token);
+            }
             Request::Stale(keys) => self.serve(token, p, &keys, true),
         }
     }
@@ -313,7 +319,12 @@ impl World {
     }
 
     fn log_done(&mut self, id: u64, p: &mut Process) -> Result<Next, StoreError> {
+        let compacts = matches!(p.log.tasks.front(), Some(LogTask::Compact(_)));
+        let files = compacts.then(|| self.machines[&id].files());
         let reports = p.log.work()?;
+        if files.is_some_and(|before| before != self.machines[&id].files()) {
+            self.check_recovery(id, p);
+        }
         for report in reports {
             match report {
                 LogReport::Persisted { number, space: free_space } => {
@@ -398,12 +409,27 @@ impl World {
     fn check_invariants(&mut self, id: u64, p: &Process) {
         let core = p.replica.core();
         let state = core.state();
-        let checked = self.check.state(state.applied_index, state.hash);
+        // The hash shows a wrong deduplication window only after a late retry.
+        let hash = state.hash ^ state.remembered.forgotten;
+        let checked = self.check.state(state.applied_index, hash);
         self.expect(id, checked);
         if core.is_leader() {
             let checked = self.check.leads(core.term(), id);
             self.expect(id, checked);
         }
+    }
+
+    /// Checks on a copy of the disk that the member would recover from a power loss now.
+    fn check_recovery(&mut self, id: u64, p: &Process) {
+        let Machine { disk, bootstrap, .. } = &self.machines[&id];
+        let copy = Machine { disk: disk.after_loss(|_| false), ..Machine::new(id, *bootstrap) };
+        let recovered = member::open(&copy, p.boot, 0, &self.plan)
+            .unwrap_or_else(|error| self.fail(id, &format!("it can't be opened: {error}")));
+        let (last, applied) = (recovered.durable.index, p.replica.state().applied_index);
+        if last < applied {
+            self.fail(id, &format!("its log ends at {last}, it had applied {applied}"));
+        }
+        self.count("recovery after a compaction");
     }
 
     /// Checks that queues stay short: each client has only one request at a time.

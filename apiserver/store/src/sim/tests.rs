@@ -5,7 +5,7 @@ use super::{Options, Report, run};
 use std::collections::BTreeMap;
 
 /// The events that the default runs must cover together, in addition to every fault.
-const REQUIRED_EVENTS: [&str; 26] = [
+const REQUIRED_EVENTS: [&str; 27] = [
     "response from memory",
     "bit flip found",
     "client timeout",
@@ -23,6 +23,7 @@ const REQUIRED_EVENTS: [&str; 26] = [
     "no quorum",
     "no room for the log",
     "promoted",
+    "recovery after a compaction",
     "removed",
     "reordered frame",
     "replaced member",
