@@ -38,10 +38,7 @@ impl World {
             Err(error) => return self.not_opened(id, &error),
         };
         let last = process.replica.core().last_index();
-        if last < machine.applied {
-            let applied = machine.applied;
-            self.fail(id, &format!("its log ends at {last}, it had applied {applied}"));
-        }
+        self.check_log_end(id, last, machine.applied);
         let core = process.replica.core();
         let checked = self.check.remembers(id, core.term(), core.vote());
         let flipped = machine.flipped;
@@ -425,11 +422,15 @@ impl World {
         let copy = Machine { disk: disk.after_loss(|_| false), ..Machine::new(id, *bootstrap) };
         let recovered = member::open(&copy, p.boot, 0, &self.plan)
             .unwrap_or_else(|error| self.fail(id, &format!("it can't be opened: {error}")));
-        let (last, applied) = (recovered.durable.index, p.replica.state().applied_index);
+        self.check_log_end(id, recovered.durable.index, p.replica.state().applied_index);
+        self.count("recovery after a compaction");
+    }
+
+    /// Checks that a reopened log has all entries that the member had applied.
+    fn check_log_end(&self, id: u64, last: u64, applied: u64) {
         if last < applied {
             self.fail(id, &format!("its log ends at {last}, it had applied {applied}"));
         }
-        self.count("recovery after a compaction");
     }
 
     /// Checks that queues stay short: each client has only one request at a time.
