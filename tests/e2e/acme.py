@@ -11,7 +11,8 @@ ari, hold = Path("ari"), Path("hold")
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    advised_year = 2000
+    # The first certificate for early.example, in DER. No other is due for renewal.
+    early = b""
 
     def respond(self, body, order):
         errors = ERRORS | ({"replaces": (409, "alreadyReplaced")} if ari.exists() else {})
@@ -19,13 +20,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
             if word in order:
                 return status, {"Retry-After": 86400}, json.dumps({"type": f"urn:ietf:params:acme:error:{kind}"})
         if self.path.startswith("/ari/"):
-            year, Handler.advised_year = Handler.advised_year, 3000
+            serial = base64.urlsafe_b64decode(self.path.split(".")[-1] + "==")
+            year = 2000 if serial in Handler.early else 3000
             window = {"start": f"{year}-01-01T00:00:00Z", "end": f"{year}-01-02T00:00:00Z"}
             return 200, {"Retry-After": 3600}, json.dumps({"suggestedWindow": window})
         pebble = http.client.HTTPSConnection("10.8.0.1", 14001, context=ssl.create_default_context(cafile="ca.pem"))
         pebble.request(self.command, self.path, body, self.headers)
         response = pebble.getresponse()
         text = response.read().decode()
+        if text.startswith("-----") and b"early.example" in (der := base64.b64decode(text.split("-----")[2])):
+            Handler.early = Handler.early or der
         if self.path == "/dir" and ari.exists():
             text = json.dumps(json.loads(text) | {"renewalInfo": f"https://{self.headers['Host']}/ari"})
         kept = ("Location", "Replay-Nonce", "Retry-After")
