@@ -256,7 +256,8 @@ fn inline(cluster: &Cluster) {
     assert_eq!(context("purpose"), Some("scratch"));
     assert_eq!(context("csi.storage.k8s.io/pod.name"), Some("p"));
     fixture.assert_nothing_left();
-    assert_eq!(fixture.pool.journal().done(&published.volume).expect("calls").len(), 2);
+    let calls = fixture.pool.journal().done(&published.volume).expect("calls");
+    assert_eq!(calls, ["NodePublishVolume", "NodeUnpublishVolume"]);
 }
 
 fn zones(cluster: &Cluster) {

@@ -55,12 +55,12 @@ impl Journal {
         text.lines().map(|line| serde_json::from_str(line).map_err(io::Error::other)).collect()
     }
 
-    /// The names of the successful calls for one volume.
+    /// The names of the successful calls for one volume, except those for statistics, which come at any time.
     ///
     /// # Errors
     /// The file cannot be read.
     pub fn done(&self, volume: &str) -> io::Result<Vec<String>> {
-        let entries = self.entries()?.into_iter();
+        let entries = self.entries()?.into_iter().filter(|e| e.call != "NodeGetVolumeStats");
         Ok(entries.filter(|e| e.volume == volume && e.answer == "Ok").map(|e| e.call).collect())
     }
 
