@@ -123,6 +123,23 @@ fn unescape(text: &str) -> PathBuf {
     PathBuf::from(text.replace("\\134", "\\"))
 }
 
+/// Runs a test with a temporary directory, in a thread with a private mount namespace. Its mounts and loop devices are
+/// released even if it fails.
+#[cfg(test)]
+pub(crate) fn with_own_mounts(test: impl FnOnce(&Path) + Send) {
+    use nix::mount::{MsFlags, mount};
+    let dir = tempfile::tempdir().unwrap();
+    thread::scope(|scope| {
+        let run = scope.spawn(|| {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this needs root");
+            let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+            mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+            test(dir.path());
+        });
+        run.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    });
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,9 +15,10 @@ use std::path::Path;
 /// The kernel lacks overlayfs, or this process may not mount it. The error states the cause and the remedy.
 pub fn is_supported_in(dir: &Path) -> Result<bool> {
     let probe = dir.join("overlay-probe");
+    // A process that was killed during the probe has left its mount.
+    remove(&probe);
     let mounted = mount_in(&probe);
-    let _ = umount2(&probe.join("merged"), MntFlags::MNT_DETACH);
-    let _ = fs::remove_dir_all(&probe);
+    remove(&probe);
     let Err(error) = mounted else { return Ok(true) };
     let remedy = match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EINVAL) => return Ok(false),
@@ -26,6 +27,11 @@ pub fn is_supported_in(dir: &Path) -> Result<bool> {
         _ => "",
     };
     Err(anyhow!("failed to mount an overlay in {}: {error}{remedy}", dir.display()))
+}
+
+fn remove(probe: &Path) {
+    while umount2(&probe.join("merged"), MntFlags::MNT_DETACH).is_ok() {}
+    let _ = fs::remove_dir_all(probe);
 }
 
 fn mount_in(probe: &Path) -> io::Result<()> {
@@ -38,4 +44,20 @@ fn mount_in(probe: &Path) -> io::Result<()> {
     let options = format!("lowerdir={base}/lower,upperdir={base}/upper,workdir={base}/work");
     let (kind, target) = (Some("overlay"), probe.join("merged"));
     Ok(mount(kind, &target, kind, MsFlags::empty(), Some(options.as_str()))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mounts::with_own_mounts;
+
+    #[test]
+    fn probe_removes_the_mount_of_an_interrupted_one() {
+        with_own_mounts(|dir| {
+            mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+            mount_in(&dir.join("overlay-probe")).unwrap();
+            assert!(is_supported_in(dir).unwrap());
+            assert_eq!(fs::read_dir(dir).unwrap().count(), 0);
+        });
+    }
 }

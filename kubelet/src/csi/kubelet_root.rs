@@ -149,25 +149,13 @@ pub fn unmount_all<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> io::Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::sched::{CloneFlags, unshare as unshare_namespace};
-
-    /// Runs a test in a private mount namespace, which ends with its thread.
-    fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
-        let run = std::thread::spawn(move || {
-            unshare_namespace(CloneFlags::CLONE_NEWNS).expect("this needs root");
-            let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-            mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
-            test();
-        });
-        run.join().unwrap();
-    }
+    use crate::mounts::with_own_mounts;
 
     #[test]
     fn sharing_the_root_preserves_other_kubelets_files_and_mounts() {
-        let dir = tempfile::tempdir().unwrap();
-        let (root, notes) = (dir.path().join("kubelet"), dir.path().join("notes"));
-        fs::create_dir_all(root.join("pods/of-another")).unwrap();
-        with_own_mounts(move || {
+        with_own_mounts(|dir| {
+            let (root, notes) = (dir.join("kubelet"), dir.join("notes"));
+            fs::create_dir_all(root.join("pods/of-another")).unwrap();
             let dirs = KubeletRoot::new(&root);
             for _ in 0..2 {
                 dirs.prepare(&notes).unwrap();
@@ -185,9 +173,8 @@ mod tests {
 
     #[test]
     fn a_mounted_path_is_never_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().to_owned();
-        with_own_mounts(move || {
+        with_own_mounts(|dir| {
+            let root = dir.to_owned();
             let dirs = KubeletRoot::new(&root);
             let volume = Volume { name: "v".into(), ..Volume::default() };
             let target = dirs.target(&volume, "u1");

@@ -3,32 +3,19 @@
 
 use super::*;
 use nix::mount::{MsFlags, mount};
-use nix::sched::{CloneFlags, unshare};
 use rkube_testing::ErrorText;
 use std::fs::File;
 use std::io::Write;
 
 const MIB: u64 = 1 << 20;
 
-/// Runs a test in a thread with a private mount namespace, so that its mounts and loop devices are released even if it
-/// fails.
 fn with_own_mounts(test: impl FnOnce(&KubeletConfig) + Send) {
-    let dir = tempfile::tempdir().unwrap();
-    let config = KubeletConfig {
-        data_dir: dir.path().to_owned(),
-        eviction_disk_enough_mib: 0,
-        ..KubeletConfig::default()
-    };
-    std::thread::scope(|scope| {
-        let run = scope.spawn(|| {
-            unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");
-            let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-            mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
-            test(&config);
+    crate::mounts::with_own_mounts(|dir| {
+        test(&KubeletConfig {
+            data_dir: dir.to_owned(),
+            eviction_disk_enough_mib: 0,
+            ..KubeletConfig::default()
         });
-        if let Err(panic) = run.join() {
-            std::panic::resume_unwind(panic);
-        }
     });
 }
 

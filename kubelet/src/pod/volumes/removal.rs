@@ -65,25 +65,20 @@ fn remove(parent: &OwnedFd, name: &CStr) -> nix::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mounts::with_own_mounts;
     use nix::mount::{MsFlags, mount, umount};
-    use nix::sched::{CloneFlags, unshare};
     use std::os::unix::fs::symlink;
 
     #[test]
     fn mounted_and_linked_contents_are_not_removed() {
-        let dir = tempfile::tempdir().unwrap();
-        let (pod, data) = (dir.path().join("pod"), dir.path().join("data"));
-        fs::create_dir_all(pod.join("volumes/a/deep")).unwrap();
-        fs::write(pod.join("volumes/a/deep/file"), "").unwrap();
-        fs::create_dir_all(pod.join("volumes/claim")).unwrap();
-        fs::create_dir(&data).unwrap();
-        fs::write(data.join("kept"), "").unwrap();
-        symlink(&data, pod.join("link")).unwrap();
-        // The thread has a private mount namespace.
-        let run = std::thread::spawn(move || {
-            unshare(CloneFlags::CLONE_NEWNS).expect("this needs root");
-            let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-            mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
+        with_own_mounts(|dir| {
+            let (pod, data) = (dir.join("pod"), dir.join("data"));
+            fs::create_dir_all(pod.join("volumes/a/deep")).unwrap();
+            fs::write(pod.join("volumes/a/deep/file"), "").unwrap();
+            fs::create_dir_all(pod.join("volumes/claim")).unwrap();
+            fs::create_dir(&data).unwrap();
+            fs::write(data.join("kept"), "").unwrap();
+            symlink(&data, pod.join("link")).unwrap();
             let place = pod.join("volumes/claim");
             mount(Some(&data), &place, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
             remove_tree(&pod).unwrap_err();
@@ -96,6 +91,5 @@ mod tests {
             remove_tree(&pod).unwrap();
             assert!(!pod.exists() && data.join("kept").exists());
         });
-        run.join().unwrap();
     }
 }

@@ -186,6 +186,7 @@ pub(super) fn fd_path(opened: &OwnedFd) -> PathBuf {
 mod tests {
     use super::super::{PayloadFile, write_atomically};
     use super::*;
+    use crate::mounts::with_own_mounts;
     use std::os::unix::fs::symlink;
 
     #[test]
@@ -218,20 +219,6 @@ mod tests {
         for made in ["new", "new/deep"] {
             assert_eq!(fs::metadata(dir.path().join(made)).unwrap().mode() & 0o7777, 0o3777);
         }
-    }
-
-    /// Runs a test in a thread with a private mount namespace.
-    fn with_own_mounts(test: impl FnOnce(&Path) + Send) {
-        let dir = tempfile::tempdir().unwrap();
-        std::thread::scope(|scope| {
-            let run = scope.spawn(|| {
-                nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this needs root");
-                let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-                mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
-                test(dir.path());
-            });
-            run.join().unwrap();
-        });
     }
 
     #[test]
