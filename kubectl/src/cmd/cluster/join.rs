@@ -197,7 +197,9 @@ async fn prepare(
             );
             return Err(joiner.machine.ssh.error(&why));
         }
-        joiner.check(&staged, site, staged.has_dependencies()).await.map(|()| staged)
+        // Warnings are shown by the second check.
+        let script = joiner.check_script(&staged, site, staged.has_dependencies());
+        joiner.machine.ssh.run(&script).await.map(|_| staged)
     };
     let staged = match all(join_all(joiners.iter().map(check)).await) {
         Ok(staged) => Vec::from_iter(joiners.into_iter().zip(staged)),
@@ -208,7 +210,7 @@ async fn prepare(
     };
     let install = async |(joiner, staged): &(Joiner, Staged)| {
         staged.install(&joiner.machine).await?;
-        joiner.check(staged, site, false).await
+        joiner.machine.ssh.show(&joiner.check_script(staged, site, false)).await
     };
     all(join_all(staged.iter().map(install)).await).map(|_| staged)
 }
@@ -244,12 +246,7 @@ async fn join(
 }
 
 impl Joiner {
-    async fn check(
-        &self,
-        staged: &Staged,
-        site: Option<&Site>,
-        skips_programs: bool,
-    ) -> Result<()> {
+    fn check_script(&self, staged: &Staged, site: Option<&Site>, skips_programs: bool) -> String {
         let mut flags =
             site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags));
         let pairs = flags.iter().filter_map(|flag| flag.split_once('='));
@@ -266,13 +263,7 @@ impl Joiner {
         );
         let (program, role) = (staged.unpacked(), self.role.name());
         let skip = if skips_programs { "--skip-programs" } else { "" };
-        let script = format!("{files}{program} install --dry-run {skip} {role} {}", words(flags));
-        // Warnings are shown by the second check.
-        if skips_programs {
-            self.machine.ssh.run(&script).await.map(drop)
-        } else {
-            self.machine.ssh.show(&script).await
-        }
+        format!("{files}{program} install --dry-run {skip} {role} {}", words(flags))
     }
 
     /// The output is dropped, because that of the first member has join tokens.
