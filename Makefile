@@ -17,10 +17,10 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
-# restic with a database to back up, and btrfs for standby copies.
+# restic with a database to back up, btrfs for standby copies, and xz to write archives.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3 \
-	btrfs:btrfs-progs jq:jq
+	btrfs:btrfs-progs jq:jq xz:xz-utils
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
 	restic:restic btrfs:btrfs-progs jq:jq
