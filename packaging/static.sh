@@ -26,11 +26,11 @@ if [ -n "$tools" ] || [ "$target" = aarch64-unknown-linux-gnu ]; then
     built=$built/$target
 fi
 mkdir -p "$built"
-"${tools}gcc" -O2 -fPIE -c packaging/nss.c -o "$built/nss.o"
+"${tools}gcc" -O2 -fPIE -c packaging/static.c -o "$built/static.o"
 [ "$profile" = dev ] && directory=debug || directory=$profile
 for program in rkube rkubectl; do
     # Only the final link is static.
     cargo rustc --locked --profile "$profile" $flags --bin $program -- \
-        -C target-feature=+crt-static -C "link-arg=$built/nss.o"
+        -C target-feature=+crt-static -C "link-arg=$built/static.o"
     install --strip --strip-program "${tools}strip" "$built/$directory/$program" "$out"
 done
