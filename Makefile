@@ -272,15 +272,14 @@ soak:
 ## Run the tests that need quotas, cgroup v2, CAP_SYS_RESOURCE, NFS, firewalld or WireGuard in a Debian VM
 # Cargo runs each test binary in the VM, where the checkout has the same path.
 vm: NEEDED += mmdebstrap:mmdebstrap qemu-system-$(shell uname -m):qemu-system-x86
-vm: packages images build-quick
+vm: packages images
 	tests/vm/build.sh target/vm
 	cargo test --config "target.'cfg(all())'.runner = '$(CURDIR)/tests/vm/run.sh'" \
 		-p rkube-net -p rkube-kubelet --lib --test kubelet --test machines -- --ignored
-	skopeo copy --quiet oci:target/images/web_1 oci-archive:target/vm/web.tar:web:1
-	tests/vm/run.sh tests/vm/oom.sh
-	@# Under emulation, an unoptimized control plane is too slow for two nodes.
+	@# Under emulation, an unoptimized control plane is too slow.
 	@$(MAKE) static
 	@$(MAKE) anywhere BINDIR=$(STATIC)
+	tests/vm/run.sh tests/vm/oom.sh
 	VM_INIT=systemd tests/vm/run.sh tests/anywhere/rootless.sh
 	tests/vm/run.sh tests/anywhere/container.sh
 
