@@ -38,6 +38,7 @@ expect 'the BestEffort pod' "$(score -f '^sleep 1002')" 1000
 processes() { pgrep -ox rkube && pgrep -ox containerd && pgrep -f '^sleep 1001'; }
 before=$(processes)
 pod hog '{}' "[awk, 'BEGIN { s = sprintf(\"%1000000s\", \"\"); for (i = 0; ; i++) a[i] = s i }']"
+retry rkubectl wait --for=jsonpath={.status.phase}=Failed pod/hog
 retry rkubectl wait '--for=jsonpath={.status.containerStatuses[0].state.terminated.reason}=OOMKilled' pod/hog
 expect 'the protected processes' "$(processes)" "$before"
 echo 'ok: the OOM killer spared rkube, containerd and the Guaranteed pod'
