@@ -222,8 +222,10 @@ fn buildah(store: &Path, context: &Path) -> (String, Times) {
         let id = output(&["pull", "--quiet", &format!("oci:{}", layout.display())]);
         output(&["tag", &id, BASE_IMAGE]);
     };
-    // The host's network spares buildah a network helper. Its default limits need CAP_SYS_RESOURCE.
-    let flags = "build --layers --pull-never --network host --ulimit nofile=1024 --ulimit nproc=1024 -t bench";
+    // The host's network spares buildah a network helper. Its default limits need CAP_SYS_RESOURCE, and it would
+    // select crun even on a host that crun rejects.
+    let flags = "build --layers --pull-never --network host --runtime runc \
+                 --ulimit nofile=1024 --ulimit nproc=1024 -t bench";
     let build = |context: &Path| run(buildah(&Vec::from_iter(flags.split(' '))).arg(context));
     let version =
         output(&["--version"]).split(' ').nth(2).map(|number| format!("buildah {number}"));
