@@ -141,7 +141,7 @@ const GROUPS: &[Group] = &[
     group("idle", true, || show(node::idle())),
 ];
 
-/// Groups that run only when named: they take 40 minutes and 8 GiB.
+/// Groups that run only when named: they take 50 minutes and 8 GiB.
 const OPT_IN_GROUPS: [&str; 2] = ["large-nodes", "large-pods"];
 
 fn main() -> ExitCode {
