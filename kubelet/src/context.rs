@@ -12,6 +12,7 @@ use crate::dra::Dra;
 use crate::eviction::signal::Pressure;
 use crate::images::Images;
 use crate::keyed_locks::KeyedLocks;
+use crate::known::Known;
 use crate::local::Volumes;
 use crate::metrics::ProbeResults;
 use crate::node::machine::boot_id;
@@ -113,6 +114,8 @@ pub struct Context {
     pub builds: Builds,
     /// Access to ConfigMaps, Secrets and Services.
     pub objects: Arc<Objects>,
+    /// The pods on this node.
+    pub known: Arc<Known>,
     /// The pods' cgroups.
     pub cgroups: Cgroups,
     /// Local persistent volumes.
@@ -184,6 +187,7 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             replicas: Arc::new(Replicas::load(&config)),
+            known: Arc::default(),
             writing: KeyedLocks::default(),
             pauses: Pauses::default(),
             builds: Builds::new(&config),

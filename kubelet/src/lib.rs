@@ -29,6 +29,7 @@ pub mod image_archives;
 mod images;
 mod inotify;
 mod keyed_locks;
+mod known;
 pub mod leftovers;
 pub mod local;
 mod log_files;
@@ -159,7 +160,7 @@ async fn run_node(
     // The previous agent may have died in a backup, together with the process that thaws the pods.
     context.cgroups.thaw_all(&context.config.cgroup_root);
     let shutdown = CancellationToken::new();
-    let known = Arc::new(pods::Known::default());
+    let known = context.known.clone();
     let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);
     let day = Arc::new(usage::day::Day::load(&context));
     let served = server::start(

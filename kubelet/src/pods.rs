@@ -7,6 +7,7 @@
 
 use crate::context::{Context, ShutdownState};
 use crate::eviction;
+use crate::known::Known;
 use crate::objects::Key;
 use crate::pod::admission::{self, NodeCapacity, Rejection};
 use crate::pod::labels::{CLUSTER, CONTAINER_NAME, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
@@ -17,7 +18,6 @@ use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kube::ResourceExt;
 use kube::api::{Api, ObjectMeta};
-use parking_lot::RwLock;
 use rkube_cri::{Container, CriError, Event, Sandbox};
 use rkube_process::file;
 use rkube_runtime::decode::Skipped;
@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -42,50 +42,6 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(20);
 const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
 /// The number of concurrent status calls during a full listing.
 const MAX_CONCURRENT_INSPECTS: usize = 8;
-
-/// The pods on this node, shared with the kubelet server.
-#[derive(Default)]
-pub struct Known {
-    pods: RwLock<BTreeMap<String, Arc<Pod>>>,
-    /// The UIDs of pods that cannot be decoded. They still exist, so their resources are not cleaned up.
-    undecodable: RwLock<BTreeSet<String>>,
-    is_complete: AtomicBool,
-}
-
-impl Known {
-    pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let pods = self.pods.read();
-        let mut named = pods
-            .values()
-            .filter(|pod| pod.namespace().as_deref() == Some(namespace) && pod.name_any() == name);
-        named.next_back().cloned()
-    }
-
-    pub fn get(&self, uid: &str) -> Option<Arc<Pod>> {
-        self.pods.read().get(uid).cloned()
-    }
-
-    pub fn all(&self) -> Vec<Arc<Pod>> {
-        self.pods.read().values().cloned().collect()
-    }
-
-    /// Whether a complete and current list has arrived, so that a missing pod is known to be gone.
-    pub fn is_complete(&self) -> bool {
-        self.is_complete.load(Ordering::Acquire)
-    }
-
-    /// Whether a pod with this UID exists.
-    pub fn has(&self, uid: &str) -> bool {
-        self.pods.read().contains_key(uid) || self.undecodable.read().contains(uid)
-    }
-
-    /// The UIDs of all existing pods.
-    pub fn uids(&self) -> BTreeSet<String> {
-        let mut uids = self.undecodable.read().clone();
-        uids.extend(self.pods.read().keys().cloned());
-        uids
-    }
-}
 
 /// The latest revision of its cluster that this node has seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -313,7 +269,14 @@ impl Pods {
         let mut uids: BTreeSet<String> = skipped.0.into_iter().map(|pod| pod.uid).collect();
         self.known.undecodable.write().extend(uids.clone());
         uids.extend(items.iter().filter_map(ResourceExt::uid));
-        for pod in items {
+        // As in a watch, a deletion must be known before the replacement is admitted and started.
+        if is_current {
+            self.known.pods.write().retain(|uid, _| uids.contains(uid));
+            self.known.undecodable.write().retain(|uid| uids.contains(uid));
+        }
+        let (existing, new): (Vec<Pod>, Vec<Pod>) =
+            items.into_iter().partition(|pod| self.known.has(&pod.uid().unwrap_or_default()));
+        for pod in existing.into_iter().chain(new) {
             self.on_pod(Arc::new(pod)).await;
         }
         if !is_current {
@@ -326,9 +289,6 @@ impl Pods {
         }
         self.observe_revision(revision);
         self.persist_revision();
-        // Some have no worker any more: they were deleted while the watch was down.
-        self.known.pods.write().retain(|uid, _| uids.contains(uid));
-        self.known.undecodable.write().retain(|uid| uids.contains(uid));
         for (_, worker) in self.workers.iter().filter(|(uid, _)| !uids.contains(*uid)) {
             worker.send(PodEvent::Gone(None)).await;
         }

@@ -9,6 +9,7 @@ pub const TESTS: &[Test] = &[
     ("volume_is_limited_to_its_claim_and_can_be_expanded", sizes),
     ("ephemeral_volume_is_deleted_with_its_pod", ephemeral),
     ("claim_can_request_a_block_device", block_device),
+    ("replacement_starts_after_the_deleted_pod_has_stopped_writing", replacement),
     ("a_pinned_pod_gets_a_volume_of_class_standard_that_keeps_its_modes", foreign_manifests),
 ];
 
@@ -142,6 +143,33 @@ fn foreign_manifests(cluster: &Cluster) {
         assert_eq!(place.sh(name, "stat -c %a /data/db"), mode);
     }
     place.k(&["delete", "pod,pvc", "--all"]);
+}
+
+fn replacement(cluster: &Cluster) {
+    let namespace = cluster.namespace("replacement");
+    let place = InNamespace { cluster, ns: &namespace.name };
+    let mut spec = pod("", json!({"persistentVolumeClaim": {"claimName": "c"}}))["spec"].take();
+    // The process ignores its stop signal, and writes until it is killed.
+    let script = "while :; do echo $HOSTNAME >>/data/writers; sleep 0.05; done";
+    spec["containers"][0]["command"] = json!(["sh", "-c", script]);
+    let labels = json!({"app": "db"});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "db"},
+        "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": spec}}});
+    place.apply(&[claim("c", "16Mi", "ReadWriteOnce"), deployment]);
+    let mut expected = String::new();
+    for deletion in [Some("--grace-period=4"), Some("--force"), None] {
+        let (pod, writers) = eventually("the only pod writes", 60, || {
+            let pod = place.get("pods", "{.items[*].metadata.name}");
+            let writers = place.sh(&pod, "uniq /data/writers");
+            writers.lines().any(|writer| writer == pod).then_some((pod, writers))
+        });
+        expected += &format!("{pod}\n");
+        assert_eq!(writers, expected);
+        if let Some(flag) = deletion {
+            place.k(&["delete", "pod", &pod, flag]);
+        }
+    }
+    place.k(&["delete", "deployment,pvc", "--all"]);
 }
 
 fn ephemeral(cluster: &Cluster) {

@@ -13,6 +13,7 @@ pub mod signal;
 pub mod thresholds;
 
 use crate::context::Context;
+use crate::known::Known;
 use crate::node::machine::Free;
 use crate::pod::containers::specs;
 use crate::pod::evicted::Eviction;
@@ -20,7 +21,6 @@ use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::resources::{pod_requests, requests};
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{PodEvent, WorkerMessage};
-use crate::pods::Known;
 use crate::usage::measure;
 use disk::StorageUsage;
 use evaluator::{Evaluation, Evaluator, Observation, Observations, is_met};

@@ -11,8 +11,8 @@ mod machine;
 pub use machine::{Machine, Stopped};
 
 use crate::context::Context;
+use crate::known::Known;
 use crate::pod::labels::POD_UID;
-use crate::pods::Known;
 use anyhow::Result;
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};

@@ -168,6 +168,10 @@ impl Job {
         let dir = self.context.config.pod_dir(&self.uid());
         fs::create_dir_all(dir.join("volumes"))
             .with_context(|| format!("failed to create {}", dir.display()))?;
+        let waited = self.terminating.run_until_cancelled(self.wait_for_predecessors()).await;
+        waited
+            .context("the pod is terminating")?
+            .inspect_err(|error| self.warn("FailedMount", format!("{error:#}")))?;
         self.track();
         let sources = volumes::Sources {
             pod: &self.pod,

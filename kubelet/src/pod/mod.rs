@@ -35,6 +35,7 @@ pub(crate) mod mounted;
 mod network;
 mod options;
 mod patch;
+mod predecessors;
 pub(crate) mod runtime_queries;
 #[cfg(test)]
 mod simulation;

@@ -1,8 +1,8 @@
 //! What the handlers of all routes share: the server's state, query parameters and responses.
 
 use crate::context::Context;
+use crate::known::Known;
 use crate::pod::worker::WorkerMessage;
-use crate::pods::Known;
 use crate::usage::Rates;
 use crate::usage::day::Day;
 use bytes::Bytes;

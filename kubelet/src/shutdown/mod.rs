@@ -9,8 +9,8 @@ mod stages;
 
 use crate::config::KubeletConfig;
 use crate::context::{Context, ShutdownState};
+use crate::known::Known;
 use crate::pod::worker::{PodEvent, WorkerMessage};
-use crate::pods::Known;
 use futures::future::{join, join_all};
 use rkube_runtime::EventType;
 use std::path::Path;

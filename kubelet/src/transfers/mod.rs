@@ -10,8 +10,8 @@ mod session;
 pub mod staging;
 
 use crate::context::Context;
+use crate::known::Known;
 use crate::local::Replacement;
-use crate::pods::Known;
 use crate::rooted::Handle;
 use crate::standby::state::now;
 use crate::standby::{roles, send};

@@ -1,7 +1,7 @@
 //! The connection on whose behalf a thread works: its cancellation and its progress reports.
 
 use crate::context::Context;
-use crate::pods::Known;
+use crate::known::Known;
 use crate::tree::Change;
 use anyhow::{Context as _, Result};
 use rkube_report::volumes::size_text;

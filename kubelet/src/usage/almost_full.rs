@@ -2,8 +2,8 @@
 
 use super::volumes::{Amount, volumes};
 use crate::context::Context;
+use crate::known::Known;
 use crate::node::machine::storage;
-use crate::pods::Known;
 use rkube_report::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
 use std::collections::BTreeMap;
 use std::sync::Arc;

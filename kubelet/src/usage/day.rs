@@ -5,7 +5,7 @@
 use super::measure::node_usage;
 use crate::cgroup::Usage;
 use crate::context::Context;
-use crate::pods::Known;
+use crate::known::Known;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;

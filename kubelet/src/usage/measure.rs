@@ -4,10 +4,10 @@
 
 use crate::cgroup::{Usage, names};
 use crate::context::Context;
+use crate::known::Known;
 use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
-use crate::pods::Known;
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod as ApiPod;

@@ -2,9 +2,9 @@
 //! server may not respond.
 
 use crate::context::Context;
+use crate::known::Known;
 use crate::mounts::kind_of;
 use crate::pod::volumes::source_path;
-use crate::pods::Known;
 use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;

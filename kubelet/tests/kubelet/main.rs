@@ -8,6 +8,7 @@ mod eviction;
 mod images;
 mod lifecycle;
 mod limits;
+mod predecessors;
 mod runtime;
 mod shutdown;
 mod starts;

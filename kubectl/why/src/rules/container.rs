@@ -36,6 +36,12 @@ pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {
             diagnosis.in_progress = true;
             diagnosis.details.push(text(&pull["message"]).into());
         }
+        if let Some(wait) =
+            case.event(&["WaitingForPredecessor"]).filter(|_| diagnosis.findings.is_empty())
+        {
+            diagnosis.in_progress = true;
+            diagnosis.details.push(text(&wait["message"]).into());
+        }
         return;
     }
     for container in containers {

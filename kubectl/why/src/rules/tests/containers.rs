@@ -295,6 +295,15 @@ fn misspelled_references_get_the_nearest_name() {
 }
 
 #[test]
+fn wait_for_a_predecessor_is_progress() {
+    let wait = event("Pod", "p", "WaitingForPredecessor", "Waiting for the terminating pod old");
+    let wait = with(wait, json!({"type": "Normal"}));
+    let report = why(&app(&spec(json!({})), waiting("ContainerCreating", ""), [wait]));
+    assert_state(&report, State::InProgress);
+    assert!(report.text().contains("the terminating pod old"), "{}", report.text());
+}
+
+#[test]
 fn mount_faults_are_explained() {
     let mounting = |mount: Value, source: Value| {
         let container =
