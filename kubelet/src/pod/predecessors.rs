@@ -78,11 +78,14 @@ impl Job {
         Ok(running.into_values().next().filter(|_| are_terminating))
     }
 
-    /// The names, by UID, of the pods in which a container runs or may still start.
+    /// The names, by UID, of the pods with a running container, and of terminating pods that may be starting one.
     async fn running_pods(&self) -> Result<BTreeMap<String, String>> {
         let sandboxes = self.context.runtime.list_sandboxes().await?;
         let containers = self.context.runtime.list_containers().await?;
-        let ready = sandboxes.into_iter().filter(|s| s.ready).map(|s| s.labels);
+        let ready = sandboxes
+            .into_iter()
+            .filter(|s| s.ready && self.is_terminating(&s.uid))
+            .map(|s| s.labels);
         let labels = ready.chain(containers.into_iter().filter(may_run).map(|c| c.labels));
         Ok(labels.filter_map(|mut map| map.remove(POD_UID).zip(map.remove(POD_NAME))).collect())
     }

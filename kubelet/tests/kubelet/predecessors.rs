@@ -26,14 +26,17 @@ fn spec(container: &str, claim: &str) -> Value {
         "containers": [{"name": container, "image": "db:1", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}]})
 }
 
+fn has_sandbox(pod: Option<&Value>) -> bool {
+    pod.is_some_and(|pod| pod["status"]["podIP"].is_string())
+}
+
 async fn assert_waits(node: &Node, pod: &str) {
     let expected = "Waiting for the terminating pod old to stop using volume \"data\"";
     eventually("the pod waits", || {
         node.api.writes("/events").iter().any(|event| event["message"] == expected)
     })
     .await;
-    let is_reported = |pod: Option<&Value>| pod.is_some_and(|p| p["status"]["podIP"].is_string());
-    assert_eq!(phase(Some(&node.api.until(pod, "reported", is_reported).await)), "Pending");
+    assert_eq!(phase(Some(&node.api.until(pod, "reported", has_sandbox).await)), "Pending");
     assert_eq!(node.runtime.call_count("CreateContainer"), 1);
 }
 
@@ -57,6 +60,19 @@ async fn replacement_waits_however_the_node_learns_of_the_deletion() {
         node.runtime.exit(&id, 0, "Completed");
         node.running(&new).await;
     }
+}
+
+#[tokio::test]
+async fn replica_that_cannot_start_does_not_end_the_wait() {
+    let node = node().await;
+    let old = node.pod("old", spec("db", "once"));
+    node.running(&old).await;
+    let mut stuck = spec("db", "once");
+    stuck["containers"][0]["image"] = "db:2".into();
+    stuck["containers"][0]["imagePullPolicy"] = "Never".into();
+    node.api.until(&node.pod("stuck", stuck), "reported", has_sandbox).await;
+    node.api.delete(&old, 30);
+    assert_waits(&node, &node.pod("new", spec("db", "once"))).await;
 }
 
 #[tokio::test]
