@@ -31,6 +31,7 @@ mod actions;
 mod cleanup;
 mod env_file;
 mod kept;
+mod markers;
 pub(crate) mod mounted;
 mod network;
 mod options;

@@ -9,16 +9,16 @@
 use super::actions::Job;
 use super::containers::specs;
 use super::labels::{POD_NAME, POD_UID};
-use super::mounted;
 use super::runtime_queries::PollDelays;
 use super::state::may_run;
 use super::status::already_terminal;
+use super::{markers, mounted};
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::ResourceExt;
 use rkube_runtime::EventType;
 use sha2::{Digest, Sha256};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -62,13 +62,7 @@ impl Job {
 
     /// The name of a running peer, if all running peers are terminating. Otherwise replicas share the volume by design.
     async fn predecessor(&self, marker: &Path) -> Result<Option<String>> {
-        let mut peers: BTreeSet<String> = BTreeSet::new();
-        for entry in fs::read_dir(self.context.config.pods_dir())? {
-            let entry = entry?;
-            if entry.path().is_dir() && entry.path().join(marker).try_exists()? {
-                peers.insert(entry.file_name().to_string_lossy().into_owned());
-            }
-        }
+        let peers = markers::holders(&self.context.config.pods_dir(), marker)?;
         if !peers.iter().any(|uid| self.is_terminating(uid)) {
             return Ok(None);
         }

@@ -4,6 +4,7 @@
 //! outlives the agent.
 
 use crate::files::remove_dir_if_exists;
+use crate::pod::markers;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -26,11 +27,9 @@ pub fn acquire(pod_dir: &Path, volume: &PersistentVolume) -> io::Result<()> {
     }
     let marker = Path::new(DIRECTORY).join(volume.name_any());
     let _acquiring = ACQUIRING.lock();
-    for entry in fs::read_dir(pod_dir.parent().unwrap_or(pod_dir))? {
-        let other = entry?.path();
-        if other != pod_dir && other.is_dir() && other.join(&marker).try_exists()? {
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, IN_USE_MESSAGE));
-        }
+    let holders = markers::holders(pod_dir.parent().unwrap_or(pod_dir), &marker)?;
+    if holders.iter().any(|uid| !pod_dir.ends_with(uid)) {
+        return Err(io::Error::new(io::ErrorKind::ResourceBusy, IN_USE_MESSAGE));
     }
     fs::create_dir_all(pod_dir.join(marker))
 }
