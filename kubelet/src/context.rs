@@ -115,7 +115,7 @@ pub struct Context {
     /// Access to ConfigMaps, Secrets and Services.
     pub objects: Arc<Objects>,
     /// The pods on this node.
-    pub known: Arc<Known>,
+    pub known: Known,
     /// The pods' cgroups.
     pub cgroups: Cgroups,
     /// Local persistent volumes.
@@ -187,7 +187,7 @@ impl Context {
             },
             volumes: Arc::new(Volumes::new(&config)),
             replicas: Arc::new(Replicas::load(&config)),
-            known: Arc::default(),
+            known: Known::default(),
             writing: KeyedLocks::default(),
             pauses: Pauses::default(),
             builds: Builds::new(&config),

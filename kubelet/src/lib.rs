@@ -160,25 +160,18 @@ async fn run_node(
     // The previous agent may have died in a backup, together with the process that thaws the pods.
     context.cgroups.thaw_all(&context.config.cgroup_root);
     let shutdown = CancellationToken::new();
-    let known = context.known.clone();
     let (order, orders) = mpsc::channel(CHANNEL_CAPACITY);
     let day = Arc::new(usage::day::Day::load(&context));
-    let served = server::start(
-        context.clone(),
-        (known.clone(), day.clone()),
-        order.clone(),
-        shutdown.clone(),
-    )
-    .await?;
-    let (sampled, measured) = ((context.clone(), known.clone()), (context.clone(), known.clone()));
-    let _day = tasks.spawn("usage", move || day.clone().run(sampled.0.clone(), sampled.1.clone()));
-    let _almost_full = tasks.spawn("full-volumes", move || {
-        usage::almost_full::run(measured.0.clone(), measured.1.clone())
-    });
+    let served =
+        server::start(context.clone(), day.clone(), order.clone(), shutdown.clone()).await?;
+    let (sampled, measured) = (context.clone(), context.clone());
+    let _day = tasks.spawn("usage", move || day.clone().run(sampled.clone()));
+    let _almost_full =
+        tasks.spawn("full-volumes", move || usage::almost_full::run(measured.clone()));
     let tokens = (stop, shutdown.clone());
-    let last = shutdown::handle_stop(tokens, context.clone(), known.clone(), order.clone());
+    let last = shutdown::handle_stop(tokens, context.clone(), order.clone());
     let _last = AbortOnDropHandle::new(tokio::spawn(last));
-    let watched = (context.clone(), known.clone());
+    let watched = context.clone();
     let _drivers = context.csi.start(&tasks);
     let found = context.clone();
     let _plugins = tasks.spawn("plugins", move || plugins::follow(found.clone()));
@@ -190,9 +183,7 @@ async fn run_node(
         let (node, drivers) = (of.config.node_name.clone(), of.dra.drivers.watch());
         dra::slices::withdraw(of.client.clone(), node, drivers, dra::slices::WIPING_DELAY)
     });
-    let _eviction = tasks.spawn("eviction", move || {
-        eviction::run(watched.0.clone(), watched.1.clone(), order.clone())
-    });
+    let _eviction = tasks.spawn("eviction", move || eviction::run(watched.clone(), order.clone()));
     let (followed, shared) = (context.clone(), context.clone());
     let _catalog = tasks.spawn("image-catalog", move || sharing::upkeep::watch(followed.clone()));
     let deleted_logs = deleted_logs::DeletedLogs::new(&context.config);
@@ -205,15 +196,15 @@ async fn run_node(
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = await_runtime(runtime.as_ref()) => {
-            let (tidied, compared) = (context.clone(), (context.clone(), known.clone()));
+            let (tidied, compared) = (context.clone(), context.clone());
             let _housekeeping = [
                 tasks.spawn("housekeeping", move || gc::run(tidied.clone())),
                 tasks.spawn("shared-images", move || sharing::upkeep::run(shared.clone())),
                 tasks.spawn("leftovers", move || {
-                    leftovers::run(compared.0.clone(), compared.1.clone())
+                    leftovers::run(compared.clone())
                 }),
             ];
-            let pods = pods::run(context.clone(), known, (changes, orders), shutdown.clone());
+            let pods = pods::run(context.clone(), (changes, orders), shutdown.clone());
             tokio::join!(pods, context.builds.recover());
         }
     }

@@ -7,7 +7,6 @@
 
 use crate::context::{Context, ShutdownState};
 use crate::eviction;
-use crate::known::Known;
 use crate::objects::Key;
 use crate::pod::admission::{self, NodeCapacity, Rejection};
 use crate::pod::labels::{CLUSTER, CONTAINER_NAME, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
@@ -77,7 +76,6 @@ type Leftovers = BTreeMap<String, (Vec<Sandbox>, Vec<Container>)>;
 /// to the workers.
 pub async fn run(
     context: Arc<Context>,
-    known: Arc<Known>,
     (mut changed, mut orders): (mpsc::Receiver<Key>, mpsc::Receiver<WorkerMessage>),
     shutdown: CancellationToken,
 ) {
@@ -90,7 +88,7 @@ pub async fn run(
     let _listening = tasks
         .spawn("runtime-events", move || listen(listener_context.clone(), events_sender.clone()));
     let leftovers = list_runtime(&context).await;
-    let mut pods = Pods::new(context, known, ended, leftovers);
+    let mut pods = Pods::new(context, ended, leftovers);
     let (mut relist, mut persist_ticks) =
         (tokio::time::interval(RELIST_INTERVAL), tokio::time::interval(PERSIST_INTERVAL));
     relist.tick().await;
@@ -212,7 +210,6 @@ fn status_or_listed<T>(full: rkube_cri::Result<T>, listed: T) -> rkube_cri::Resu
 
 struct Pods {
     context: Arc<Context>,
-    known: Arc<Known>,
     workers: HashMap<String, Handle>,
     ended: mpsc::Sender<WorkerExit>,
     /// Pods whose workers panicked; their mailboxes are closed.
@@ -225,16 +222,11 @@ struct Pods {
 }
 
 impl Pods {
-    fn new(
-        context: Arc<Context>,
-        known: Arc<Known>,
-        ended: mpsc::Sender<WorkerExit>,
-        leftovers: Leftovers,
-    ) -> Self {
+    fn new(context: Arc<Context>, ended: mpsc::Sender<WorkerExit>, leftovers: Leftovers) -> Self {
         let seen = Seen::read(&context.config.data_dir.join("seen.json"));
         let persisted = seen.clone();
         let (workers, panicked, rejected) = (HashMap::new(), Vec::new(), BTreeSet::new());
-        Self { context, known, workers, ended, panicked, rejected, leftovers, seen, persisted }
+        Self { context, workers, ended, panicked, rejected, leftovers, seen, persisted }
     }
 
     async fn on_change(&mut self, change: list_watch::Event<Pod>) {
@@ -243,7 +235,7 @@ impl Pods {
                 self.on_list(items, skipped, &revision).await;
             }
             list_watch::Event::Undecodable(pod) => {
-                _ = self.known.undecodable.write().insert(pod.uid)
+                _ = self.context.known.undecodable.write().insert(pod.uid)
             }
             list_watch::Event::Applied(pod) => {
                 self.observe_revision(pod.resource_version().as_deref().unwrap_or_default());
@@ -251,8 +243,8 @@ impl Pods {
             }
             list_watch::Event::Deleted(pod) => {
                 let uid = pod.uid().unwrap_or_default();
-                self.known.pods.write().remove(&uid);
-                self.known.undecodable.write().remove(&uid);
+                self.context.known.pods.write().remove(&uid);
+                self.context.known.undecodable.write().remove(&uid);
                 if let Some(worker) = self.workers.get(&uid) {
                     // A pod that could not be decoded has no spec.
                     worker.send(PodEvent::Gone(pod.spec.is_some().then(|| Arc::new(pod)))).await;
@@ -267,15 +259,16 @@ impl Pods {
     async fn on_list(&mut self, items: Vec<Pod>, skipped: Skipped, revision: &str) {
         let is_current = self.seen.allows(&self.context.config.cluster_id, revision);
         let mut uids: BTreeSet<String> = skipped.0.into_iter().map(|pod| pod.uid).collect();
-        self.known.undecodable.write().extend(uids.clone());
+        self.context.known.undecodable.write().extend(uids.clone());
         uids.extend(items.iter().filter_map(ResourceExt::uid));
         // As in a watch, a deletion must be known before the replacement is admitted and started.
         if is_current {
-            self.known.pods.write().retain(|uid, _| uids.contains(uid));
-            self.known.undecodable.write().retain(|uid| uids.contains(uid));
+            self.context.known.pods.write().retain(|uid, _| uids.contains(uid));
+            self.context.known.undecodable.write().retain(|uid| uids.contains(uid));
         }
-        let (existing, new): (Vec<Pod>, Vec<Pod>) =
-            items.into_iter().partition(|pod| self.known.has(&pod.uid().unwrap_or_default()));
+        let (existing, new): (Vec<Pod>, Vec<Pod>) = items
+            .into_iter()
+            .partition(|pod| self.context.known.has(&pod.uid().unwrap_or_default()));
         for pod in existing.into_iter().chain(new) {
             self.on_pod(Arc::new(pod)).await;
         }
@@ -293,12 +286,12 @@ impl Pods {
             worker.send(PodEvent::Gone(None)).await;
         }
         self.adopt_orphans();
-        self.known.is_complete.store(true, Ordering::Release);
+        self.context.known.is_complete.store(true, Ordering::Release);
     }
 
     async fn on_pod(&mut self, pod: Arc<Pod>) {
         let uid = pod.uid().unwrap_or_default();
-        self.known.pods.write().insert(uid.clone(), pod.clone());
+        self.context.known.pods.write().insert(uid.clone(), pod.clone());
         match self.workers.get(&uid) {
             Some(worker) => worker.send(PodEvent::Pod(pod)).await,
             None => {
@@ -321,7 +314,7 @@ impl Pods {
             return Err(Rejection { reason: "NodeShutdown".to_owned(), message });
         }
         admission::check_support(pod, &self.context.config.allowed_unsafe_sysctls)?;
-        let known = self.known.pods.read();
+        let known = self.context.known.pods.read();
         let counts = |(other, pod): &(&String, &Arc<Pod>)| {
             *other != uid
                 && !self.rejected.contains(*other)
@@ -352,7 +345,7 @@ impl Pods {
         };
         let (orphans, others): (Leftovers, Leftovers) = std::mem::take(&mut self.leftovers)
             .into_iter()
-            .partition(|(uid, found)| ours(found) && !self.known.has(uid));
+            .partition(|(uid, found)| ours(found) && !self.context.known.has(uid));
         self.leftovers = others;
         for (uid, (sandboxes, containers)) in orphans {
             tracing::info!(uid, "stopping containers of an orphaned pod");
@@ -404,7 +397,7 @@ impl Pods {
         let Ok(mut found) = try_list_runtime(&self.context).await else { return };
         for uid in std::mem::take(&mut self.panicked) {
             let (sandboxes, containers) = found.remove(&uid).unwrap_or_default();
-            let pod = self.known.pods.read().get(&uid).cloned();
+            let pod = self.context.known.pods.read().get(&uid).cloned();
             let is_orphan = pod.is_none();
             let pod =
                 pod.unwrap_or_else(|| Arc::new(placeholder_pod(&uid, &sandboxes, &containers)));
@@ -431,9 +424,9 @@ impl Pods {
                 .send(PodEvent::Relisted(own, containers.iter().filter(of_pod).cloned().collect()))
                 .await;
         }
-        if self.known.is_complete() {
+        if self.context.known.is_complete() {
             // Keep the leftovers of undecodable pods, which adopt them once they can be decoded.
-            self.leftovers.retain(|uid, _| self.known.has(uid));
+            self.leftovers.retain(|uid, _| self.context.known.has(uid));
             self.leftovers.extend(self.ownerless(sandboxes, containers));
             self.adopt_orphans();
         }
@@ -442,8 +435,9 @@ impl Pods {
     /// Sandboxes and containers that have neither a pod nor a worker. For example, a runtime that crashed while
     /// creating a sandbox lists it after its restart.
     fn ownerless(&self, sandboxes: Vec<Sandbox>, containers: Vec<Container>) -> Leftovers {
-        let is_ownerless =
-            |uid: &str| !uid.is_empty() && !self.workers.contains_key(uid) && !self.known.has(uid);
+        let is_ownerless = |uid: &str| {
+            !uid.is_empty() && !self.workers.contains_key(uid) && !self.context.known.has(uid)
+        };
         let mut found = Leftovers::new();
         for sandbox in sandboxes.into_iter().filter(|sandbox| is_ownerless(&sandbox.uid)) {
             found.entry(sandbox.uid.clone()).or_default().0.push(sandbox);

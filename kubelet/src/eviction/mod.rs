@@ -13,7 +13,6 @@ pub mod signal;
 pub mod thresholds;
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::node::machine::Free;
 use crate::pod::containers::specs;
 use crate::pod::evicted::Eviction;
@@ -50,7 +49,6 @@ const IMMEDIATE_GRACE_SECONDS: i64 = 1;
 
 struct Manager {
     context: Arc<Context>,
-    known: Arc<Known>,
     orders: mpsc::Sender<WorkerMessage>,
     thresholds: Vec<Threshold>,
     evaluator: Evaluator,
@@ -61,12 +59,12 @@ struct Manager {
 }
 
 /// Runs the eviction manager until dropped. Evictions are sent to `orders`.
-pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<WorkerMessage>) {
+pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     // The thresholds were validated at startup.
     let thresholds = thresholds::thresholds(&context.config).unwrap_or_default();
     let evaluator = Evaluator::default();
     let mut manager =
-        Manager { context, known, orders, thresholds, evaluator, images: None, reported: None };
+        Manager { context, orders, thresholds, evaluator, images: None, reported: None };
     loop {
         let began = Instant::now();
         let evaluation = manager.evaluate().await;
@@ -76,7 +74,7 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>, orders: mpsc::Sender<
             manager.wait_until_stopped(uid).await;
         }
         // Before the first pod list there is no pod to evict.
-        let is_known = manager.known.is_complete();
+        let is_known = manager.context.known.is_complete();
         let has_no_candidate = evaluation.starved.is_some() && evicted.is_none() && is_known;
         let delay = if evaluation.pressures.is_empty() || has_no_candidate {
             NORMAL_INTERVAL
@@ -135,10 +133,10 @@ impl Manager {
     async fn act(&mut self, evaluation: &Evaluation) -> Option<String> {
         let short = evaluation.starved.as_ref().map(|threshold| threshold.signal);
         let is_new_signal = std::mem::replace(&mut self.reported, short) != short;
-        if !self.known.is_complete() {
+        if !self.context.known.is_complete() {
             return None;
         }
-        let pods = self.known.all();
+        let pods = self.context.known.all();
         let active: Vec<Arc<Pod>> = pods
             .iter()
             .filter(|pod| !already_terminal(pod) && pod.metadata.deletion_timestamp.is_none())
@@ -239,7 +237,7 @@ impl Manager {
         let bytes = |amount: Option<i64>| amount.and_then(|n| u64::try_from(n).ok()).unwrap_or(0);
         match signal {
             Signal::Memory => {
-                let measured = measure(&self.context, &self.known).await.ok()?;
+                let measured = measure(&self.context).await.ok()?;
                 let of_pod = |used: &crate::usage::Pod| {
                     let pod = active.iter().find(|pod| pod.uid().as_ref() == Some(&used.uid))?;
                     let part = |one: &crate::usage::Container| {

@@ -11,7 +11,6 @@ mod machine;
 pub use machine::{Machine, Stopped};
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::pod::labels::POD_UID;
 use anyhow::Result;
 use futures::StreamExt;
@@ -101,7 +100,7 @@ impl Suspects {
 }
 
 /// Scans and removes orphans until dropped: at startup, after each runtime restart, and periodically.
-pub async fn run(context: Arc<Context>, known: Arc<Known>) {
+pub async fn run(context: Arc<Context>) {
     let machine = Arc::new(Machine::of(&context.config, context.cgroups.clone()));
     let mut suspects = Suspects::default();
     let volumes = context.volumes.clone();
@@ -116,7 +115,7 @@ pub async fn run(context: Arc<Context>, known: Arc<Known>) {
         );
     }
     loop {
-        let is_scanned = scan(&context, &known, &machine, &mut suspects).await;
+        let is_scanned = scan(&context, &machine, &mut suspects).await;
         let volumes = context.volumes.clone();
         // Failures are logged, and the next round tries again.
         let _ = tokio::task::spawn_blocking(move || volumes.expire(jiff::Timestamp::now())).await;
@@ -137,16 +136,11 @@ async fn runtime_gone(context: &Context) {
 }
 
 /// Scans once and removes orphans that are old enough. Returns whether the scan was possible.
-async fn scan(
-    context: &Arc<Context>,
-    known: &Known,
-    machine: &Arc<Machine>,
-    suspects: &mut Suspects,
-) -> bool {
+async fn scan(context: &Arc<Context>, machine: &Arc<Machine>, suspects: &mut Suspects) -> bool {
     // Take the inventory first, so that the owner of every listed resource is known when owners are listed.
     let Some(found) = blocking(machine, Machine::inventory).await else { return false };
     let is_idle = !context.starts.any_pending();
-    let Some(owners) = owners(context, known).await else { return false };
+    let Some(owners) = owners(context).await else { return false };
     let orphans = find_orphans(found, &owners);
     for trace in suspects.update(orphans, Instant::now(), is_idle) {
         tracing::info!(?trace, "removing orphaned resource");
@@ -163,10 +157,10 @@ async fn scan(
 
 /// `None` while the API server or the runtime is unavailable: a pod's emptyDir outlives its containers, and may be
 /// removed only when the API server reports the pod gone.
-async fn owners(context: &Context, known: &Known) -> Option<Owners> {
+async fn owners(context: &Context) -> Option<Owners> {
     let sandboxes = context.runtime.list_sandboxes().await.ok()?;
     let containers = context.runtime.list_containers().await.ok()?;
-    if !known.is_complete() {
+    if !context.known.is_complete() {
         return None;
     }
     let mut owners = Owners::default();
@@ -178,7 +172,7 @@ async fn owners(context: &Context, known: &Known) -> Option<Owners> {
         owners.pods.extend(container.labels.get(POD_UID).cloned());
         owners.containers.insert(container.id);
     }
-    owners.pods.extend(known.uids());
+    owners.pods.extend(context.known.uids());
     owners.pods.extend(context.builds.uids());
     Some(owners)
 }

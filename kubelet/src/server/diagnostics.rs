@@ -6,7 +6,7 @@ use rkube_report::diagnostics::PodDiagnostics;
 
 /// The pod is selected by UID, because the node may still know an earlier pod of the same name.
 pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
-    let Some(pod) = shared.known.get(uid) else {
+    let Some(pod) = shared.context.known.get(uid) else {
         return text(StatusCode::NOT_FOUND, "the node does not know this pod yet\n");
     };
     let context = &shared.context;

@@ -1,7 +1,6 @@
 //! What the handlers of all routes share: the server's state, query parameters and responses.
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::pod::worker::WorkerMessage;
 use crate::usage::Rates;
 use crate::usage::day::Day;
@@ -22,7 +21,6 @@ pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 #[derive(Clone)]
 pub struct Shared {
     pub context: Arc<Context>,
-    pub known: Arc<Known>,
     pub day: Arc<Day>,
     pub rates: Arc<Rates>,
     pub workers: mpsc::Sender<WorkerMessage>,

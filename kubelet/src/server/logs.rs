@@ -80,7 +80,7 @@ pub async fn serve(
         Ok(options) => options,
         Err(error) => return text(StatusCode::BAD_REQUEST, format!("{error:#}")),
     };
-    let Some(found) = shared.known.find(namespace, pod) else {
+    let Some(found) = shared.context.known.find(namespace, pod) else {
         return text(StatusCode::NOT_FOUND, format!("pod \"{pod}\" not found\n"));
     };
     if crate::pod::containers::find_any(&found, container).is_none() {

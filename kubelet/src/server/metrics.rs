@@ -18,6 +18,7 @@ const TEXT_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 pub fn pods(shared: &Shared) -> Response<Body> {
     let items: Vec<Value> = shared
+        .context
         .known
         .all()
         .iter()
@@ -66,7 +67,7 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
     registry.register(
         "kubelet_desired_pods",
         "Pods bound to this node",
-        count(shared.known.all().len()),
+        count(shared.context.known.all().len()),
     );
     if let Ok(sandboxes) = shared.context.runtime.list_sandboxes().await {
         let ready = sandboxes.iter().filter(|sandbox| sandbox.ready).count();
@@ -87,13 +88,13 @@ pub async fn metrics(shared: &Shared) -> Response<Body> {
     rkube_process::metrics::register(&mut registry, rkube_api::version::API);
     shared.context.tasks.register(&mut registry);
     rkube_runtime::metrics::register_undecodable(&mut registry);
-    usage::register(&usage::volumes(&shared.context, &shared.known).await, &mut registry);
+    usage::register(&usage::volumes(&shared.context).await, &mut registry);
     encoded(&registry)
 }
 
 pub fn probes(shared: &Shared) -> Response<Body> {
     let mut registry = Registry::default();
-    shared.context.probe_results.register(&shared.known.all(), &mut registry);
+    shared.context.probe_results.register(&shared.context.known.all(), &mut registry);
     encoded(&registry)
 }
 
@@ -122,13 +123,13 @@ fn seconds_until_expiry(certificate: &Path) -> Option<i64> {
 }
 
 pub async fn resource(shared: &Shared) -> Response<Body> {
-    let measured = measure(&shared.context, &shared.known).await;
+    let measured = measure(&shared.context).await;
     with_type(StatusCode::OK, TEXT_CONTENT_TYPE, full(usage::resource(measured.as_ref().ok())))
 }
 
 pub async fn cadvisor(shared: &Shared) -> Response<Body> {
     let body = async {
-        let measured = measure(&shared.context, &shared.known).await?;
+        let measured = measure(&shared.context).await?;
         let cgroups = shared.context.cgroups.clone();
         let read = tokio::task::spawn_blocking(move || usage::cadvisor(&measured, &cgroups));
         anyhow::Ok(read.await?)
@@ -149,8 +150,8 @@ pub fn day(shared: &Shared, query: &Query) -> Response<Body> {
 }
 
 pub async fn summary(shared: &Shared) -> Response<Body> {
-    let (context, known) = (&shared.context, &shared.known);
-    let (measured, volumes) = tokio::join!(measure(context, known), usage::volumes(context, known));
+    let context = &shared.context;
+    let (measured, volumes) = tokio::join!(measure(context), usage::volumes(context));
     match measured {
         Ok(measured) => json(&usage::summary(
             &measured,

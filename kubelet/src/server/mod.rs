@@ -22,7 +22,6 @@ mod volumes;
 use crate::KubeletError;
 use crate::caller::Caller;
 use crate::context::Context;
-use crate::known::Known;
 use crate::pod::worker::WorkerMessage;
 use crate::usage::day::Day;
 use handler::{Body, Query, Shared, decode, streamed, text, with_type};
@@ -58,7 +57,7 @@ pub struct Served {
 /// Starts the server if a certificate is configured.
 pub(crate) async fn start(
     context: Arc<Context>,
-    (known, day): (Arc<Known>, Arc<Day>),
+    day: Arc<Day>,
     workers: mpsc::Sender<WorkerMessage>,
     shutdown: CancellationToken,
 ) -> Result<Option<Served>, KubeletError> {
@@ -67,7 +66,7 @@ pub(crate) async fn start(
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
-    let shared = Shared { day, context, known, workers, rates: Arc::default() };
+    let shared = Shared { day, context, workers, rates: Arc::default() };
     let limited_listener = Arc::new(LimitedListener::new(
         listener,
         ConnectionLimits::share_of_descriptors(8, MAX_CONNECTIONS),

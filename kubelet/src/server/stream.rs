@@ -207,7 +207,7 @@ pub(super) fn streams(query: &Query) -> (bool, bool, bool, bool) {
 }
 
 pub(super) fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, ErrorResponse> {
-    let found = shared.known.find(namespace, pod);
+    let found = shared.context.known.find(namespace, pod);
     found.ok_or_else(|| {
         text(StatusCode::NOT_FOUND, format!("pod {namespace}/{pod} does not exist\n"))
     })

@@ -65,7 +65,7 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
 pub fn transfer(shared: Shared, request: Request<Incoming>) -> Response<Body> {
     upgrade(request, move |connection| async move {
         let link = rkube_streaming::link::open(connection);
-        crate::transfers::start(shared.context, shared.known, link);
+        crate::transfers::start(shared.context, link);
     })
 }
 
@@ -101,7 +101,7 @@ async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {
 fn remove(shared: &Shared, name: &str) -> Response<Body> {
     let context = &shared.context;
     let is_user = |uid: &str| context.volumes.is_used_by(name, uid, &context.processes_of(uid));
-    let pods = shared.known.all();
+    let pods = shared.context.known.all();
     if let Some(pod) = pods.iter().find(|pod| pod.uid().is_some_and(|uid| is_user(&uid))) {
         let pod = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
         let why = format!("volume {name} is in use by pod {pod}; delete the pod first\n");

@@ -9,7 +9,6 @@ mod stages;
 
 use crate::config::KubeletConfig;
 use crate::context::{Context, ShutdownState};
-use crate::known::Known;
 use crate::pod::worker::{PodEvent, WorkerMessage};
 use futures::future::{join, join_all};
 use rkube_runtime::EventType;
@@ -45,14 +44,13 @@ pub async fn time_needed(config: &KubeletConfig) -> Duration {
 pub(crate) async fn handle_stop(
     (stop, done): (CancellationToken, CancellationToken),
     context: Arc<Context>,
-    known: Arc<Known>,
     orders: mpsc::Sender<WorkerMessage>,
 ) {
     let _done = done.drop_guard();
     stop.cancelled().await;
     if is_host_shutting_down(&context.config).await {
         announce(&context).await;
-        terminate_pods(&context, &known, &orders).await;
+        terminate_pods(&context, &orders).await;
         if timeout(COPY_TIMEOUT, crate::standby::upkeep::flush(&context)).await.is_err() {
             tracing::warn!("timed out updating the standby copies of volumes");
         }
@@ -93,9 +91,9 @@ async fn announce(context: &Context) {
     }
 }
 
-async fn terminate_pods(context: &Context, known: &Known, orders: &mpsc::Sender<WorkerMessage>) {
+async fn terminate_pods(context: &Context, orders: &mpsc::Sender<WorkerMessage>) {
     let mut reports = Vec::new();
-    for (priority, stage) in stages::of(&context.config.shutdown_grace, &known.all()) {
+    for (priority, stage) in stages::of(&context.config.shutdown_grace, &context.known.all()) {
         let all_ended = async {
             let mut ends = Vec::new();
             for (uid, grace_seconds) in stage.pods {

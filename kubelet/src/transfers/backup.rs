@@ -128,7 +128,7 @@ pub fn check_uploads(dir: &Path) -> Result<()> {
 
 fn run_command(session: &Session, subject: &Subject, command: &str) -> Result<()> {
     let claim = &subject.claim;
-    let Some(id) = session.known.all().iter().find_map(|pod| writer(pod, subject)) else {
+    let Some(id) = session.context.known.all().iter().find_map(|pod| writer(pod, subject)) else {
         let warning =
             format!("skipped the backup command of {claim}: no running container can write to it");
         return Ok(session.warn(warning)?);

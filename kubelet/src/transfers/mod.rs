@@ -10,7 +10,6 @@ mod session;
 pub mod staging;
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::local::Replacement;
 use crate::rooted::Handle;
 use crate::standby::state::now;
@@ -31,8 +30,8 @@ use std::time::{Duration, Instant};
 /// How long a volume may stay mounted after its pods have been deleted.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub fn start(context: Arc<Context>, known: Arc<Known>, (to, from): (Sender, Receiver)) {
-    let session = Session { context, known, to, runtime: tokio::runtime::Handle::current() };
+pub fn start(context: Arc<Context>, (to, from): (Sender, Receiver)) {
+    let session = Session { context, to, runtime: tokio::runtime::Handle::current() };
     std::thread::spawn(move || {
         let mut tasks =
             Tasks { session: &session, from, sent: HashMap::new(), new: HashMap::new() };

@@ -1,7 +1,6 @@
 //! The connection on whose behalf a thread works: its cancellation and its progress reports.
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::tree::Change;
 use anyhow::{Context as _, Result};
 use rkube_report::volumes::size_text;
@@ -16,7 +15,6 @@ const CANCELLED: &str = "the operation was cancelled";
 
 pub struct Session {
     pub context: Arc<Context>,
-    pub known: Arc<Known>,
     pub to: Sender,
     pub runtime: tokio::runtime::Handle,
 }

@@ -2,7 +2,6 @@
 
 use super::volumes::{Amount, volumes};
 use crate::context::Context;
-use crate::known::Known;
 use crate::node::machine::storage;
 use rkube_report::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
 use std::collections::BTreeMap;
@@ -18,13 +17,13 @@ fn percent(amount: Option<Amount>) -> u64 {
     used.saturating_mul(100).checked_div(used.saturating_add(free)).unwrap_or(0)
 }
 
-pub async fn run(context: Arc<Context>, known: Arc<Known>) {
+pub async fn run(context: Arc<Context>) {
     let mut reported = BTreeMap::<(String, String), Instant>::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         reported.retain(|_, time| time.elapsed() + CHECK_INTERVAL / 2 < ALMOST_FULL_INTERVAL);
         let disk = storage(&context.config.data_dir).map(|(total, _)| total);
-        for volume in volumes(&context, &known).await {
+        for volume in volumes(&context).await {
             // A volume without a size limit shows the node's disk, which has the condition `DiskPressure`.
             let is_on_disk = volume.usage.bytes.map(|bytes| bytes.used + bytes.free) == disk;
             let (percent, what) = (percent(volume.usage.bytes), "space")

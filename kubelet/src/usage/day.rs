@@ -5,7 +5,6 @@
 use super::measure::node_usage;
 use crate::cgroup::Usage;
 use crate::context::Context;
-use crate::known::Known;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -63,11 +62,11 @@ impl Day {
         selected.map(|one| Series { labels: Default::default(), ..one }).collect()
     }
 
-    pub async fn run(self: Arc<Self>, context: Arc<Context>, known: Arc<Known>) {
+    pub async fn run(self: Arc<Self>, context: Arc<Context>) {
         let (_saved, mut counters) = (SaveOnDrop(self.clone()), Counters::new());
         loop {
-            let (day, context, known) = (self.clone(), context.clone(), known.clone());
-            let sample = move || day.sample(&context, &known, &counters);
+            let (day, context) = (self.clone(), context.clone());
+            let sample = move || day.sample(&context, &counters);
             counters = tokio::task::spawn_blocking(sample).await.unwrap_or_default();
             // One second into the minute, so that an early timer cannot repeat a minute.
             let elapsed = Timestamp::now().as_millisecond().rem_euclid(60_000).unsigned_abs();
@@ -75,7 +74,7 @@ impl Day {
         }
     }
 
-    fn sample(&self, context: &Context, known: &Known, earlier: &Counters) -> Counters {
+    fn sample(&self, context: &Context, earlier: &Counters) -> Counters {
         let (minute, now) = (Timestamp::now().as_second() / 60, Instant::now());
         let (mut counters, mut new) = (Counters::new(), Vec::new());
         let mut add = |uid: String, usage: Usage, series: Series, is_new: bool| {
@@ -94,7 +93,7 @@ impl Day {
             counters.insert(uid, (now, usage.cpu_nanoseconds));
         };
         add(String::new(), node_usage(), Series::default(), false);
-        for pod in known.all() {
+        for pod in context.known.all() {
             let uid = pod.uid().unwrap_or_default();
             let Some(usage) = context.cgroups.usage(&context.config.cgroup_of(&uid)) else {
                 continue;

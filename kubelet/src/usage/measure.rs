@@ -4,7 +4,6 @@
 
 use crate::cgroup::{Usage, names};
 use crate::context::Context;
-use crate::known::Known;
 use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
@@ -70,11 +69,11 @@ pub struct Traffic {
 ///
 /// # Errors
 /// The runtime does not respond.
-pub async fn measure(context: &Arc<Context>, known: &Known) -> Result<Measured> {
+pub async fn measure(context: &Arc<Context>) -> Result<Measured> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
     let (stats, running) = (stats?, running?);
-    let (context, pods) = (Arc::clone(context), known.all());
+    let (context, pods) = (Arc::clone(context), context.known.all());
     let look = move || collect_usage(&context, &pods, &stats, running);
     Ok(tokio::task::spawn_blocking(look).await?)
 }

@@ -2,7 +2,6 @@
 //! server may not respond.
 
 use crate::context::Context;
-use crate::known::Known;
 use crate::mounts::kind_of;
 use crate::pod::volumes::source_path;
 use futures::future::join_all;
@@ -70,14 +69,14 @@ pub struct Volume {
 }
 
 /// Measures the volumes of all pods.
-pub async fn volumes(context: &Context, known: &Known) -> Vec<Volume> {
+pub async fn volumes(context: &Context) -> Vec<Volume> {
     let look = async |pod: Arc<Pod>| {
         let uid = pod.uid().unwrap_or_default();
         let from_drivers = context.csi.usage(&uid).await.into_iter().collect();
         of_pod(&pod, &context.config.pod_dir(&uid), from_drivers)
     };
     // Concurrently, so that an unresponsive driver costs one timeout instead of one per pod.
-    join_all(known.all().into_iter().map(look)).await.into_iter().flatten().collect()
+    join_all(context.known.all().into_iter().map(look)).await.into_iter().flatten().collect()
 }
 
 fn of_pod(pod: &Pod, dir: &Path, mut from_drivers: BTreeMap<String, VolumeUsage>) -> Vec<Volume> {
