@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::balancers::{addresses, on_node, page, until_page};
 use crate::cluster::{Cluster, demo_images};
-use crate::ingress::curl;
+use crate::ingress;
 use crate::pod_network::{exec, pod, ready};
 use crate::pool::{Pool, holder};
 use crate::run::{eventually, run};
@@ -265,8 +265,7 @@ fn ingress_policy(cluster: &Cluster) {
                 authority(&cluster.get(&[node], "{.status.addresses[0].address}"), 80)
             );
             eventually(&format!("{status} from {url}"), 60, || {
-                let response = curl(&["--noproxy", "*", "-w", "%{http_code}", &url]);
-                response.stdout.ends_with(status).then_some(())
+                (ingress::status(&url) == status).then_some(())
             });
         }
     }

@@ -42,6 +42,11 @@ pub fn curl(options: &[&str]) -> CommandOutput {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
 
+/// The status code of a GET request. The timeout exceeds the time for which the proxy tries to connect.
+pub fn status(url: &str) -> String {
+    curl(&["-m", "30", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", url]).stdout
+}
+
 fn demo(cluster: &Cluster) {
     let namespace = cluster.namespace("ingress");
     let ns = namespace.name.as_str();
@@ -147,9 +152,7 @@ fn policies(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "scale", "deploy/web", "--replicas=1"]).ok();
     let nodes = nodes(cluster);
     let until_status = |expected: &str| {
-        let has_status = |node: &String| {
-            curl(&["-w", "%{http_code}", &format!("http://{node}/")]).stdout.ends_with(expected)
-        };
+        let has_status = |node: &String| status(&format!("http://{node}/")) == expected;
         eventually(expected, 90, || {
             let all = std::thread::scope(|scope| {
                 let requests =

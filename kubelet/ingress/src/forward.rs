@@ -1,5 +1,6 @@
 //! Forwards one request to an endpoint, and retries on another endpoint when that is safe.
 
+use crate::attempts::Attempts;
 use crate::body::{ResponseBody, Upload};
 use crate::connect::{CONNECT_TIMEOUT, connect, open};
 use crate::headers::is_idempotent;
@@ -12,17 +13,12 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rkube_net::services::AppProtocol;
-use std::collections::hash_map::DefaultHasher;
-use std::hash::{Hash, Hasher};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// How many times a request is sent at most.
-const MAX_ATTEMPTS: usize = 4;
 /// A response up to this length is buffered before the client gets any of it, so that the request can be retried if the
 /// endpoint fails midway.
 const MAX_BUFFERED_RESPONSE: u64 = 64 << 10;
@@ -46,6 +42,7 @@ pub struct Delivery {
     pub client: IpAddr,
     /// The endpoint to try first. [`forward`] replaces it with the endpoint that responded, if any.
     pub endpoint: Option<SocketAddr>,
+    /// The timeout that the user set. Unlike the default, it excludes an endpoint from further attempts.
     pub connect_timeout: Option<Duration>,
 }
 
@@ -63,7 +60,7 @@ pub async fn forward(
     delivery: &mut Delivery,
     mut request: Request<Upload>,
 ) -> Result<Response<ResponseBody>, ForwardError> {
-    let mut failed: Vec<SocketAddr> = Vec::new();
+    let mut attempts = Attempts::new(pool, running, delivery.client);
     let mut why = ForwardError::NoEndpoints;
     let preferred = delivery.endpoint.take().filter(|endpoint| !pool.avoids(endpoint));
     let timeout = delivery.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
@@ -75,9 +72,7 @@ pub async fn forward(
         AppProtocol::Tls if is_upgrade => AppProtocol::TlsHttp1,
         other => other,
     };
-    for _ in 0..MAX_ATTEMPTS {
-        let any = || choose(running, delivery.client, &failed, |e| pool.avoids(e));
-        let Some(endpoint) = preferred.filter(|e| !failed.contains(e)).or_else(any) else { break };
+    while let Some(endpoint) = attempts.next(preferred) {
         let place = PoolKey { endpoint, app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);
         let pooled = pool.take(place);
@@ -88,9 +83,11 @@ pub async fn forward(
                 Ok(sender) => sender,
                 Err(error) => {
                     // This is common during rolling updates.
-                    pool.avoid(endpoint);
+                    match delivery.connect_timeout {
+                        Some(_) => attempts.avoid(endpoint),
+                        None => attempts.record_connect_error(endpoint, &error),
+                    }
                     why = ForwardError::Unreachable(format!("{endpoint}: {error}"));
-                    failed.push(endpoint);
                     continue;
                 }
             },
@@ -112,8 +109,7 @@ pub async fn forward(
             biased;
             outcome = exchange => outcome,
             () = pool.until_withdrawn(endpoint), if may_repeat => {
-                pool.avoid(endpoint);
-                failed.push(endpoint);
+                attempts.avoid(endpoint);
                 Err((None, "its node is unreachable".into()))
             }
         };
@@ -129,7 +125,7 @@ pub async fn forward(
         (request, why) = (again, ForwardError::Unreachable(text));
         // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
         if is_new {
-            failed.push(endpoint);
+            attempts.skip(endpoint);
         }
     }
     Err(why)
@@ -137,15 +133,14 @@ pub async fn forward(
 
 /// Opens a dedicated TCP connection to one of the endpoints, for TLS passthrough.
 pub async fn dial(pool: &Pool, running: &Running, client: IpAddr) -> io::Result<TcpStream> {
-    let (mut failed, mut why) = (Vec::new(), io::Error::other("no endpoint is ready"));
-    for _ in 0..MAX_ATTEMPTS {
-        let Some(endpoint) = choose(running, client, &failed, |e| pool.avoids(e)) else { break };
+    let mut attempts = Attempts::new(pool, running, client);
+    let mut why = io::Error::other("no endpoint is ready");
+    while let Some(endpoint) = attempts.next(None) {
         match open(endpoint, running.upstream.source(endpoint), CONNECT_TIMEOUT).await {
             Ok(stream) => return Ok(stream),
             Err(error) => why = error,
         }
-        pool.avoid(endpoint);
-        failed.push(endpoint);
+        attempts.record_connect_error(endpoint, &why);
     }
     Err(why)
 }
@@ -182,85 +177,4 @@ fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
         *copy.version_mut() = request.version();
         copy
     })
-}
-
-/// The next endpoint in round-robin order, or the client's sticky one. An endpoint that was recently unreachable is
-/// chosen only if there is no other.
-fn choose(
-    running: &Running,
-    client: IpAddr,
-    failed: &[SocketAddr],
-    is_avoided: impl Fn(&SocketAddr) -> bool,
-) -> Option<SocketAddr> {
-    let all = &running.upstream.endpoints;
-    let turn = match all.len() {
-        0 => return None,
-        1 => 0,
-        count => running.turn.fetch_add(1, Ordering::Relaxed) % count,
-    };
-    let in_turn = || all[turn..].iter().chain(&all[..turn]).filter(|e| !failed.contains(e));
-    let mut near = in_turn().filter(|endpoint| !is_avoided(endpoint));
-    let chosen = match running.upstream.is_sticky {
-        // Rendezvous hashing: most clients keep their endpoint when another one is added or removed.
-        true => near.max_by_key(|endpoint| rank(client, endpoint)),
-        false => near.next(),
-    };
-    chosen.or_else(|| in_turn().next()).copied()
-}
-
-fn rank(client: IpAddr, endpoint: &SocketAddr) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (client, endpoint).hash(&mut hasher);
-    hasher.finish()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::upstream::Upstream;
-    use std::collections::BTreeSet;
-
-    fn running(count: u8, is_sticky: bool) -> Running {
-        let endpoints = (1..=count).map(|n| SocketAddr::from(([10, 42, 0, n], 80))).collect();
-        Running::new(Upstream { endpoints, is_sticky, ..Upstream::default() })
-    }
-
-    #[test]
-    fn round_robin_skips_failed_endpoints() {
-        let client = IpAddr::from([192, 0, 2, 1]);
-        let three = running(3, false);
-        let all = three.upstream.endpoints.clone();
-        let turn = |failed: &[SocketAddr], away: Option<SocketAddr>| {
-            choose(&three, client, failed, |e| Some(*e) == away).unwrap()
-        };
-        assert_eq!([0; 4].map(|_| turn(&[], None)), [all[0], all[1], all[2], all[0]]);
-        for _ in 0..3 {
-            assert_eq!(turn(&all[..2], None), all[2]);
-            assert_ne!(turn(&[], Some(all[1])), all[1]);
-            assert_eq!(
-                turn(&all[..2], Some(all[2])),
-                all[2],
-                "an avoided endpoint is better than none"
-            );
-        }
-        assert_eq!(choose(&three, client, &all, |_| false), None);
-        assert_eq!(choose(&running(0, false), client, &[], |_| false), None);
-    }
-
-    #[test]
-    fn client_ip_affinity_survives_removal_of_other_endpoints() {
-        let (four, three) = (running(4, true), running(3, true));
-        let mut used = BTreeSet::new();
-        for n in 0..100 {
-            let client = IpAddr::from([192, 0, 2, n]);
-            let choice = |of: &Running| choose(of, client, &[], |_| false).unwrap();
-            let chosen = choice(&four);
-            assert_eq!(choice(&four), chosen);
-            used.insert(chosen);
-            if three.upstream.endpoints.contains(&chosen) {
-                assert_eq!(choice(&three), chosen, "removing another endpoint moves no client");
-            }
-        }
-        assert_eq!(used.len(), 4);
-    }
 }

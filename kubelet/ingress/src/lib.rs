@@ -2,7 +2,7 @@
 //!
 //! A request is routed by a [`Table`], which [`table`] builds from Ingresses and routes, and by the endpoints of the
 //! Services that it references ([`upstream`]). Both are plain data: the node's agent swaps in new versions, and
-//! requests in flight finish with the old ones.
+//! requests in flight finish with the old ones. Only a retry looks up the endpoints again.
 //!
 //! A [`Proxy`] has one thread per core, each with separate connections to the endpoints, so that a request wakes no
 //! other thread and the agent's own work waits for none. The threads exist while a port is open.
@@ -11,6 +11,7 @@
 //! second HTTP/1 implementation beside hyper's, and its rustls support is experimental.
 
 mod annotated;
+mod attempts;
 mod body;
 mod certificates;
 mod client;

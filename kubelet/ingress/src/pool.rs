@@ -2,7 +2,7 @@
 
 use crate::body::Upload;
 use crate::connect::Sender;
-use crate::routing::Shared;
+use crate::routing::{Routing, Shared};
 use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
 use rkube_net::services::AppProtocol;
@@ -103,11 +103,9 @@ impl Pool {
         }
     }
 
-    /// Records a failed connection attempt. The withdrawn endpoints are avoided too: a request keeps the endpoints that
-    /// it started with, and could otherwise spend all its attempts on one failed node.
+    /// Records a failed connection attempt.
     pub fn avoid(&self, endpoint: SocketAddr) {
-        let all = self.withdrawn().into_iter().chain([endpoint]);
-        self.avoided.lock().extend(all.map(|endpoint| (endpoint, Instant::now())));
+        self.avoided.lock().insert(endpoint, Instant::now());
     }
 
     /// Whether other endpoints should be tried before this one.
@@ -121,15 +119,15 @@ impl Pool {
     pub async fn until_withdrawn(&self, endpoint: SocketAddr) {
         loop {
             tokio::time::sleep(WITHDRAWAL_CHECK_INTERVAL).await;
-            if self.withdrawn().contains(&endpoint) {
+            if self.routing().running.iter().any(|r| r.upstream.withdrawn.contains(&endpoint)) {
                 return;
             }
         }
     }
 
-    fn withdrawn(&self) -> Vec<SocketAddr> {
-        let routing = self.routing.read().clone();
-        routing.running.iter().flat_map(|running| &running.upstream.withdrawn).copied().collect()
+    /// The current routing.
+    pub fn routing(&self) -> Arc<Routing> {
+        self.routing.read().clone()
     }
 
     /// Drops closed and expired connections.

@@ -6,7 +6,7 @@
 use crate::certificates::{Certificate, Certificates};
 use crate::listeners::{Entry, Misdirected, Socket, Target};
 use crate::metrics::{Counts, Metrics};
-use crate::table::{Route, Table};
+use crate::table::{Backend, Route, Table};
 use crate::upstream::Upstream;
 use http::request;
 use parking_lot::RwLock;
@@ -18,13 +18,14 @@ use std::sync::atomic::AtomicUsize;
 
 /// The endpoints of a backend, with its round-robin counter.
 pub struct Running {
+    backend: Backend,
     pub upstream: Upstream,
     pub turn: AtomicUsize,
 }
 
 impl Running {
-    pub fn new(upstream: Upstream) -> Self {
-        Running { upstream, turn: AtomicUsize::new(0) }
+    pub fn new(backend: Backend, upstream: Upstream) -> Self {
+        Running { backend, upstream, turn: AtomicUsize::new(0) }
     }
 }
 
@@ -95,7 +96,8 @@ impl Routing {
             true => self.counts.clone(),
             false => counts(&table, metrics),
         };
-        let running = upstreams.into_iter().map(Running::new).collect();
+        let pairs = table.backends.iter().cloned().zip(upstreams);
+        let running = pairs.map(|(backend, upstream)| Running::new(backend, upstream)).collect();
         let (of_ingresses, own) = (self.ingress_sockets.clone(), self.fallback.clone());
         Routing {
             table,
@@ -105,6 +107,12 @@ impl Routing {
             ingress_sockets: of_ingresses,
             fallback: own,
         }
+    }
+
+    /// The current endpoints of an earlier routing's backend, unless it was removed or its protocol has changed.
+    pub fn successor(&self, earlier: &Running) -> Option<&Running> {
+        let running = self.running.get(*self.table.backend_indexes.get(&earlier.backend)?)?;
+        (running.upstream.app_protocol == earlier.upstream.app_protocol).then_some(running)
     }
 
     /// The metrics of an Ingress or a route.

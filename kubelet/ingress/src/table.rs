@@ -21,7 +21,7 @@ pub struct Table {
     any: Paths,
     /// The backends that routes reference by index.
     pub backends: Vec<Backend>,
-    backend_indexes: HashMap<Backend, usize>,
+    pub(crate) backend_indexes: HashMap<Backend, usize>,
     /// The Ingresses that routes reference by index.
     pub ingresses: Vec<Name>,
     /// The options from each Ingress's annotations.

@@ -1,16 +1,19 @@
 //! Tests of HTTP/1.1 proxying.
 
 use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
+use crate::connect::CONNECT_TIMEOUT;
 use crate::{Certificates, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use rkube_net::services::AppProtocol;
+use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// Responds with the request's method, target, sorted headers and body.
 pub async fn echo(request: Request<Incoming>) -> Response<Full<Bytes>> {
@@ -156,6 +159,52 @@ async fn waiting_request_skips_all_endpoints_of_a_failed_node() {
     let request = get("app.example", "/");
     let (response, _connection) = tokio::join!(send_raw(harness.http, &request), fail);
     assert!(response.ends_with("alive"), "{response}");
+}
+
+#[tokio::test]
+async fn retry_uses_the_endpoints_of_an_update() {
+    let (old, new) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), named("new").await);
+    let harness = Harness::with(&[old.local_addr().unwrap()], AppProtocol::Plain);
+    let update = async {
+        let _connection = old.accept().await.unwrap();
+        harness.configure(&[new], AppProtocol::Plain, HashMap::new());
+    };
+    let request = get("app.example", "/");
+    let (response, ()) = tokio::join!(send_raw(harness.http, &request), update);
+    assert!(response.ends_with("new"), "{response}");
+}
+
+/// A listener with a full queue. The kernel drops connection attempts until the queued connection is accepted.
+async fn busy_listener() -> (TcpListener, SocketAddr) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let listener = socket.listen(0).unwrap();
+    let address = listener.local_addr().unwrap();
+    TcpStream::connect(address).await.unwrap();
+    (listener, address)
+}
+
+#[tokio::test]
+async fn request_waits_for_a_busy_application() {
+    let (listener, address) = busy_listener().await;
+    let harness = Harness::with(&[address], AppProtocol::Plain);
+    tokio::spawn(async move {
+        tokio::time::sleep(CONNECT_TIMEOUT.mul_f32(1.25)).await;
+        listener.accept().await.unwrap();
+        let (mut from, _) = listener.accept().await.unwrap();
+        let mut to = TcpStream::connect(named("recovered").await).await.unwrap();
+        tokio::io::copy_bidirectional(&mut from, &mut to).await
+    });
+    let response = send_raw(harness.http, &get("app.example", "/")).await;
+    assert!(response.ends_with("recovered"), "{response}");
+}
+
+#[tokio::test]
+async fn request_fails_if_the_application_stays_busy() {
+    let (_listener, address) = busy_listener().await;
+    let harness = Harness::with(&[address], AppProtocol::Plain);
+    let response = send_raw(harness.http, &get("app.example", "/")).await;
+    assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
 }
 
 #[tokio::test]
