@@ -64,7 +64,8 @@ impl Traffic {
     }
 }
 
-fn get(address: SocketAddr, timeout: Duration) -> Result<()> {
+/// Sends one request, which fails unless it gets status 200.
+pub fn get(address: SocketAddr, timeout: Duration) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: load.example\r\nconnection: close\r\n\r\n")?;

@@ -4,7 +4,7 @@ use crate::Test;
 use crate::cluster::Cluster;
 use crate::ingress::{DEMO, nodes};
 use crate::run::eventually;
-use rkube_testing::traffic::Traffic;
+use rkube_testing::traffic::{Traffic, get};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,6 +23,10 @@ const CLIENTS: usize = 8;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// Longer than the least delay of a stop signal, and well below the greatest.
 const FAULT_DURATION: Duration = Duration::from_secs(3);
+/// More connections than the listen queue of BusyBox's httpd holds.
+const FLOOD_SIZE: usize = 14;
+/// How long before the fault the flood begins. Its clients have then backed off to retransmissions 2 s or more apart.
+const FLOOD_LEAD: Duration = Duration::from_secs(2);
 
 /// Sends requests until `is_over`, a hundred per connection. Returns the errors.
 fn send_requests(node: &str, is_over: &AtomicBool, succeeded: &AtomicUsize) -> Vec<String> {
@@ -126,10 +130,13 @@ fn rolling_update(cluster: &Cluster) {
 const GRACEFUL_SERVER: &str = r#"trap 'kill $!; while pidof httpd; do sleep 0.1; done; exit' TERM
     echo Hello >/www/index.html; httpd -f -p 8080 -h /www & wait"#;
 
-fn serve_gracefully(cluster: &Cluster, ns: &str) {
+fn serve_gracefully(cluster: &Cluster, ns: &str, replicas: u32) {
     serve(cluster, ns);
-    let container = json!({"name": "web", "command": ["sh", "-c", GRACEFUL_SERVER]});
+    // httpd forks for each request, which takes more than the demo's CPU request on a busy machine.
+    let container = json!({"name": "web", "command": ["sh", "-c", GRACEFUL_SERVER],
+        "resources": {"requests": {"cpu": "200m"}}});
     let patch = json!({"spec": {
+        "replicas": replicas,
         "strategy": {"rollingUpdate": {"maxSurge": 3}},
         "template": {"metadata": {"labels": {"graceful": ""}}, "spec": {"containers": [container]}},
     }});
@@ -137,38 +144,50 @@ fn serve_gracefully(cluster: &Cluster, ns: &str) {
     cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/web", "--timeout=90s"]).ok();
 }
 
-/// One pod gets requests as from a node with outdated rules. Another does not run, as on an overloaded machine.
+/// One pod gets requests as from a node with outdated rules. Another does not run, as on an overloaded machine. A third
+/// does not run either, and its listen queue overflows.
 fn late_requests(cluster: &Cluster) {
     let namespace = cluster.namespace("late-requests");
     let ns = namespace.name.as_str();
-    serve_gracefully(cluster, ns);
+    serve_gracefully(cluster, ns, 4);
     let pods = cluster.get(&["-n", ns, "pods", "-l", "graceful"], "{.items[*].metadata.name}");
     let rkubectl = |line: String| {
         cluster.rkubectl(&Vec::from_iter(["-n", ns].into_iter().chain(line.split(' ')))).ok()
     };
-    let [(late, late_address), (stalled, stalled_address)] = [0, 1].map(|index| {
-        let pod = pods.split(' ').nth(index).expect("a pod");
-        rkubectl(format!("label pod {pod} only={pod}"));
-        rkubectl(format!("expose pod {pod} --type=NodePort --port=8080"));
-        rkubectl(format!(
-            r#"patch service {pod} -p {{"spec":{{"publishNotReadyAddresses":true}}}}"#
-        ));
-        let port = cluster.get(&["-n", ns, "service", pod], "{.spec.ports[0].nodePort}");
-        (pod, format!("{}:{port}", nodes(cluster)[0]))
-    });
+    let [(late, late_address), (stalled, stalled_address), (flooded, flooded_address)] = [0, 1, 2]
+        .map(|index| {
+            let pod = pods.split(' ').nth(index).expect("a pod");
+            rkubectl(format!("label pod {pod} only={pod}"));
+            rkubectl(format!("expose pod {pod} --type=NodePort --port=8080"));
+            rkubectl(format!(
+                r#"patch service {pod} -p {{"spec":{{"publishNotReadyAddresses":true}}}}"#
+            ));
+            let port = cluster.get(&["-n", ns, "service", pod], "{.spec.ports[0].nodePort}");
+            (pod, format!("{}:{port}", nodes(cluster)[0]))
+        });
     let traffic = Traffic::start(&late_address, REQUEST_TIMEOUT);
-    Traffic::start(&stalled_address, REQUEST_TIMEOUT).finish();
-    rkubectl(format!("exec {stalled} -- killall -STOP httpd"));
-    let mut waiting = TcpStream::connect(stalled_address).unwrap();
-    waiting.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
-    waiting.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    let mut waiting = Vec::new();
+    for (pod, address, count) in
+        [(stalled, stalled_address, 1), (flooded, flooded_address, FLOOD_SIZE)]
+    {
+        Traffic::start(&address, REQUEST_TIMEOUT).finish();
+        rkubectl(format!("exec {pod} -- killall -STOP httpd"));
+        let address = address.parse().unwrap();
+        waiting
+            .extend((0..count).map(|_| std::thread::spawn(move || get(address, REQUEST_TIMEOUT))));
+    }
+    std::thread::sleep(FLOOD_LEAD);
 
-    rkubectl(format!("delete pod {late} {stalled} --wait=false"));
+    rkubectl(format!("delete pod {late} {stalled} {flooded} --wait=false"));
     std::thread::sleep(FAULT_DURATION);
-    // The container may stop before the command has returned.
-    cluster.rkubectl(&["-n", ns, "exec", stalled, "--", "killall", "-CONT", "httpd"]);
+    for pod in [flooded, stalled] {
+        // The container may stop before the command has returned.
+        cluster.rkubectl(&["-n", ns, "exec", pod, "--", "killall", "-CONT", "httpd"]);
+    }
     traffic.assert_no_failure();
-    assert!(read(&mut waiting).unwrap().contains("Hello"));
+    for request in waiting {
+        request.join().unwrap().unwrap();
+    }
 }
 
 /// Unlike an Ingress, a Service retries nothing.
@@ -176,7 +195,7 @@ fn many_updates(cluster: &Cluster) {
     let namespace = cluster.namespace("many-updates");
     let ns = namespace.name.as_str();
     let rkubectl = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
-    serve_gracefully(cluster, ns);
+    serve_gracefully(cluster, ns, 3);
     rkubectl(&["patch", "service/web", "-p", r#"{"spec": {"type": "NodePort"}}"#]);
     let node_port = cluster.get(&["-n", ns, "service/web"], "{.spec.ports[0].nodePort}");
     let node = &nodes(cluster)[0];

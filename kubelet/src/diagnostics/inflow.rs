@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// How long a pod must be without new connections.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// The same for a pod whose listen queue has ever overflowed. Clients may still retransmit the connection attempts that
+/// its kernel dropped, and do so up to 4 s apart within the time that a stop signal can wait.
+const QUIET_PERIOD_AFTER_OVERFLOW: Duration = Duration::from_millis(4500);
 /// How many rows of a socket table are read. The listeners come first.
 const MAX_SOCKETS: usize = 10_000;
 /// The kernel's `TCP_ESTABLISHED`.
@@ -19,10 +22,12 @@ const ESTABLISHED: &str = "01";
 /// Returns once the network namespace of a process gets no new TCP connections, and its servers have read all requests.
 /// Without a process, this takes one period.
 pub async fn until_quiet(pid: Option<u32>) {
-    let mut before = read(pid, accepted).await;
+    let counters = || read(pid, |net| (accepted(net), dropped(net)));
+    let mut before = counters().await;
     loop {
-        tokio::time::sleep(QUIET_PERIOD).await;
-        let now = read(pid, accepted).await;
+        let is_busy = matches!(before, Some((_, Some(1..))));
+        tokio::time::sleep(if is_busy { QUIET_PERIOD_AFTER_OVERFLOW } else { QUIET_PERIOD }).await;
+        let now = counters().await;
         if now == before && read(pid, has_unread_requests).await != Some(true) {
             return;
         }
@@ -37,9 +42,19 @@ async fn read<T: Send + 'static>(pid: Option<u32>, from: fn(&Path) -> T) -> Opti
 
 /// The number of incoming connections so far, in both IP families.
 fn accepted(net: &Path) -> Option<u64> {
-    let text = fs::read_to_string(net.join("snmp")).ok()?;
-    let mut rows = text.lines().filter(|row| row.starts_with("Tcp:")).map(str::split_whitespace);
-    rows.next()?.zip(rows.next()?).find(|(name, _)| *name == "PassiveOpens")?.1.parse().ok()
+    counter(&net.join("snmp"), "Tcp:", "PassiveOpens")
+}
+
+/// The number of connection attempts that found a listen queue full.
+fn dropped(net: &Path) -> Option<u64> {
+    counter(&net.join("netstat"), "TcpExt:", "ListenOverflows")
+}
+
+/// Reads a counter from a file that has a row of names and a row of values for each group.
+fn counter(file: &Path, group: &str, wanted: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let mut rows = text.lines().filter(|row| row.starts_with(group)).map(str::split_whitespace);
+    rows.next()?.zip(rows.next()?).find(|(name, _)| *name == wanted)?.1.parse().ok()
 }
 
 /// Whether a connection waits to be accepted, or an accepted one has unread data.
