@@ -101,6 +101,11 @@ impl Drop for SetOnDrop<'_> {
 }
 
 fn serve(cluster: &Cluster, ns: &str) {
+    // The previous test's namespace keeps its Ingress until its pods are gone, and the older Ingress gets the host.
+    eventually("the host is free", 60, || {
+        let hosts = cluster.get(&["ingress", "-A"], "{.items[*].spec.rules[*].host}");
+        (!hosts.contains("load.example")).then_some(())
+    });
     cluster.rkubectl(&["-n", ns, "apply", "-f", DEMO]).ok();
     let rule = "load.example/*=web:http";
     cluster.rkubectl(&["-n", ns, "create", "ingress", "web", "--rule", rule]).ok();
