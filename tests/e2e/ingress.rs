@@ -42,9 +42,13 @@ pub fn curl(options: &[&str]) -> CommandOutput {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
 
+fn curl_status(options: &[&str]) -> String {
+    curl(&[&["-o", "/dev/null", "-w", "%{http_code}"], options].concat()).stdout
+}
+
 /// The status code of a GET request. The timeout exceeds the time for which the proxy tries to connect.
 pub fn status(url: &str) -> String {
-    curl(&["-m", "30", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", url]).stdout
+    curl_status(&["-m", "30", "--noproxy", "*", url])
 }
 
 fn demo(cluster: &Cluster) {
@@ -97,7 +101,7 @@ fn annotations(cluster: &Cluster) {
     let until_status = |expected: &str| {
         let has_status = |node: &String| {
             let url = format!("http://{node}/");
-            curl(&["-H", "host: a.example", "-w", "%{http_code}", &url]).stdout.ends_with(expected)
+            curl_status(&["-H", "host: a.example", &url]) == expected
         };
         eventually(expected, 60, || nodes.iter().all(has_status).then_some(()));
     };
@@ -366,8 +370,7 @@ fn streams(cluster: &Cluster) {
     for host in ["chat.example", "calls.example"] {
         eventually(host, 20, || {
             let header = format!("host: {host}");
-            let options = ["-o", "/dev/null", "-w", "%{http_code}", "-H", &header];
-            let code = curl(&[&options[..], &[&format!("http://{node}/")]].concat()).stdout;
+            let code = curl_status(&["-H", &header, &format!("http://{node}/")]);
             (!["000", "404", "503"].contains(&code.as_str())).then_some(())
         });
     }
