@@ -132,6 +132,8 @@ async fn idle_connection_to_a_dead_peer_is_closed(protocol: &str) {
         }
     })
     .await;
+    // The kernel may assign the same local port to a new connection.
+    shell("nft flush chain ip test in");
     fixture.write().await.expect(201);
     fixture.harness.stop().await;
 }
