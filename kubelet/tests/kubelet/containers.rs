@@ -133,7 +133,7 @@ async fn kernel_enforces_limits_devices_and_eviction() {
     limits(&machine).await;
     devices(&machine).await;
     memory(&machine).await;
-    server(&machine).await;
+    nfs(&machine).await;
     eviction(&mut machine).await;
     machine.stop_kubelet().await;
 }
@@ -202,27 +202,58 @@ async fn memory(machine: &Machine) {
     machine.remove(&path).await;
 }
 
-/// A pod that writes to an NFS server can be removed after the server becomes unreachable.
-async fn server(machine: &Machine) {
+/// Drops the packets to the NFS server. The VM cannot shut down during an outage, so a panic must end it too.
+struct NfsOutage;
+
+impl NfsOutage {
+    fn start() -> Self {
+        sh("nft 'add table ip nfs; add chain ip nfs in { type filter hook input priority 0; }; \
+            add rule ip nfs in tcp dport 2049 drop'");
+        Self
+    }
+}
+
+impl Drop for NfsOutage {
+    fn drop(&mut self) {
+        sh("nft delete table ip nfs");
+    }
+}
+
+/// A pod can be removed while its NFS server is unreachable, unless the server has yet to receive some of its writes.
+async fn nfs(machine: &Machine) {
     let export_dir = machine.dir.path().join("export");
     fs::create_dir(&export_dir).unwrap();
     let serve = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vm/nfs.sh");
-    sh(&format!("{serve} {}", export_dir.display()));
-    let script = "while true; do date >/data/now; date >/part/now; done";
-    let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"},
-        {"name": "data", "mountPath": "/part", "subPath": "part"}]});
-    let volumes = json!([{"name": "data", "nfs": {"server": "127.0.0.1", "path": "/"}}]);
-    let path = machine.pod("writer", script, mounts, volumes);
-    let pod = machine.running(&path).await;
-    eventually("the server has the file", || export_dir.join("part/now").exists()).await;
-    sh("nft 'add table ip gone; add chain ip gone asked { type filter hook input priority 0; }; \
-        add rule ip gone asked tcp dport 2049 drop'");
-    machine.remove(&path).await;
-    let uid = pod["metadata"]["uid"].as_str().unwrap();
-    let home = machine.dir.path().join("agent/pods").join(uid);
+    // With a write delegation, closing a file would not wait for the server.
+    sh(&format!("echo 0 >/proc/sys/fs/leases-enable; {serve} {}", export_dir.display()));
+    let start = async |name: &str, script: &str| {
+        let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"},
+            {"name": "data", "mountPath": "/part", "subPath": "part"}]});
+        let volumes = json!([{"name": "data", "nfs": {"server": "127.0.0.1", "path": "/"}}]);
+        let path = machine.pod(name, script, mounts, volumes);
+        let pod = machine.running(&path).await;
+        eventually("the script has started", || export_dir.join("part").join(name).exists()).await;
+        let uid = pod["metadata"]["uid"].as_str().unwrap();
+        (path, machine.dir.path().join("agent/pods").join(uid))
+    };
+
+    // `cat` keeps the file open, so its writes stay in the page cache for 30 s.
+    let script = "{ head -c 1m /dev/zero; mkdir /part/writer; sleep 1000; } | cat >/data/log";
+    let (writer, _) = start("writer", script).await;
+    let outage = NfsOutage::start();
+    machine.api.delete(&writer, 1);
+    let removed = || machine.api.until(&writer, "gone", |pod| pod.is_none());
+    let early = tokio::time::timeout(Duration::from_secs(10), removed()).await;
+    assert!(early.is_err(), "the pod was removed while its writes were pending");
+    drop(outage);
+    removed().await;
+    assert_eq!(fs::metadata(export_dir.join("log")).unwrap().len(), 1 << 20);
+
+    let script = "mkdir /part/reader; while true; do stat -f /data /part >/dev/null; done";
+    let (reader, home) = start("reader", script).await;
+    let _outage = NfsOutage::start();
+    machine.remove(&reader).await;
     eventually("the pod's directory is removed", || !home.exists()).await;
-    // Otherwise the VM's shutdown would wait for the server.
-    sh("nft delete table ip gone");
 }
 
 async fn eviction(machine: &mut Machine) {
