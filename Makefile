@@ -13,9 +13,10 @@ CARGO := MAKEFLAGS= cargo
 NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc crun:crun \
 	/usr/lib/cni/ptp:containernetworking-plugins iptables:iptables nft:nftables ip:iproute2 \
 	docker-registry:docker-registry skopeo:skopeo umoci:umoci curl:curl pgrep:procps
-# Dependencies of a rootless cluster.
+# Dependencies of a rootless cluster, and of the volume images that only root can mount.
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
-NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED))
+ROOT_NEEDED := mkfs.ext4:e2fsprogs
+NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED),$(ROOT_NEEDED))
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
 # restic with a database to back up, btrfs for standby copies, and xz to write archives.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
