@@ -55,6 +55,12 @@ pub fn run(program: &str, args: &[&str]) -> CommandOutput {
     finish(Command::new(program).args(args).stdin(Stdio::null()), program)
 }
 
+/// Runs a shell script that must succeed, and returns its trimmed output.
+#[track_caller]
+pub fn sh(script: &str) -> String {
+    finish(Command::new("sh").args(["-ec", script]), script).ok().trim().to_owned()
+}
+
 /// Runs a prepared command to completion. `what` names it in the panic message.
 pub fn finish(command: &mut Command, what: &str) -> CommandOutput {
     let output = command.output().unwrap_or_else(|e| panic!("running {what}: {e}"));

@@ -7,8 +7,8 @@ use crate::common::hooks::HookServer;
 use crate::common::{ApiResponse, Client, Harness, MAPS, config_map, soon};
 use crate::webhooks::{VALIDATING, validating};
 use nix::sched::{CloneFlags, unshare};
+use rkube_testing::run::sh;
 use serde_json::{Value, json};
-use std::process::Command;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,12 +16,6 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslice
 const FIRST_IP: &str = "192.0.2.11";
 const SECOND_IP: &str = "192.0.2.12";
 const PROTOCOLS: [&str; 2] = ["h2", "http/1.1"];
-
-fn shell(script: &str) -> String {
-    let output = Command::new("sh").args(["-ec", script]).output().unwrap();
-    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).unwrap()
-}
 
 /// An API server with a webhook behind a Service whose endpoint is `FIRST_IP`, and a pooled connection to it.
 struct Fixture {
@@ -33,10 +27,8 @@ struct Fixture {
 impl Fixture {
     async fn start(protocol: &str, timeout_seconds: u32) -> Self {
         unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
-        shell(
-            "ip link set lo up; ip route add local 192.0.2.0/24 dev lo
-            nft 'add table ip test; add chain ip test in { type filter hook input priority 0; }'",
-        );
+        sh("ip link set lo up; ip route add local 192.0.2.0/24 dev lo
+            nft 'add table ip test; add chain ip test in { type filter hook input priority 0; }'");
         let (harness, hook) =
             (Harness::start().await, HookServer::on_all_addresses(protocol).await);
         let admin = harness.admin();
@@ -67,7 +59,7 @@ impl Fixture {
 
     /// The local ports of the API server's connections to the webhook.
     fn connections(&self) -> Vec<String> {
-        let sockets = shell(&format!("ss -Htn state established dport = :{}", self.hook.port()));
+        let sockets = sh(&format!("ss -Htn state established dport = :{}", self.hook.port()));
         let port =
             |line: &str| Some(line.split_whitespace().nth(2)?.rsplit(':').next()?.to_owned());
         sockets.lines().filter_map(port).collect()
@@ -75,7 +67,7 @@ impl Fixture {
 }
 
 fn drop_packets(matching: &str) {
-    shell(&format!("nft add rule ip test in {matching} drop"));
+    sh(&format!("nft add rule ip test in {matching} drop"));
 }
 
 #[tokio::test]
@@ -133,7 +125,7 @@ async fn idle_connection_to_a_dead_peer_is_closed(protocol: &str) {
     })
     .await;
     // The kernel may assign the same local port to a new connection.
-    shell("nft flush chain ip test in");
+    sh("nft flush chain ip test in");
     fixture.write().await.expect(201);
     fixture.harness.stop().await;
 }

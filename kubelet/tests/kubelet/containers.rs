@@ -6,6 +6,7 @@ use crate::support::{Api, eventually};
 use rkube_cri::{Containerd, Runtime};
 use rkube_kubelet::{KubeletConfig, NoPodNetwork, run};
 use rkube_process::Tasks;
+use rkube_testing::run::sh;
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -25,13 +26,6 @@ struct Machine {
     api: Api,
     stop: CancellationToken,
     task: Option<JoinHandle<()>>,
-}
-
-/// Runs a script that must succeed and returns its output.
-fn sh(script: &str) -> String {
-    let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
-    assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
-    String::from_utf8_lossy(&ended.stdout).trim().into()
 }
 
 impl Machine {

@@ -76,6 +76,7 @@ mod tests {
     use super::super::{files_path, mount_sub_path, remove};
     use super::*;
     use rkube_testing::ErrorText;
+    use rkube_testing::run::sh;
     use std::process::Command;
     use std::time::Instant;
 
@@ -96,11 +97,6 @@ mod tests {
             command_line(Export::of(&volume("fd00::1", Some(true)), &options)),
             "[fd00::1]:/data /pod/v -o nfsvers=4.1,hard,ro"
         );
-    }
-    /// Runs a shell script and asserts that it succeeds.
-    fn sh(script: &str) {
-        let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
-        assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
     }
 
     #[tokio::test]
