@@ -1,5 +1,5 @@
-//! Records Kubernetes Events asynchronously. Repeated events are counted, similar ones are combined, and each object is
-//! rate limited.
+//! Records Kubernetes Events asynchronously. Repeated events are counted, and similar ones are combined and rate
+//! limited.
 //!
 //! [`Correlator`] decides without I/O; a [`Recorder`] sends occurrences to one writer task.
 
@@ -25,7 +25,8 @@ const QUEUE_CAPACITY: usize = 1024;
 const AGGREGATION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
 /// How many distinct messages of one kind are recorded within the window before they are combined.
 const MAX_SIMILAR: usize = 10;
-/// The capacity of each object's token bucket for events.
+/// The capacity of the token bucket that similar events share. With one bucket for the whole object, a probe that fails
+/// every second would suppress all other events of its pod.
 const RATE_LIMIT_BURST: f64 = 25.0;
 /// The interval at which a bucket gains one token.
 const REFILL_INTERVAL_SECONDS: f64 = 300.0;
@@ -192,7 +193,7 @@ async fn count(client: &Client, key: &ObjectKey, event: &Event) -> Result<(), cr
 /// The correlator's decision for an occurrence.
 #[derive(Debug, PartialEq)]
 pub enum Record {
-    /// The object has exceeded its rate limit.
+    /// Similar events have exceeded their rate limit.
     Drop,
     /// Create this event.
     Create(Box<Event>),
@@ -205,13 +206,12 @@ pub enum Record {
     },
 }
 
-/// Distinguishes new events from repeated and similar ones, and rate limits each object.
+/// Distinguishes new events from repeated and similar ones, and limits their rate.
 pub struct Correlator {
     component: String,
     host: String,
     similar: HashMap<AggregateKey, SimilarEvents>,
     known: HashMap<(AggregateKey, String), RecordedEvent>,
-    buckets: HashMap<String, TokenBucket>,
 }
 
 /// The fields by which similar events are grouped.
@@ -225,6 +225,8 @@ struct AggregateKey {
 
 struct SimilarEvents {
     messages: HashSet<String>,
+    tokens: f64,
+    /// The time of the last occurrence, even if that was dropped.
     last: Timestamp,
 }
 
@@ -235,9 +237,32 @@ struct RecordedEvent {
     last: Timestamp,
 }
 
-struct TokenBucket {
-    tokens: f64,
-    last: Timestamp,
+impl SimilarEvents {
+    fn new(at: Timestamp) -> Self {
+        SimilarEvents { messages: HashSet::new(), tokens: RATE_LIMIT_BURST, last: at }
+    }
+
+    /// Counts an occurrence against the rate limit. Returns false if it exceeds the limit.
+    fn admit(&mut self, at: Timestamp) -> bool {
+        let pause = at.duration_since(std::mem::replace(&mut self.last, at));
+        if pause > AGGREGATION_WINDOW {
+            self.messages.clear();
+        }
+        let gained = pause.as_secs_f64().max(0.0) / REFILL_INTERVAL_SECONDS;
+        self.tokens = (self.tokens + gained).min(RATE_LIMIT_BURST);
+        let enough = self.tokens >= 1.0;
+        self.tokens -= f64::from(enough);
+        enough
+    }
+
+    /// Returns the message to write and the key that distinguishes its event from similar ones.
+    fn combine(&mut self, message: &str) -> (String, String) {
+        if self.messages.contains(message) || self.messages.len() < MAX_SIMILAR {
+            self.messages.insert(message.into());
+            return (message.into(), message.into());
+        }
+        (format!("(combined from similar events): {message}"), String::new())
+    }
 }
 
 impl Correlator {
@@ -248,19 +273,18 @@ impl Correlator {
             host: host.into(),
             similar: HashMap::new(),
             known: HashMap::new(),
-            buckets: HashMap::new(),
         }
     }
 
     /// Decides whether an occurrence creates an event, updates one or is dropped.
     pub fn record(&mut self, occurrence: Occurrence) -> Record {
         self.forget_old(occurrence.at);
-        let kind = kind_of(&occurrence);
-        if !self.take_token(&kind.object, occurrence.at) {
+        let (kind, at) = (kind_of(&occurrence), occurrence.at);
+        let similar = self.similar.entry(kind.clone()).or_insert_with(|| SimilarEvents::new(at));
+        if !similar.admit(at) {
             return Record::Drop;
         }
-        let (message, discriminator) = self.combine(&kind, &occurrence);
-        let at = occurrence.at;
+        let (message, discriminator) = similar.combine(&occurrence.message);
         let known = self.known.entry((kind, discriminator));
         let again = matches!(known, std::collections::hash_map::Entry::Occupied(_));
         let known = known.or_insert_with(|| RecordedEvent {
@@ -278,37 +302,8 @@ impl Correlator {
         }
     }
 
-    /// Takes a token from the object's bucket. Returns false if the bucket is empty.
-    fn take_token(&mut self, object: &str, at: Timestamp) -> bool {
-        let full = TokenBucket { tokens: RATE_LIMIT_BURST, last: at };
-        let share = self.buckets.entry(object.to_owned()).or_insert(full);
-        let gained = at.duration_since(share.last).as_secs_f64().max(0.0) / REFILL_INTERVAL_SECONDS;
-        share.tokens = (share.tokens + gained).min(RATE_LIMIT_BURST);
-        share.last = at;
-        let enough = share.tokens >= 1.0;
-        share.tokens -= f64::from(enough);
-        enough
-    }
-
-    /// Returns the message to write and the key that distinguishes this event from similar ones.
-    fn combine(&mut self, kind: &AggregateKey, occurrence: &Occurrence) -> (String, String) {
-        let at = occurrence.at;
-        let new = || SimilarEvents { messages: HashSet::new(), last: at };
-        let similar = self.similar.entry(kind.clone()).or_insert_with(new);
-        if at.duration_since(similar.last) > AGGREGATION_WINDOW {
-            similar.messages.clear();
-        }
-        similar.last = at;
-        let message = &occurrence.message;
-        if similar.messages.contains(message) || similar.messages.len() < MAX_SIMILAR {
-            similar.messages.insert(message.clone());
-            return (message.clone(), message.clone());
-        }
-        (format!("(combined from similar events): {message}"), String::new())
-    }
-
     fn remembered(&self) -> usize {
-        self.known.len().max(self.similar.len()).max(self.buckets.len())
+        self.known.len().max(self.similar.len())
     }
 
     /// Bounds memory: drops entries older than the window, then everything if that is not enough.
@@ -320,11 +315,9 @@ impl Correlator {
         let fresh = |last: Timestamp| now.duration_since(last) <= AGGREGATION_WINDOW;
         self.known.retain(|_, k| fresh(k.last));
         self.similar.retain(|_, s| fresh(s.last));
-        self.buckets.retain(|_, s| fresh(s.last));
         if self.remembered() > MAX_SOURCES {
             self.known.clear();
             self.similar.clear();
-            self.buckets.clear();
         }
     }
 }
@@ -428,12 +421,15 @@ mod tests {
     }
 
     #[test]
-    fn events_are_rate_limited_per_object() {
+    fn events_are_rate_limited_per_object_and_reason() {
         let mut correlator = Correlator::new("kubelet", "n1");
         let mut dropped = |second| correlator.record(occurrence("x", second)) == Record::Drop;
         assert!((0..25).all(|_| !dropped(0)));
         assert!(dropped(1));
         assert!(!dropped(301));
         assert!(dropped(302));
+        assert_eq!(correlator.record(occurrence("y", 303)), Record::Drop);
+        let other = Occurrence { reason: "Killing".into(), ..occurrence("y", 303) };
+        assert!(matches!(correlator.record(other), Record::Create(_)));
     }
 }
