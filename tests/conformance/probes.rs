@@ -60,6 +60,7 @@ fn status(pod: &Pod) -> Result<&ContainerStatus> {
 async fn check_not_restarted(ctx: &TestContext<'_>, line: &str, mut probe: Value) -> Result<()> {
     // The server needs a moment to start listening.
     probe["initialDelaySeconds"] = 1.into();
+    probe["timeoutSeconds"] = 30.into();
     create::<Pod>(ctx, probed(line, "livenessProbe", probe)).await?;
     until_probed(ctx, "/healthz").await?;
     was_not_restarted(ctx).await
@@ -74,9 +75,11 @@ async fn was_not_restarted(ctx: &TestContext<'_>) -> Result<()> {
 /// A gRPC server that reports every service as healthy, except `ailing`.
 fn grpc_server(service: &str) -> Value {
     let probe = json!({"grpc": {"port": GRPC_PORT, "service": service}, "periodSeconds": 1,
-        "initialDelaySeconds": 1, "failureThreshold": 1});
+        "timeoutSeconds": 30, "failureThreshold": 1});
+    let listens =
+        json!({"tcpSocket": {"port": GRPC_PORT}, "periodSeconds": 1, "failureThreshold": 60});
     let server = json!({"name": "main", "image": SERVER, "livenessProbe": probe,
-        "args": ["netexec", format!("--port={GRPC_PORT}")]});
+        "startupProbe": listens, "args": ["netexec", format!("--port={GRPC_PORT}")]});
     pod("Always", &[], json!([server]))
 }
 

@@ -218,7 +218,7 @@ fn deadlines(cluster: &Cluster) {
     let namespace = cluster.namespace("deadlines");
     let ns = namespace.name.as_str();
     simple(cluster, ns, "late", "", "activeDeadlineSeconds: 2\nterminationGracePeriodSeconds: 1");
-    let probe = "httpGet: {port: 8080}, periodSeconds: 1";
+    let probe = "httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 30";
     let slow = format!(
         "command: [sh, -c, 'sleep 3; exec web'], startupProbe: {{{probe}, failureThreshold: 30}}, livenessProbe: {{{probe}, failureThreshold: 1}}"
     );

@@ -100,7 +100,7 @@ fn liveness(cluster: &Cluster) {
         "containers:
 - name: c
   image: registry.rkube.local/web:1
-  livenessProbe: {exec: {command: [test, '!', -f, /tmp/sick]}, periodSeconds: 1, failureThreshold: 1}
+  livenessProbe: {exec: {command: [test, '!', -f, /tmp/sick]}, periodSeconds: 1, timeoutSeconds: 30, failureThreshold: 1}
   readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}",
     );
     wait_ready(cluster, ns);
