@@ -110,11 +110,17 @@
   expect: {code: ProbeWrongPort, cause: "listens on [::]:8080", remedy: port 8080}
   fix: 0
 - name: probe-scheme
-  container: {readinessProbe: {httpGet: {port: 8080, scheme: HTTPS}, periodSeconds: 1}}
+  container: {readinessProbe: {httpGet: {port: 8080, scheme: HTTPS}, periodSeconds: 1, timeoutSeconds: 30}}
   expect: {code: ProbeFailing, cause: the port serves HTTP, remedy: probe with HTTP}
   fix: 0
+- name: probe-path-late
+  # The refused connections exhaust the rate limit of events before the first response.
+  container:
+    command: [sh, -c, "sleep 30; exec httpd -f -p 8080"]
+    readinessProbe: {httpGet: {port: 8080, path: /missing}, periodSeconds: 1, timeoutSeconds: 30}
+  expect: {code: ProbeWrongPath, cause: status 404, remedy: only check the port}
 - name: probe-line
-  container: {livenessProbe: {exec: {command: [test -d /www]}, periodSeconds: 1}}
+  container: {livenessProbe: {exec: {command: [test -d /www]}, periodSeconds: 1, timeoutSeconds: 30}}
   expect: {code: ProbeFailing, cause: not split at spaces, evidence: never restarts, remedy: in a shell}
   fix: 0
 - name: config-directory

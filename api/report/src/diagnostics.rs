@@ -46,6 +46,10 @@ pub struct PodDiagnostics {
     /// at that time.
     #[serde(default)]
     pub sockets_at_kill: BTreeMap<String, Vec<Socket>>,
+    /// By container name: the message of each probe's last failure, as in an `Unhealthy` event. The newest event can be
+    /// minutes older, because events are rate-limited.
+    #[serde(default)]
+    pub probe_failures: BTreeMap<String, Vec<String>>,
     /// By container name, for each container whose current or last state is `OOMKilled`.
     #[serde(default)]
     pub oom_kills: BTreeMap<String, OomKill>,

@@ -1,7 +1,7 @@
 //! Collects the facts about a pod that only its node knows, mostly for `rkubectl why`.
 //!
 //! The work is done for each request. The exceptions are a container's peak memory, which is read when the runtime
-//! reports an OOM kill, and its sockets, which are read before a probe restarts it.
+//! reports an OOM kill, its sockets, which are read before a probe restarts it, and its probes' last failures.
 
 pub mod images;
 pub mod inflow;
@@ -13,6 +13,7 @@ use crate::cgroup::{Cgroups, MemoryPeak, names};
 use crate::images::Images;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
+use crate::pod::probes::Kind;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use kube::ResourceExt;
@@ -33,6 +34,7 @@ const MAX_IMAGE_LOOKUPS: usize = 4;
 pub struct Diagnostics {
     pub oom_samples: Samples<MemoryPeak>,
     pub socket_samples: Samples<Vec<Socket>>,
+    probe_failures: Samples<String>,
     suggestions: images::Suggestions,
 }
 
@@ -63,6 +65,21 @@ impl Diagnostics {
     pub fn sockets_at_kill(&self, pod: &Pod) -> BTreeMap<String, Vec<Socket>> {
         let sample = |name: &str| self.socket_samples.get(container_id(ends(pod, name).next()?)?);
         specs(pod).filter_map(|(spec, _)| Some((spec.name.clone(), sample(&spec.name)?))).collect()
+    }
+
+    pub fn record_probe_failure(&self, pod: &Pod, container: &str, kind: Kind, message: &str) {
+        self.probe_failures.record(&probe_id(pod, container, kind), message.to_owned());
+    }
+
+    /// The last failure of each probe, for the containers that have one.
+    pub fn probe_failures(&self, pod: &Pod) -> BTreeMap<String, Vec<String>> {
+        let of_containers = specs(pod).filter_map(|(spec, _)| {
+            let failure = |kind| self.probe_failures.get(&probe_id(pod, &spec.name, kind));
+            let kinds = [Kind::Startup, Kind::Liveness, Kind::Readiness];
+            let failures = Vec::from_iter(kinds.into_iter().filter_map(failure));
+            (!failures.is_empty()).then(|| (spec.name.clone(), failures))
+        });
+        of_containers.collect()
     }
 
     /// Similar images for the containers whose registry does not have their image.
@@ -116,6 +133,11 @@ fn ends<'a>(
     let status = status_of(pod, container).into_iter();
     let states = status.flat_map(|status| status.state.iter().chain(&status.last_state));
     states.filter_map(|state| state.terminated.as_ref())
+}
+
+/// Identifies a probe across the restarts of its container.
+fn probe_id(pod: &Pod, container: &str, kind: Kind) -> String {
+    format!("{}/{container}/{}", pod.uid().unwrap_or_default(), kind.name())
 }
 
 fn container_id(end: &ContainerStateTerminated) -> Option<&str> {

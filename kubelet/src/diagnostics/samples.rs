@@ -1,11 +1,11 @@
-//! Facts about containers that can be read only at the moment of a kill.
+//! Facts about containers that can be read only at the moment of a kill or a failure.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 
 const MAX_SAMPLES: usize = 256;
 
-/// The samples of recently killed containers by container ID, oldest first.
+/// The most recent samples by the ID of their container or probe, oldest first.
 pub struct Samples<T>(Mutex<VecDeque<(String, T)>>);
 
 impl<T> Default for Samples<T> {

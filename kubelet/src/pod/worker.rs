@@ -527,6 +527,9 @@ impl Worker {
             Err(other) => ("Unhealthy", "errored and resulted in unknown state", other.text()),
         };
         let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.name()));
+        if result.is_err() {
+            self.context.diagnostics.record_probe_failure(pod, container, kind, &message);
+        }
         self.context.recorder.pod(pod, Some(container), EventType::Warning, reason, message);
     }
 

@@ -21,6 +21,7 @@ pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
         uid: uid.to_owned(),
         sockets,
         sockets_at_kill,
+        probe_failures: context.diagnostics.probe_failures(&pod),
         oom_kills,
         similar_images,
     })

@@ -8,6 +8,7 @@ use crate::object::{duration_text, joined, last_seen, plain, time};
 use crate::remedy::Remedy;
 use rkube_api::object::{list, number, text};
 use serde_json::{Value, json};
+use std::cell::OnceCell;
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -26,8 +27,8 @@ struct Probe<'c, 'a> {
     container: Container<'a>,
     field: &'static str,
     spec: &'a Value,
-    /// The message of the last failure, or `""`.
-    failure: &'a str,
+    /// Read on first use, so that a container that is only starting causes no request to its node.
+    failure: OnceCell<String>,
 }
 
 /// Explains a running container that is not ready.
@@ -92,7 +93,7 @@ pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: boo
         "the {probe} restarts {container}, which has not passed it within {allowed}s of its start"
     );
     Finding::error("ProbeKillsSlowStart", &case.workload, cause)
-        .evidence(probe.failure)
+        .evidence(probe.failure())
         .all_evidence(probe.listeners_text())
         .log(container.excerpt(case, container.exit_log(case)))
         .remedy(probe.longer_start(allowed))
@@ -133,11 +134,23 @@ pub fn likely_killer(container: Container) -> Option<bool> {
 
 impl<'c, 'a> Probe<'c, 'a> {
     fn new(case: &'c Case<'c, 'a>, container: Container<'a>, field: &'static str) -> Self {
-        // The message starts with `Readiness probe`, for example.
-        let start = format!("{} probe ", &field.trim_end_matches("Probe")[1..]);
-        let failure =
-            container.event(case, "Unhealthy", &start).map_or("", |e| text(&e["message"]));
-        Probe { case, container, field, spec: &container.spec[field], failure: failure.trim() }
+        Probe { case, container, field, spec: &container.spec[field], failure: OnceCell::new() }
+    }
+
+    /// The message of the last failure, or `""`. Events are rate-limited, so they are only the fallback.
+    fn failure(&self) -> &str {
+        let (case, container) = (self.case, self.container);
+        let find = || {
+            // The message starts with `Readiness probe`, for example.
+            let kind = self.field.trim_end_matches("Probe");
+            let start = format!("{}{} probe ", kind[..1].to_uppercase(), &kind[1..]);
+            let report = case.cluster.pod_diagnostics(case.pod);
+            let failures = report.and_then(|mut r| r.probe_failures.remove(container.name()));
+            let of_node = failures.into_iter().flatten().find(|text| text.starts_with(&start));
+            let event = container.event(case, "Unhealthy", &start);
+            of_node.unwrap_or_else(|| event.map_or("", |e| text(&e["message"])).into())
+        };
+        self.failure.get_or_init(find).trim()
     }
 
     fn period(&self) -> i64 {
@@ -150,7 +163,7 @@ impl<'c, 'a> Probe<'c, 'a> {
     }
 
     fn is_timeout(&self) -> bool {
-        pattern!("(?i)timed out|timeout|deadline exceeded").is_match(self.failure)
+        pattern!("(?i)timed out|timeout|deadline exceeded").is_match(self.failure())
     }
 
     /// The port as the probe gives it: a number, a name, or null.
@@ -237,7 +250,7 @@ impl<'c, 'a> Probe<'c, 'a> {
         if let Some(finding) = self.wrong_address() {
             return Some(finding);
         }
-        let status = pattern!(r"statuscode: (40[0-5])").captures(self.failure);
+        let status = pattern!(r"statuscode: (40[0-5])").captures(self.failure());
         let (cause, remedy) = if let Some(status) = status {
             let passing =
                 FIELDS.iter().map(|field| &container.spec[field]["httpGet"]).find(|other| {
@@ -258,7 +271,7 @@ impl<'c, 'a> Probe<'c, 'a> {
             return Some(finding.remedy(self.patch_alike(action, "httpGet", patch)));
         } else if let [line] = list(&self.spec["exec"]["command"])
             && text(line).contains(' ')
-            && pattern!("not found|no such file").is_match(self.failure)
+            && pattern!("not found|no such file").is_match(self.failure())
         {
             let patch = json!({"exec": {"command": ["sh", "-c", line]}});
             (
@@ -270,13 +283,13 @@ impl<'c, 'a> Probe<'c, 'a> {
         } else if pattern!(
             r"executable file (`.*` )?not found|sh: (line )?(\d+: )?\S+: (command )?not found"
         )
-        .is_match(self.failure)
+        .is_match(self.failure())
         {
             (
                 format!("the {self} of {container} needs a program that the image lacks"),
                 workload.edit("probe with httpGet or tcpSocket, or add the program to the image"),
             )
-        } else if self.failure.contains("HTTP response to HTTPS client") {
+        } else if self.failure().contains("HTTP response to HTTPS client") {
             (
                 format!("the {self} of {container} uses HTTPS, but the port serves HTTP"),
                 self.patch_alike(
@@ -296,7 +309,7 @@ impl<'c, 'a> Probe<'c, 'a> {
                     json!({handler: {"host": null}}),
                 ),
             )
-        } else if self.failure.contains("refused")
+        } else if self.failure().contains("refused")
             && !self.is_port_declared()
             && list(&container.spec["ports"])
                 .iter()
@@ -309,7 +322,9 @@ impl<'c, 'a> Probe<'c, 'a> {
         } else {
             return None;
         };
-        Some(Finding::error("ProbeFailing", workload, cause).evidence(self.failure).remedy(remedy))
+        Some(
+            Finding::error("ProbeFailing", workload, cause).evidence(self.failure()).remedy(remedy),
+        )
     }
 
     fn wrong_address(&self) -> Option<Finding> {
@@ -340,7 +355,7 @@ impl<'c, 'a> Probe<'c, 'a> {
         let (actual, fact) = match open.min_by_key(|address| !declared.contains(&address.port())) {
             Some(address) => (address.port(), format!("listens on {}", joined(&listeners))),
             None if port.is_none()
-                || self.failure.contains("refused") && !self.is_port_declared() =>
+                || self.failure().contains("refused") && !self.is_port_declared() =>
             {
                 (*declared.first()?, format!("declares only port {}", joined(&declared)))
             }
@@ -367,7 +382,9 @@ impl<'c, 'a> Probe<'c, 'a> {
         let remedy =
             workload.patch_container(format!("probe port {actual}"), container.name(), patch);
         Some(
-            Finding::error("ProbeWrongPort", workload, cause).evidence(self.failure).remedy(remedy),
+            Finding::error("ProbeWrongPort", workload, cause)
+                .evidence(self.failure())
+                .remedy(remedy),
         )
     }
 
@@ -392,7 +409,7 @@ impl<'c, 'a> Probe<'c, 'a> {
                 .remedy(remedy);
         }
         Finding::error("ProbeFailing", &case.workload, format!("the {self} of {container} fails"))
-            .evidence(self.failure)
+            .evidence(self.failure())
             .all_evidence(self.listeners_text())
             .log(log)
             .remedy(case.workload.edit(CORRECT))

@@ -173,6 +173,20 @@ fn probes_are_compared_with_sockets() {
 }
 
 #[test]
+fn last_probe_failure_on_the_node_overrides_the_event() {
+    let spec = spec(json!({"readinessProbe": {"httpGet": {"port": 80, "scheme": "HTTPS"}}}));
+    let examine = |container: &str, kind: &str| {
+        let stale = event("Pod", "p", "Unhealthy", "Readiness probe failed: timed out after 1 s");
+        let last = format!("{kind} probe failed: server gave HTTP response to HTTPS client");
+        let report = json!({"probeFailures": {container: [last]}});
+        why(&diagnostics(app(&spec, running(60), [stale]), report))
+    };
+    assert_finds(&examine("app", "Readiness"), "ProbeFailing", &["the port serves HTTP"]);
+    assert_finds(&examine("app", "Liveness"), "ProbeTimeout", &[]);
+    assert_finds(&examine("sidecar", "Readiness"), "ProbeTimeout", &[]);
+}
+
+#[test]
 fn kills_by_probes_and_hooks_are_not_crashes() {
     let spec = spec(json!({"livenessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 2}}));
     let killing =
