@@ -26,6 +26,12 @@ impl NotText {
     }
 }
 
+/// The word with its first letter in upper case.
+pub fn capitalized(word: &str) -> String {
+    let mut letters = word.chars();
+    letters.next().map(|c| c.to_uppercase().chain(letters).collect()).unwrap_or_default()
+}
+
 /// The text, or its beginning and an ellipsis.
 pub fn shortened(text: &str, max_bytes: usize) -> String {
     let end = text.floor_char_boundary(max_bytes);

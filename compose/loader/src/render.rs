@@ -84,5 +84,5 @@ pub fn ssh_keys(value: Value) -> Value {
 
 pub fn capitalize_keys(value: Value) -> Value {
     let entries = value.as_object().into_iter().flatten();
-    entries.map(|(key, value)| (key[..1].to_uppercase() + &key[1..], value.clone())).collect()
+    entries.map(|(key, value)| (rkube_api::text::capitalized(key), value.clone())).collect()
 }

@@ -18,6 +18,7 @@ use k8s_openapi::api::{
 };
 use kube::api::DeleteParams;
 use rkube_api::object::typed::controller_of;
+use rkube_api::text::capitalized;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, EventType, ObjectKey, Pod, Recorder, Store,
     WorkQueue,
@@ -87,8 +88,7 @@ fn sets_of_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey>
 impl StatefulSets {
     /// Records the outcome of a change to a pod as an event.
     fn record_event(&self, set: &StatefulSet, verb: &str, pod: &str, done: Result<(), String>) {
-        let (mut reason, set_name) = (verb.to_owned(), name(&set.metadata));
-        reason[..1].make_ascii_uppercase();
+        let (reason, set_name) = (capitalized(verb), name(&set.metadata));
         let about = format!("{verb} Pod {pod} in StatefulSet {set_name}");
         let (kind, reason, message) = match done {
             Ok(()) => {

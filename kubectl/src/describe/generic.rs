@@ -2,6 +2,7 @@
 
 use super::Page;
 use rkube_api::object::text;
+use rkube_api::text::capitalized;
 use rkube_kubectl_core::printers::text::plain;
 use serde_json::Value;
 
@@ -73,7 +74,7 @@ fn words(key: &str) -> String {
         let word: String = run.iter().collect();
         match word.to_uppercase() {
             known if ["API", "URL", "UID", "OSB", "GUID"].contains(&known.as_str()) => known,
-            _ => run[0].to_uppercase().chain(run[1..].iter().copied()).collect(),
+            _ => capitalized(&word),
         }
     };
     let titles = runs.into_iter().filter(|run| !run.is_empty()).map(title);

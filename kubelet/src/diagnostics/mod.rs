@@ -75,8 +75,7 @@ impl Diagnostics {
     pub fn probe_failures(&self, pod: &Pod) -> BTreeMap<String, Vec<String>> {
         let of_containers = specs(pod).filter_map(|(spec, _)| {
             let failure = |kind| self.probe_failures.get(&probe_id(pod, &spec.name, kind));
-            let kinds = [Kind::Startup, Kind::Liveness, Kind::Readiness];
-            let failures = Vec::from_iter(kinds.into_iter().filter_map(failure));
+            let failures = Vec::from_iter(Kind::ALL.into_iter().filter_map(failure));
             (!failures.is_empty()).then(|| (spec.name.clone(), failures))
         });
         of_containers.collect()

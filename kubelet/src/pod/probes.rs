@@ -27,6 +27,8 @@ pub enum Kind {
 }
 
 impl Kind {
+    pub const ALL: [Kind; 3] = [Kind::Startup, Kind::Liveness, Kind::Readiness];
+
     /// The probe type's name in events and metrics.
     pub fn name(self) -> &'static str {
         match self {

@@ -4,6 +4,7 @@ use super::definitions::Definitions;
 use super::{Form, path_of};
 use crate::registry::{Kind, Subresource};
 use crate::schema::Schema;
+use crate::text::capitalized;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
@@ -127,7 +128,7 @@ impl Builder<'_, '_> {
                 None => self.kind.type_name.clone(),
                 Some(_) => ty.map(|id| self.schema.get(id).name.clone()).unwrap_or_default(),
             },
-            suffix: format!("{suffix}{}", capital(&sub.name)),
+            suffix: format!("{suffix}{}", capitalized(&sub.name)),
         }
     }
 
@@ -171,7 +172,7 @@ impl Builder<'_, '_> {
         };
         let kind = if target.gvk.2.is_empty() { &self.kind.kind } else { target.gvk.2 };
         let label = self.kind.group.split('.').next().filter(|l| !l.is_empty()).unwrap_or("core");
-        let place = format!("{}{}", capital(label), capital(&self.kind.version));
+        let place = format!("{}{}", capitalized(label), capitalized(&self.kind.version));
         let collection = if method.verb == "deletecollection" { "Collection" } else { "" };
         let mut out = json!({
             "tags": [format!("{label}_{}", self.kind.version)],
@@ -335,9 +336,4 @@ fn query(verb: &str) -> impl Iterator<Item = &'static Query> {
         _ => (&[], &[]),
     };
     first.iter().chain(second.iter().filter(|q| first.is_empty() || q.0 != "watch"))
-}
-
-fn capital(word: &str) -> String {
-    let mut letters = word.chars();
-    letters.next().map(|c| c.to_uppercase().chain(letters).collect()).unwrap_or_default()
 }

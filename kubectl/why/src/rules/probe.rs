@@ -7,6 +7,7 @@ use crate::finding::{Diagnosis, Finding};
 use crate::object::{duration_text, joined, last_seen, plain, time};
 use crate::remedy::Remedy;
 use rkube_api::object::{list, number, text};
+use rkube_api::text::capitalized;
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::fmt;
@@ -137,13 +138,16 @@ impl<'c, 'a> Probe<'c, 'a> {
         Probe { case, container, field, spec: &container.spec[field], failure: OnceCell::new() }
     }
 
+    fn kind(&self) -> &'static str {
+        self.field.trim_end_matches("Probe")
+    }
+
     /// The message of the last failure, or `""`. Events are rate-limited, so they are only the fallback.
     fn failure(&self) -> &str {
         let (case, container) = (self.case, self.container);
         let find = || {
             // The message starts with `Readiness probe`, for example.
-            let kind = self.field.trim_end_matches("Probe");
-            let start = format!("{}{} probe ", kind[..1].to_uppercase(), &kind[1..]);
+            let start = format!("{} probe ", capitalized(self.kind()));
             let report = case.cluster.pod_diagnostics(case.pod);
             let failures = report.and_then(|mut r| r.probe_failures.remove(container.name()));
             let of_node = failures.into_iter().flatten().find(|text| text.starts_with(&start));
@@ -377,7 +381,7 @@ impl<'c, 'a> Probe<'c, 'a> {
             }
         };
         let shown = port.map_or_else(|| plain(self.port()), |port| port.to_string());
-        let kind = self.field.trim_end_matches("Probe");
+        let kind = self.kind();
         let cause = format!("the {kind} probe checks port {shown}, but {container} {fact}");
         let remedy =
             workload.patch_container(format!("probe port {actual}"), container.name(), patch);
@@ -418,7 +422,7 @@ impl<'c, 'a> Probe<'c, 'a> {
 
 impl fmt::Display for Probe<'_, '_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} probe ", self.field.trim_end_matches("Probe"))?;
+        write!(f, "{} probe ", self.kind())?;
         let port = plain(self.port());
         match NETWORK_HANDLERS.into_iter().find(|handler| !self.spec[handler].is_null()) {
             Some("httpGet") => {

@@ -21,7 +21,7 @@ impl Worker {
         let mut wanted = BTreeMap::new();
         // A terminating pod restarts no containers, but its readiness still controls traffic.
         let kinds: &[Kind] = match self.state.ending {
-            None => &[Kind::Startup, Kind::Liveness, Kind::Readiness],
+            None => &Kind::ALL,
             Some(Ending::Deleted) => &[Kind::Readiness],
             Some(_) => &[],
         };
