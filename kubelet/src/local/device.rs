@@ -3,6 +3,7 @@
 //! Containers use the device by its number and hold no reference that the kernel counts. The device is therefore
 //! attached without autoclear, and detached once no pod directory has it mounted.
 
+use super::loop_devices::{self, LoopDevice};
 use super::tools::{BUSY_RETRY_DELAY, BUSY_TIMEOUT, run};
 use super::{Backend, CreateError, Volumes, users};
 use anyhow::{Context as _, Result};
@@ -14,8 +15,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
-
-const SYS_BLOCK_DIR: &str = "/sys/block";
 
 /// The backend for raw block volumes.
 pub struct Device;
@@ -121,7 +120,8 @@ fn attach(home: &Path) -> Result<PathBuf> {
     }
     let options = ["--find", "--show"].map(OsStr::new);
     let image = file(home);
-    let device = run("losetup", options.into_iter().chain([image.as_os_str()]))?;
+    let device =
+        loop_devices::attach(|| run("losetup", options.into_iter().chain([image.as_os_str()])))?;
     // Avoids double caching. Not every underlying filesystem supports it.
     if let Err(error) = run("losetup", ["--direct-io=on", &device]) {
         tracing::debug!(%error, image = %image.display(), "cannot enable direct I/O for volume");
@@ -163,11 +163,5 @@ pub fn detach_below(dir: &Path) -> io::Result<usize> {
 
 /// All loop devices, each with its backing file.
 fn loops() -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    super::names(Path::new(SYS_BLOCK_DIR)).filter(|name| name.starts_with("loop")).filter_map(
-        |name| {
-            let shown =
-                fs::read_to_string(Path::new(SYS_BLOCK_DIR).join(&name).join("loop/backing_file"));
-            Some((Path::new("/dev").join(name), PathBuf::from(shown.ok()?.trim_end_matches('\n'))))
-        },
-    )
+    LoopDevice::all().filter_map(|device| Some((device.node(), device.backing_file()?)))
 }

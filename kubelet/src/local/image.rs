@@ -3,10 +3,10 @@
 //! `mount` attaches a loop device that the kernel detaches with the last unmount, so no crash leaks one.
 
 use super::tools::{BUSY_RETRY_DELAY, ToolError, run, unmount};
-use super::{Backend, CreateError, create_data_dir};
+use super::{Backend, CreateError, create_data_dir, loop_devices};
 use crate::mounts::is_mount;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -146,9 +146,9 @@ pub fn open(home: &Path, file_system: &str, options: &str) -> Result<()> {
         return Err(super::lost(&image));
     }
     fs::create_dir_all(&target).with_context(|| target.display().to_string())?;
-    let options = ["-t", file_system, "-o", options].map(OsString::from);
-    let arguments = options.into_iter().chain([image.clone().into(), target.into()]);
-    run("mount", arguments)?;
+    let options = ["-t", file_system, "-o", options].map(OsStr::new);
+    let arguments = options.into_iter().chain([image.as_os_str(), target.as_os_str()]);
+    loop_devices::attach(|| run("mount", arguments.clone()))?;
     // Avoids double caching. Not every underlying filesystem supports it.
     let direct = device(&image).and_then(|device| run("losetup", ["--direct-io=on", &device]));
     if let Err(error) = direct {

@@ -17,6 +17,7 @@ mod capacity;
 mod device;
 mod directory;
 mod image;
+mod loop_devices;
 mod quota;
 mod record;
 mod replace;

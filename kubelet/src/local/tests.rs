@@ -3,6 +3,7 @@
 
 use super::*;
 use nix::mount::{MsFlags, mount};
+use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use rkube_testing::ErrorText;
 use std::fs::File;
 use std::io::Write;
@@ -278,6 +279,27 @@ fn plain_directory_is_the_fallback_without_loop_devices() {
         let home = config.data_dir.join("volumes/pvc-1");
         assert!(!home.join("image").exists());
         assert_eq!(Volumes::new(config).open("pvc-1").unwrap(), volume.path);
+    });
+}
+
+/// A container's `/dev` lacks the loop devices that the kernel added after its start.
+#[test]
+fn missing_nodes_of_loop_devices_are_created() {
+    with_own_mounts(|config| {
+        mount(Some("own"), "/dev", Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        for (node, major, minor) in [("/dev/null", 1, 3), ("/dev/loop-control", 10, 237)] {
+            mknod(node, SFlag::S_IFCHR, Mode::S_IRWXU, makedev(major, minor)).unwrap();
+        }
+        let volumes = Volumes::new(config);
+        assert!(volumes.put("pvc-1", 16 * MIB).unwrap().enforced);
+
+        for device in loop_devices::LoopDevice::all().filter(|device| device.node().exists()) {
+            fs::remove_file(device.node()).unwrap();
+        }
+        volumes.put_device("pvc-2", MIB).unwrap();
+        volumes.attach_device("pvc-2", |device| Ok(fs::write(device, "text")?)).unwrap();
+        volumes.detach_unused_devices().unwrap();
+        assert!(fs::read(config.data_dir.join("volumes/pvc-2/disk")).unwrap().starts_with(b"text"));
     });
 }
 
