@@ -7,6 +7,7 @@ use rkube_testing::kubectls::kubectls;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,10 +98,9 @@ fn warnings_in_order(text: &str) -> String {
     lines.concat()
 }
 
-/// Removes what differs between runs, and between kubectl 1.33 and 1.34, which omits null timestamps.
-fn plain(text: &str, namespace: &str) -> String {
-    let mut text = text.replace("rkubectl", "kubectl").replace(namespace, "NAMESPACE");
-    for (pattern, instead) in [
+/// What differs between runs, and between kubectl 1.33 and 1.34, which omits null timestamps. Each has its replacement.
+static VOLATILE: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+    let rules = [
         (r"(?m)^ *creationTimestamp: null\n", ""),
         (r"(?m)^( *metadata:) \{\}$", "$1"),
         // What `top` prints once a pod is two minutes old, as on a busy machine.
@@ -114,8 +114,15 @@ fn plain(text: &str, namespace: &str) -> String {
         (r"\b(\d{1,3}[smhd]){1,2}\b", "AGE"),
         (r"[ \t]+", " "),
         (r"( 443:)\d+", "${1}PORT"),
-    ] {
-        text = Regex::new(pattern).expect("a pattern").replace_all(&text, instead).into_owned();
+    ];
+    rules.map(|(pattern, instead)| (Regex::new(pattern).expect("a pattern"), instead)).into()
+});
+
+/// Removes what differs between runs and between clients.
+fn plain(text: &str, namespace: &str) -> String {
+    let mut text = text.replace("rkubectl", "kubectl").replace(namespace, "NAMESPACE");
+    for (pattern, instead) in VOLATILE.iter() {
+        text = pattern.replace_all(&text, *instead).into_owned();
     }
     text
 }
