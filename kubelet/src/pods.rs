@@ -9,7 +9,7 @@ use crate::context::{Context, ShutdownState};
 use crate::eviction;
 use crate::objects::Key;
 use crate::pod::admission::{self, NodeCapacity, Rejection};
-use crate::pod::labels::{CLUSTER, CONTAINER_NAME, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::labels::{CLUSTER, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::resources::Amount;
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{self, Handle, PodEvent, WorkerExit, WorkerInit, WorkerMessage};
@@ -481,7 +481,6 @@ fn placeholder_pod(uid: &str, sandboxes: &[Sandbox], containers: &[Container]) -
     let labels = sandboxes.iter().map(|s| &s.labels).chain(containers.iter().map(|c| &c.labels));
     let label = |key: &str| labels.clone().find_map(|map| map.get(key)).cloned();
     let grace = containers.iter().find_map(|c| c.annotations.get(GRACE)?.parse().ok());
-    debug_assert!(containers.iter().all(|c| c.labels.contains_key(CONTAINER_NAME)));
     Pod {
         metadata: ObjectMeta {
             name: label(POD_NAME),

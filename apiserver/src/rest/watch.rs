@@ -164,7 +164,7 @@ async fn start(
     };
     let watch = begin(api, interest, view.revision())?;
     let wanted = initial_events.unwrap_or(true);
-    debug_assert!(options.revision_match != Some(Match::Exact));
+    assert!(options.revision_match != Some(Match::Exact), "validation rejects this for a watch");
     let initial =
         if wanted { initial(api, &view, kind, options, scope).await? } else { Vec::new() };
     let mark = initial_events == Some(true) && options.bookmarks;

@@ -303,7 +303,7 @@ fn splice(before: &[u8], revision: u64, after: &[u8]) -> Bytes {
     let _ = write!(json, "{revision}");
     json.extend_from_slice(SPLICE_CLOSE);
     json.extend_from_slice(after);
-    debug_assert_eq!(json.len(), len);
+    assert_eq!(json.len(), len);
     json.into()
 }
 

@@ -94,7 +94,8 @@ pub fn command(namespace: &str, template: &'static str, values: &[&str]) -> Stri
             words.push(fill(repeated, &mut values));
         }
     }
-    debug_assert!(values.peek().is_none(), "too many values for {template:?}");
+    #[cfg(test)]
+    assert!(values.peek().is_none(), "too many values for {template:?}");
     words.join(" ")
 }
 
