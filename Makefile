@@ -4,10 +4,13 @@
 NODES ?= 3
 UP_FLAGS ?=
 MAKEFLAGS += --no-print-directory
-# A first build takes a quarter less time without incremental compilation.
-export CARGO_INCREMENTAL ?= 0
 # Under `make --jobs`, Cargo must not use make's jobserver.
 CARGO := MAKEFLAGS= cargo
+# Huge pages make rustc's allocator faster.
+export MALLOC_CONF ?= thp:always,metadata_thp:always
+# Unoptimized builds run Clippy while they compile, because a separate lint run would compile all libraries again. The
+# wrapper is part of an artifact's hash, so all targets use it and share their artifacts.
+LINTER := $(if $(RELEASE),,$(if $(shell cargo clippy --version 2>/dev/null),$(CURDIR)/tests/rustc.sh))
 # Dependencies of a node and of the demo's images and registry. Each entry is a command or a file,
 # followed by the package to install if it is missing.
 NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:containerd runc:runc crun:crun \
@@ -18,18 +21,19 @@ ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 ROOT_NEEDED := mkfs.ext4:e2fsprogs
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED),$(ROOT_NEEDED))
 # Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
-# restic with a database to back up, btrfs for standby copies, and xz to write archives.
+# restic with a database to back up, btrfs for standby copies, xz to write archives, and rsync for the cache of CI.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3 \
-	btrfs:btrfs-progs jq:jq xz:xz-utils
+	btrfs:btrfs-progs jq:jq xz:xz-utils rsync:rsync
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
 	restic:restic btrfs:btrfs-progs jq:jq
 
-.PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full build-tests lint audit newest e2e soak soak-control soak-plan soak-members \
+.PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop soak-volumes soak-standby vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
-	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows
+	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
+	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
 
 ## Run a three-node cluster on this machine until Ctrl-C
 up:
@@ -49,9 +53,8 @@ build:
 	$(CARGO) build --release --bins
 	@$(call link,release)
 
-# Only the store's simulations need rkube-store to be optimized.
 build-quick:
-	$(CARGO) build --bins --config profile.dev.package.rkube-store.opt-level=0
+	RUSTC_WORKSPACE_WRAPPER='$(LINTER)' $(CARGO) build --bins
 	@$(call link,debug)
 
 link = mkdir -p target/bin && ln -sf ../$(1)/rkube ../$(1)/rkubectl target/bin
@@ -141,64 +144,99 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 	@# npm exits with status 0 when it is interrupted.
 	test -d $(@D)/node_modules && touch $@
 
-# Compile the tests with Clippy, because a separate lint run would compile all libraries again.
-test test-slow: export RUSTC_WORKSPACE_WRAPPER = clippy-driver
-test test-slow: export CLIPPY_ARGS = -Dwarnings
+# The [[test]] targets of the root package.
+SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
+TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
+$(TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
 # Use the same property test cases in every run; `make properties` tries new ones.
-test test-slow: export PROPTEST_RNG_SEED ?= 1
-test test-slow e2e: NEEDED += $(TEST_NEEDED)
+$(TEST_TARGETS): export PROPTEST_RNG_SEED ?= 1
+TIMED := tests/timed.sh
+PROFILE := $(if $(RELEASE),--release)
+# How many suites run at a time. They often wait, so this exceeds the number of cores.
+JOBS ?= 3
 
 ## Check formatting and lints; run the unit, property, API, simulation and scenario tests, and the README's
 ## examples with real containers
-test: packages
-	@rm -f target/test-times
-	cargo fmt --all --check
-	@$(MAKE) --jobs 2 build-tests clients images
-	@$(MAKE) --jobs 2 suite-libraries suite-scenario suite-readme suite-unit
-	@cat target/test-times
+test:
+	@$(TIMED) 'make test' $(MAKE) test-steps
+
+# The longest suites start first.
+test-steps:
+	@manifests/packages.sh $(NEEDED) jq:jq
+	@cargo clippy --version >/dev/null
+	@$(MAKE) --jobs 2 build-tests format-and-tools
+	@$(MAKE) --jobs $(JOBS) --keep-going $(addprefix run-,libraries scenario simulation api shard-readme store unit)
+
+# One step after another, because only one apt-get can install at a time.
+format-and-tools:
+	$(CARGO) fmt --all --check
+	@$(MAKE) --jobs 1 test-packages clients images
 
 ## Run all other CI suites
-# `members` is timing-sensitive and runs alone. The others often wait for containers; they run in pairs, longest first.
-test-slow: packages images clients
-	@rm -f target/test-times
-	$(TIMED) build cargo build --workspace --all-targets
-	@$(MAKE) suite-members
-	@$(MAKE) --jobs 2 --keep-going $(addprefix suite-,e2e tools $(filter-out e2e members scenario,$(SUITES)) $(SEPARATE) anywhere)
-	@cat target/test-times
+test-slow:
+	@$(TIMED) 'make test-slow' $(MAKE) test-slow-steps
+
+# `members` is timing-sensitive and runs alone.
+test-slow-steps: test-packages
+	@$(MAKE) --jobs 2 build-slow-tests e2e-tools
+	@$(MAKE) run-members
+	@shards=$$($(SHARDS) | grep -vx readme) && $(MAKE) --jobs $(JOBS) --keep-going $$(printf 'run-shard-%s ' $$shards) \
+		$(addprefix run-,anywhere $(filter-out e2e members scenario,$(SUITES)))
 
 ## Run `test`, then `test-slow`
 test-full:
 	@$(MAKE) test
 	@$(MAKE) test-slow
 
-# The [[test]] targets of the root package.
-SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
-# Groups of e2e tests that mostly wait for timeouts. Each runs on a separate cluster.
-SEPARATE := volume_backups standby_volumes acme failover operators lost_nodes failures
-TIMED := MAKEFLAGS= tests/timed.sh
+## Run the end-to-end tests whose name contains TEST, or all. RELEASE=1 uses the optimized binaries
+e2e: suite-e2e
+
 LIBRARIES := --workspace --exclude rkube --tests
+# Prints the shards of the e2e suite, in their order.
+SHARDS := $(CARGO) test $(PROFILE) --quiet --test e2e -- --list | sed 's/^\[\([a-z-]*\)\].*/\1/' | uniq
+
+## Run one suite, such as `suite-conformance`, with the same variables as `e2e`
+$(addprefix suite-,$(SUITES)): suite-%: e2e-tools
+	tests/build.sh $(PROFILE) --test $*
+	@$(CARGO) test $(PROFILE) --quiet --test $* -- --list "$$TEST" | grep -q . \
+		|| { echo "no test of $* has '$$TEST' in its name" >&2; exit 1; }
+	@$(TIMED) $* env $(CARGO) test $(PROFILE) --test $* -- "$$TEST"
+
+suite-anywhere: test-packages images $(if $(RELEASE),build,build-quick)
+	@$(MAKE) run-anywhere
+
+test-packages:
+	@manifests/packages.sh $(NEEDED) $(TEST_NEEDED)
+
+e2e-tools: test-packages images clients
 
 build-tests:
-	$(TIMED) 'build of the libraries and their tests' cargo test --no-run $(LIBRARIES)
-	$(TIMED) 'build of the binaries and their tests' cargo test --no-run --lib --test scenario --test e2e
+	@$(TIMED) 'build of the libraries and their tests' tests/build.sh $(PROFILE) $(LIBRARIES)
+	@$(TIMED) 'build of the binaries and their tests' tests/build.sh $(PROFILE) --lib --test scenario --test e2e
 
-suite-libraries: SELECTION = $(LIBRARIES)
-suite-unit: SELECTION = --lib
-$(addprefix suite-,readme $(SEPARATE)): SELECTION = --test e2e -- $*::
-suite-tools: SELECTION = --test e2e -- '[tools]'
-suite-e2e: SELECTION = --test e2e -- --skip '[tools]' $(patsubst %,--skip %::,readme $(SEPARATE))
+build-slow-tests:
+	@$(TIMED) 'build of the other suites' tests/build.sh $(PROFILE) $(if $(RELEASE),--tests,--workspace --all-targets)
+
+# The targets run-* expect that everything is built and installed.
+run-libraries: SELECTION = $(LIBRARIES) $(addprefix --exclude rkube-,apiserver sim store)
+run-api: SELECTION = --package rkube-apiserver --tests
+run-simulation: SELECTION = --package rkube-sim --tests
+run-store: SELECTION = --package rkube-store --tests
+run-unit: SELECTION = --lib
 # These suites run API servers inside the test process.
-suite-libraries suite-unit: WRAPPER = tests/private-tmp.sh
-suite-anywhere: anywhere
-	for test in simulate rootless container; do $(TIMED) $$test tests/anywhere/$$test.sh || exit; done
-suite-%:
-	$(TIMED) $* $(WRAPPER) cargo test $(or $(SELECTION),--test $*)
+run-libraries run-api run-simulation run-store run-unit: WRAPPER = tests/private-tmp.sh
+run-%:
+	@$(TIMED) $* env MAKEFLAGS= $(WRAPPER) cargo test $(PROFILE) --no-fail-fast $(or $(SELECTION),--test $*)
+run-shard-%:
+	@$(TIMED) 'e2e [$*]' env $(CARGO) test $(PROFILE) --test e2e -- '[$*]'
+run-anywhere: anywhere
+	@for test in simulate rootless container; do $(TIMED) "anywhere: $$test" tests/anywhere/$$test.sh || exit; done
 
 # Prepares tests/anywhere with the binaries in BINDIR.
-BINDIR := target/debug
+BINDIR := target/$(if $(RELEASE),release,debug)
 anywhere:
 	@manifests/packages.sh $(ROOTLESS_NEEDED) dnsmasq:dnsmasq-base jq:jq mmdebstrap:mmdebstrap
-	tests/anywhere/prepare.sh $(BINDIR)
+	@$(TIMED) 'anywhere: image' tests/anywhere/prepare.sh $(BINDIR)
 
 ## Run the library tests with CASES (default 20000) new random cases for each property
 properties:
@@ -234,10 +272,6 @@ newest:
 		| tar --create --null --files-from=- --ignore-failed-read | tar --extract -C $(NEWEST)/tree
 	cd $(NEWEST)/tree && cargo update && RKUBE_COMMIT=$$(git rev-parse HEAD) CARGO_TARGET_DIR=$(abspath $(NEWEST)/target) \
 		cargo test --workspace --lib --test scenario
-
-## Run only the end-to-end tests, which use real containers
-e2e: packages images clients
-	cargo test --test e2e
 
 ## Simulate whole control planes under user actions and injected faults, one for each of SEEDS (a count or a range)
 # 32 concurrent simulations keep two cores busy. Data directories are in memory, because the disk is not under test.
@@ -357,13 +391,13 @@ conformance: packages $(if $(RKUBE),,build)
 
 # `rclone serve s3` and a current restic, which Debian lacks.
 S3_TOOLS := target/s3/bin/rclone
-e2e suite-volume_backups test-vms: $(S3_TOOLS)
+e2e-tools test-vms: $(S3_TOOLS)
 $(S3_TOOLS):
 	micromamba create -qy -p $(CURDIR)/target/s3 -c conda-forge 'rclone>=1.65' 'restic>=0.18' \
 		|| { echo 'install micromamba, or put rclone 1.65 or later into $(@D)' >&2; exit 1; }
 
 # Debian's package of sshd would start a server on this machine.
-e2e suite-operators: target/openssh/bin/sshd
+e2e-tools: target/openssh/bin/sshd
 target/openssh/bin/sshd:
 	micromamba create -qy -p $(CURDIR)/target/openssh -c conda-forge openssh \
 		|| { echo 'install micromamba, or put ssh, ssh-keygen and sshd into $(@D)' >&2; exit 1; }
@@ -373,14 +407,12 @@ test-s3: $(S3_TOOLS)
 	PATH=$(CURDIR)/$(<D):$$PATH cargo test --test scenario -- --ignored backup
 
 ## Check ROUNDS backups of each busy database, and interrupt every step of a backup, a restore and a move
-soak-volumes: NEEDED += $(TEST_NEEDED)
-soak-volumes: packages images
-	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),20) $(MAKE) suite-volume_backups
+soak-volumes:
+	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),20) $(MAKE) e2e TEST=volume_backups::
 
 ## Fail a volume over to its standby copy ROUNDS times, which takes a minute each, and interrupt both sides of a move
-soak-standby: NEEDED += $(TEST_NEEDED)
-soak-standby: packages images
-	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),100) $(MAKE) suite-standby_volumes
+soak-standby:
+	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),100) $(MAKE) e2e TEST=standby_volumes::
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

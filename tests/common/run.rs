@@ -1,6 +1,7 @@
 //! Helpers for tests with real processes: namespace isolation, running commands, and polling for conditions.
 
 use std::os::unix::process::CommandExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,25 @@ pub fn reexec_in_namespaces() -> ExitCode {
         .exec();
     eprintln!("these tests need root and util-linux's unshare: {error}");
     ExitCode::FAILURE
+}
+
+/// The message of a panic.
+pub type Panic = String;
+
+/// Runs `what`, and returns its result or the message with which it panicked.
+pub fn catch<T>(what: impl FnOnce() -> T) -> Result<T, Panic> {
+    catch_unwind(AssertUnwindSafe(what)).map_err(|panic| {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        formatted.or_else(|| panic.downcast_ref().copied()).unwrap_or("panicked").to_owned()
+    })
+}
+
+/// Runs a test, and prints its duration between the name and the result that a sequential harness prints.
+pub fn timed<T>(test: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
+    let result = test();
+    print!("{:.1} s ", started.elapsed().as_secs_f64());
+    result
 }
 
 /// The exit code and output of a finished command.

@@ -1,7 +1,6 @@
 //! Automatic certificates from Pebble, the test CA of Let's Encrypt, on machines without a route out.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::compose_project::{RKUBECTL, assert_has};
 use crate::run::{eventually, run};
 use rkube_api::gateway::Kind;
@@ -11,7 +10,7 @@ use serde_json::json;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-pub const TESTS: &[Test] = &[
+pub const TESTS: &[StandaloneTest] = &[
     ("certificates are issued, failures explained, and limits kept across a restart", issuance),
     ("renewals survive the leader's death, and no handshake fails", renewal),
 ];
@@ -131,7 +130,7 @@ impl Site {
 
 const REQUEST: &str = "rkube.dev/acme=true";
 
-fn issuance(_: &Cluster) {
+fn issuance() {
     let mut site = Site::start(1, 90 * 24 * 3600);
     gateway_alone(&site);
     site.machines.deploy();
@@ -243,7 +242,7 @@ fn failures(site: &Site) {
     site.await_https("closed");
 }
 
-fn renewal(_: &Cluster) {
+fn renewal() {
     let mut site = Site::start(3, 120);
     site.enable();
     site.machines.deploy();

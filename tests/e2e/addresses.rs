@@ -1,13 +1,12 @@
 //! A node whose IP address or pod CIDR changes heals without help.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::machine::Machine;
 use crate::run::eventually;
 
-pub const TESTS: &[Test] = &[("node_follows_its_address_and_its_pod_cidr", follow)];
+pub const TESTS: &[StandaloneTest] = &[("node_follows_its_address_and_its_pod_cidr", follow)];
 
-fn follow(_: &Cluster) {
+fn follow() {
     let machine = Machine::start();
     let start = |flags: &str| {
         machine.shell(&format!("setsid -f rkube server --node-name=m {flags} >>log 2>&1")).ok();

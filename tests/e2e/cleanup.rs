@@ -1,17 +1,16 @@
 //! `rkube server` with an embedded node, killed and cleaned up: what `rkube cleanup` stops and keeps, and how a node
 //! handles containers left by an earlier one.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::machine::Machine;
 use crate::run::eventually;
 
-pub const TESTS: &[Test] = &[
+pub const TESTS: &[StandaloneTest] = &[
     ("host_is_reusable_after_cleanup", clean_and_use_again),
     ("cleanup_works_with_ipv6_and_other_cni_paths", other_machine),
 ];
 
-fn clean_and_use_again(_: &Cluster) {
+fn clean_and_use_again() {
     let machine = Machine::start();
     machine.serve(&[]);
     let first = machine.container_after("");
@@ -40,7 +39,7 @@ fn clean_and_use_again(_: &Cluster) {
 }
 
 /// IPv6 behind a firewall, no CA bundle, CNI plugins at Fedora's path, and then an external containerd.
-fn other_machine(_: &Cluster) {
+fn other_machine() {
     let mut machine = Machine::start();
     let dir = machine.dir.path().display().to_string();
     let prepare = "ip addr add fd00:9::1/64 dev eth9 nodad; ip6tables -P FORWARD DROP

@@ -1,8 +1,7 @@
 //! Three machines with default settings: a failure is handled within seconds, and nothing else is taken for one. The
 //! benchmark group `failover` has the exact times.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::compose_project::{RKUBECTL, assert_has};
 use rkube_testing::machines::Machines;
 use rkube_testing::traffic::Traffic;
@@ -10,7 +9,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
-pub const TESTS: &[Test] = &[
+pub const TESTS: &[StandaloneTest] = &[
     ("the leader loses power, and only replicas without data are replaced", power_failure),
     ("stopped agents, a lost quorum and a bad network evict nothing", false_alarms),
     ("a graceful shutdown fails no request", shutdown),
@@ -27,7 +26,7 @@ fn start(flags: &'static str) -> Machines {
     machines
 }
 
-fn power_failure(_: &Cluster) {
+fn power_failure() {
     let mut machines = start("");
     let leader = machines.leader();
     let survivor = if leader == 'a' { 'b' } else { 'a' };
@@ -69,7 +68,7 @@ fn power_failure(_: &Cluster) {
     machines.until(survivor, "rkubectl get nodes -o yaml >nodes; ! grep unreachable nodes");
 }
 
-fn false_alarms(_: &Cluster) {
+fn false_alarms() {
     let machines = start("");
     let pods = "rkubectl get pods -o jsonpath='{..metadata.name} {..deletionTimestamp} {..lastTransitionTime}'";
     let before = machines.until('a', pods);
@@ -129,7 +128,7 @@ fn false_alarms(_: &Cluster) {
     assert_eq!(machines.until('a', pods), before);
 }
 
-fn shutdown(_: &Cluster) {
+fn shutdown() {
     let machines = start("--shutdown-check=true");
     let follower = if machines.leader() == 'c' { 'b' } else { 'c' };
     let traffic = Traffic::start(&format!("{}:8000", Machines::address('a')), BEFORE_GRACE_PERIOD);

@@ -1,6 +1,6 @@
 //! Dual-stack and IPv6-only clusters, with each pod network backend.
 
-use crate::Test;
+use crate::StandaloneTest;
 use crate::balancers::{addresses, on_node, page, until_page};
 use crate::cluster::{Cluster, demo_images};
 use crate::ingress;
@@ -12,7 +12,7 @@ use rkube_api::ingress::EXCLUDED;
 use rkube_api::uri::authority;
 use serde_json::json;
 
-pub const TESTS: &[Test] = &[
+pub const TESTS: &[StandaloneTest] = &[
     ("dual_stack_reaches_everything_over_both_ip_families", both),
     ("ipv6_only_works_over_vxlan", ipv6_alone),
     ("wireguard_encapsulates_all_pod_traffic", wireguard),
@@ -155,7 +155,7 @@ spec: {ipFamilyPolicy: RequireDualStack, clusterIPs: [10.77.0.9, 'fd00:77::9'], 
     });
 }
 
-fn both(_: &Cluster) {
+fn both() {
     with_cluster(&[("RKUBE_IP_FAMILY", "dual")], |cluster| {
         reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
         additional_service_cidr(cluster);
@@ -272,7 +272,7 @@ fn ingress_policy(cluster: &Cluster) {
     cluster.rkubectl(&["delete", "ingress/web", "networkpolicy/web"]).ok();
 }
 
-fn ipv6_alone(_: &Cluster) {
+fn ipv6_alone() {
     let environment = [
         ("RKUBE_IP_FAMILY", "ipv6"),
         ("RKUBE_NODE_SUBNET", "fd00:7::/64"),
@@ -297,7 +297,7 @@ fn ipv6_alone(_: &Cluster) {
     });
 }
 
-fn wireguard(_: &Cluster) {
+fn wireguard() {
     let environment = [
         ("RKUBE_CLUSTER_CIDR", "fd00:42::/48,10.42.0.0/16"),
         ("RKUBE_SERVICE_CIDR", "fd00:43::/64,10.43.0.0/16"),

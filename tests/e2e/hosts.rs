@@ -1,16 +1,19 @@
 //! Hosts with old or missing prerequisites, loaded images, and what node-level DaemonSets expect of a node.
 
-use crate::Test;
 use crate::cluster::{Cluster, demo_images};
 use crate::machine::Machine;
 use crate::run::eventually;
+use crate::{StandaloneTest, Test};
 
-pub const TESTS: &[Test] = &[
+pub const STANDALONE_TESTS: &[StandaloneTest] = &[
     ("pods_start_with_cni_plugins_before_1_0", old_cni_plugins),
     ("a_node_without_prerequisites_is_not_ready_and_names_the_remedy", missing_prerequisites),
     ("oom_scores_are_lowered_or_the_failure_is_logged", oom_scores),
     ("loaded_images_run_under_the_printed_names_and_survive_disk_pressure", loaded_images),
     ("log_mounts_leave_the_files_of_other_programs_alone", foreign_logs),
+];
+
+pub const TESTS: &[Test] = &[
     ("a_collector_reads_logs_through_var_log_containers", log_collector),
     ("a_host_path_receives_later_mounts_of_the_node", mount_propagation),
 ];
@@ -31,7 +34,7 @@ END
     machine.shell(&script).ok();
 }
 
-fn old_cni_plugins(_: &Cluster) {
+fn old_cni_plugins() {
     let machine = Machine::start();
     restrict_plugins(&machine, "0.4.0");
     machine.serve(&[]);
@@ -48,7 +51,7 @@ fn wait_until_not_ready(machine: &Machine, message: &str) {
     });
 }
 
-fn missing_prerequisites(_: &Cluster) {
+fn missing_prerequisites() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     // The change affects only the test machine's mount namespace.
@@ -83,7 +86,7 @@ fn missing_prerequisites(_: &Cluster) {
     machine.cleanup();
 }
 
-fn oom_scores(_: &Cluster) {
+fn oom_scores() {
     let machine = Machine::start();
     machine.serve(&[]);
     machine.container_after("");
@@ -97,7 +100,7 @@ fn oom_scores(_: &Cluster) {
     machine.cleanup();
 }
 
-fn loaded_images(_: &Cluster) {
+fn loaded_images() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     machine.serve(&[]);
@@ -144,7 +147,7 @@ fn loaded_images(_: &Cluster) {
     machine.cleanup();
 }
 
-fn foreign_logs(_: &Cluster) {
+fn foreign_logs() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     shell("mkdir -p /var/log/pods/other_pod_uid");

@@ -1,4 +1,4 @@
-//! End-to-end tests against a three-node `rkube up`, with the real binaries, containerd, a registry and kubectl.
+//! End-to-end tests with the real binaries, containerd, a registry and kubectl. Most share a three-node `rkube up`.
 //!
 //! This binary creates new network, PID, mount and IPC namespaces for the tests, so that they do not affect the host,
 //! can run concurrently with other runs, and leave nothing behind.
@@ -33,6 +33,7 @@ mod failures;
 mod families;
 mod firewalls;
 mod gateway;
+mod harness;
 mod hosts;
 mod image_volumes;
 mod ingress;
@@ -62,34 +63,117 @@ mod volume_backups;
 mod why;
 mod workloads;
 
-use cluster::Cluster;
-use libtest_mimic::{Arguments, Failed, Trial};
+use harness::Tests::{OnCluster, OnMachines, Standalone};
+use harness::{MachinesTests, Shard, StandaloneTest, Test};
+use libtest_mimic::Arguments;
 use rkube_testing::{cluster, kubectls, run};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex};
 
-/// A test's name and function.
-pub type Test = (&'static str, fn(&Cluster));
-
-/// The groups whose tests are marked `[tools]`. `make test-slow` runs them on a second cluster.
-const TOOLS: &[&str] = &[
-    "docker_volumes",
-    "builds",
-    "compose",
-    "plan",
-    "why",
-    "browser",
-    "console",
-    "compose_commands",
-    "compose_containers",
-    "compose_domains",
-    "compose_updates",
-    "shared_images",
+/// All tests. `make test` runs the shard `readme`. `make test-slow` starts the others in this order: the two longest, and
+/// beside them those that mostly wait.
+const SHARDS: &[Shard] = &[
+    Shard {
+        name: "tools",
+        groups: &[
+            ("docker_volumes", OnCluster(docker_volumes::TESTS)),
+            ("builds", OnCluster(builds::TESTS)),
+            ("compose", OnCluster(compose::TESTS)),
+            ("plan", OnCluster(plan::TESTS)),
+            ("why", OnCluster(why::TESTS)),
+            ("browser", OnCluster(browser::TESTS)),
+            ("console", OnCluster(console::TESTS)),
+            ("compose_commands", OnCluster(compose_commands::TESTS)),
+            ("compose_containers", OnCluster(compose_containers::TESTS)),
+            ("compose_updates", OnCluster(compose_updates::TESTS)),
+            ("compose_domains", OnCluster(compose_domains::TESTS)),
+            ("shared_images", OnCluster(shared_images::TESTS)),
+        ],
+    },
+    Shard {
+        name: "pods",
+        groups: &[
+            ("control_plane", OnCluster(control_plane::TESTS)),
+            ("kubectl", OnCluster(kubectl::TESTS)),
+            ("custom", OnCluster(custom::TESTS)),
+            ("clients", OnCluster(clients::TESTS)),
+            ("workloads", OnCluster(workloads::TESTS)),
+            ("kinds", OnCluster(kinds::TESTS)),
+            ("node", OnCluster(node::TESTS)),
+            ("containers", OnCluster(containers::TESTS)),
+            ("diagnostics", OnCluster(diagnostics::TESTS)),
+            ("pod_fields", OnCluster(pod_fields::TESTS)),
+            ("user_namespaces", OnCluster(user_namespaces::TESTS)),
+            ("runtime", OnCluster(runtime::TESTS)),
+            ("docker_pods", OnCluster(docker_pods::TESTS)),
+            ("usage", OnCluster(usage::TESTS)),
+            ("claims", OnCluster(claims::TESTS)),
+            ("csi", OnCluster(csi::TESTS)),
+            ("devices", OnCluster(devices::TESTS)),
+            ("image_volumes", OnCluster(image_volumes::TESTS)),
+            ("hosts", OnCluster(hosts::TESTS)),
+            ("shop", OnCluster(shop::TESTS)),
+        ],
+    },
+    Shard {
+        name: "promotions",
+        groups: &[
+            ("standby_volumes", OnMachines(standby_volumes::DATABASES)),
+            ("standby_volumes", OnMachines(standby_volumes::FULL_DISKS)),
+            ("standby_volumes", OnMachines(standby_volumes::TREE)),
+        ],
+    },
+    Shard { name: "standby", groups: &[("standby_volumes", OnMachines(standby_volumes::LEDGER))] },
+    Shard {
+        name: "machines",
+        groups: &[
+            ("acme", Standalone(acme::TESTS)),
+            ("failover", Standalone(failover::TESTS)),
+            ("operators", Standalone(operators::TESTS)),
+        ],
+    },
+    Shard {
+        name: "backups",
+        groups: &[
+            ("volume_backups", OnMachines(volume_backups::IN_A_DIRECTORY)),
+            ("volume_backups", OnMachines(volume_backups::INTERRUPTED)),
+            ("volume_backups", OnMachines(volume_backups::IN_A_BUCKET)),
+        ],
+    },
+    Shard {
+        name: "network",
+        groups: &[
+            ("pod_network", OnCluster(pod_network::TESTS)),
+            ("policies", OnCluster(policies::TESTS)),
+            ("dns", OnCluster(dns::TESTS)),
+            ("firewalls", OnCluster(firewalls::TESTS)),
+            ("balancers", OnCluster(balancers::TESTS)),
+            ("pool", OnCluster(pool::TESTS)),
+            ("ingress", OnCluster(ingress::TESTS)),
+            ("gateway", OnCluster(gateway::TESTS)),
+            ("ingress_load", OnCluster(ingress_load::TESTS)),
+        ],
+    },
+    Shard {
+        name: "hosts",
+        groups: &[
+            ("runtime", Standalone(runtime::STANDALONE_TESTS)),
+            ("hosts", Standalone(hosts::STANDALONE_TESTS)),
+            ("subnets", Standalone(subnets::TESTS)),
+            ("addresses", Standalone(addresses::TESTS)),
+            ("families", Standalone(families::TESTS)),
+            ("cleanup", Standalone(cleanup::TESTS)),
+            ("operations", Standalone(operations::TESTS)),
+        ],
+    },
+    Shard {
+        name: "failures",
+        groups: &[
+            ("lost_nodes", OnCluster(lost_nodes::TESTS)),
+            ("failures", OnCluster(failures::TESTS)),
+        ],
+    },
+    Shard { name: "readme", groups: &[("readme", OnCluster(readme::TESTS))] },
 ];
-
-/// The failures, repeated after the cluster's logs.
-static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn main() -> ExitCode {
     if let Some(code) = csi::as_driver() {
@@ -98,106 +182,12 @@ fn main() -> ExitCode {
     if let Some(code) = prober::as_prober() {
         return code;
     }
-    let mut arguments = Arguments::from_args();
-    if arguments.list {
-        return libtest_mimic::run(&arguments, trials(None)).exit_code();
+    let arguments = Arguments::from_args();
+    if !arguments.list {
+        if !run::is_inside() {
+            return run::reexec_in_namespaces();
+        }
+        assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
     }
-    if !run::is_inside() {
-        return run::reexec_in_namespaces();
-    }
-    assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
-    // The tests share one cluster, and some of them kill its components.
-    arguments.test_threads = Some(1);
-    let cluster = Arc::new(Cluster::start(3));
-    let conclusion = libtest_mimic::run(&arguments, trials(Some(cluster.clone())));
-    let clean = record_failure("what is left behind", || cluster.stop_and_check_cleanup());
-    if conclusion.has_failed() || clean.is_err() {
-        cluster.show_logs();
-        FAILURES.lock().unwrap().iter().for_each(|failure| eprintln!("FAILED {failure}"));
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
-}
-
-/// Runs `what`. If it panics, records the message under `name` and returns it.
-fn record_failure(name: &str, what: impl FnOnce()) -> Result<(), String> {
-    catch_unwind(AssertUnwindSafe(what)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("panicked");
-        FAILURES.lock().unwrap().push(format!("{name}: {text}"));
-        text.to_owned()
-    })
-}
-
-fn trials(cluster: Option<Arc<Cluster>>) -> Vec<Trial> {
-    let groups = [
-        ("control_plane", control_plane::TESTS),
-        ("kubectl", kubectl::TESTS),
-        ("custom", custom::TESTS),
-        ("clients", clients::TESTS),
-        ("workloads", workloads::TESTS),
-        ("kinds", kinds::TESTS),
-        ("node", node::TESTS),
-        ("containers", containers::TESTS),
-        ("diagnostics", diagnostics::TESTS),
-        ("pod_fields", pod_fields::TESTS),
-        ("user_namespaces", user_namespaces::TESTS),
-        ("pod_network", pod_network::TESTS),
-        ("policies", policies::TESTS),
-        ("runtime", runtime::TESTS),
-        ("subnets", subnets::TESTS),
-        ("addresses", addresses::TESTS),
-        ("families", families::TESTS),
-        ("dns", dns::TESTS),
-        ("docker_pods", docker_pods::TESTS),
-        ("firewalls", firewalls::TESTS),
-        ("usage", usage::TESTS),
-        ("balancers", balancers::TESTS),
-        ("pool", pool::TESTS),
-        ("claims", claims::TESTS),
-        ("csi", csi::TESTS),
-        ("devices", devices::TESTS),
-        ("image_volumes", image_volumes::TESTS),
-        ("docker_volumes", docker_volumes::TESTS),
-        ("builds", builds::TESTS),
-        ("compose", compose::TESTS),
-        ("plan", plan::TESTS),
-        ("ingress", ingress::TESTS),
-        ("gateway", gateway::TESTS),
-        ("why", why::TESTS),
-        ("browser", browser::TESTS),
-        ("console", console::TESTS),
-        ("ingress_load", ingress_load::TESTS),
-        ("compose_commands", compose_commands::TESTS),
-        ("compose_containers", compose_containers::TESTS),
-        ("compose_updates", compose_updates::TESTS),
-        ("compose_domains", compose_domains::TESTS),
-        ("acme", acme::TESTS),
-        ("failover", failover::TESTS),
-        ("volume_backups", volume_backups::TESTS),
-        ("standby_volumes", standby_volumes::TESTS),
-        ("operators", operators::TESTS),
-        ("hosts", hosts::TESTS),
-        ("cleanup", cleanup::TESTS),
-        ("operations", operations::TESTS),
-        ("shared_images", shared_images::TESTS),
-        ("lost_nodes", lost_nodes::TESTS),
-        ("readme", readme::TESTS),
-        ("shop", shop::TESTS),
-        ("failures", failures::TESTS),
-    ];
-    let tests = groups.iter().flat_map(|(group, tests)| tests.iter().map(move |t| (group, t)));
-    tests
-        .map(|(group, (name, test))| {
-            let cluster = cluster.clone();
-            let has_own_command = name.contains("(make ");
-            let name = format!("{group}::{name}");
-            Trial::test(name.clone(), move || {
-                let cluster = cluster.ok_or_else(|| Failed::from("no cluster"))?;
-                Ok(record_failure(&name, || test(&cluster))?)
-            })
-            .with_kind(if TOOLS.contains(group) { "tools" } else { "" })
-            .with_ignored_flag(has_own_command)
-        })
-        .collect()
+    harness::run(arguments, SHARDS)
 }

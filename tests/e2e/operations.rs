@@ -1,12 +1,12 @@
 //! Operator tasks: certificate renewal, key rotation, node revocation, installation and upgrades. `make test-vms`
 //! covers what needs systemd.
 
-use crate::Test;
-use crate::cluster::{Cluster, demo_images};
+use crate::StandaloneTest;
+use crate::cluster::demo_images;
 use crate::machine::Machine;
 use crate::run::eventually;
 
-pub const TESTS: &[Test] = &[
+pub const TESTS: &[StandaloneTest] = &[
     ("certificates_renew_over_years_without_restarts", years),
     ("keys_are_rotated_and_nothing_is_restarted", rotated),
     ("rotate_all_revokes_stolen_keys_immediately", all_rotated),
@@ -24,7 +24,7 @@ fn until(machine: &Machine, script: &str) {
     eventually(script, 60, || (machine.shell(script).code == 0).then_some(()));
 }
 
-fn years(_: &Cluster) {
+fn years() {
     let machine = Machine::start();
     // The file `clock` holds the time offset. Only the binary itself preloads libfaketime, which shares a semaphore
     // with its children and removes it on exit, as `setsid` would do immediately.
@@ -68,7 +68,7 @@ fn years(_: &Cluster) {
     machine.cleanup();
 }
 
-fn rotated(_: &Cluster) {
+fn rotated() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
@@ -141,7 +141,7 @@ fn rotated(_: &Cluster) {
     machine.cleanup();
 }
 
-fn all_rotated(_: &Cluster) {
+fn all_rotated() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
@@ -194,7 +194,7 @@ fn all_rotated(_: &Cluster) {
     machine.cleanup();
 }
 
-fn moved_and_revoked(_: &Cluster) {
+fn moved_and_revoked() {
     let machine = Machine::start();
     machine.shell(&format!("setsid -f {SERVER} >>log 2>&1")).ok();
     until(&machine, "rkube token create --role node >token");
@@ -227,7 +227,7 @@ fn moved_and_revoked(_: &Cluster) {
     machine.cleanup();
 }
 
-fn installed(_: &Cluster) {
+fn installed() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     shell("mount -t tmpfs own /run; mount -t tmpfs own /usr/local/bin; mount -t tmpfs own /mnt; mkdir /mnt/upper /mnt/work
@@ -306,7 +306,7 @@ fn installed(_: &Cluster) {
     assert_eq!(inventory(), before);
 }
 
-fn upgraded(_: &Cluster) {
+fn upgraded() {
     let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
     let machine = Machine::start();
     let member = |n: u16, more: &str| {
@@ -360,7 +360,7 @@ fn upgraded(_: &Cluster) {
 }
 
 /// A project that the earlier release has started and partly stopped keeps its data under every command of this one.
-fn compose_project(_: &Cluster) {
+fn compose_project() {
     let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
     let machine = Machine::start();
     let file = "name: old

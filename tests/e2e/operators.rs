@@ -1,14 +1,13 @@
 //! Users, notifications and the `cluster` commands that need no systemd, on three members. The steps are in
 //! `operators.sh`. `make test-vms` runs the other `cluster` commands.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::volume_backups::{start_with, step};
 use rkube_testing::machines::Machines;
 
-pub const TESTS: &[Test] = &[("users, notifications and ssh", site)];
+pub const TESTS: &[StandaloneTest] = &[("users, notifications and ssh", site)];
 
-fn site(_: &Cluster) {
+fn site() {
     let mut machines =
         start_with("operators.sh", 3, &format!("ROOT={}", env!("CARGO_MANIFEST_DIR")));
     let leader = machines.leader();

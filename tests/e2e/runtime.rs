@@ -1,9 +1,9 @@
 //! The agent's behaviour while its container runtime or the API server is unavailable, and when its OCI runtime changes.
 
-use crate::Test;
 use crate::cluster::{Cluster, demo_images};
 use crate::machine::Machine;
 use crate::run::{eventually, run};
+use crate::{StandaloneTest, Test};
 use rkube_cri::Runtime;
 
 pub const TESTS: &[Test] = &[
@@ -12,8 +12,10 @@ pub const TESTS: &[Test] = &[
     ("container_exit_during_agent_startup_is_detected", end_during_start),
     ("pod_is_deleted_despite_a_truncated_cni_result", torn_result),
     ("pod_is_deleted_despite_a_task_of_an_exited_container", stray_task),
-    ("pods_keep_their_oci_runtime_when_the_default_changes", changed_oci_runtime),
 ];
+
+pub const STANDALONE_TESTS: &[StandaloneTest] =
+    &[("pods_keep_their_oci_runtime_when_the_default_changes", changed_oci_runtime)];
 
 const READY: &str = "{.status.conditions[?(@.type=='Ready')].status}";
 
@@ -147,7 +149,7 @@ spec:
     eventually("the pod's directory is removed", 30, || (!dir.exists()).then_some(()));
 }
 
-fn changed_oci_runtime(_: &Cluster) {
+fn changed_oci_runtime() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
     // crun rejects a hybrid host whose v2 hierarchy has a controller. crun expects cgroups at that path, so a v1

@@ -98,6 +98,9 @@ volumes: {data: {x-rkube: {class: fast, size: 100Mi}}}' >compose.yaml
     protected pg left right
     retry 'volume list -n site | grep -E "data .* b, [0-9]+s old"'
     k uncordon c
+}
+
+protected_claims() {
     sed 's/class: fast/class: local/' compose.yaml >other.yaml
     rejects 'has the class fast, which cannot change to local' site -f other.yaml up -d
 

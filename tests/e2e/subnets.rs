@@ -1,13 +1,13 @@
 //! Nodes on different subnets: `rkube server` and `rkube agent` on four simulated machines, with a router between the
 //! nodes and networks that filter traffic.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::StandaloneTest;
 use crate::run::{CommandOutput, eventually, run};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-pub const TESTS: &[Test] = &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
+pub const TESTS: &[StandaloneTest] =
+    &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
 
 /// The simulated machines. Dropping this kills all their processes.
 struct Machines {
@@ -86,7 +86,7 @@ impl Drop for Machines {
     }
 }
 
-fn meet(_: &Cluster) {
+fn meet() {
     let machines = Machines::start();
     eventually("all nodes are Ready", 60, || {
         let path = "jsonpath={.items[*].status.conditions[?(@.type=='Ready')].status}";

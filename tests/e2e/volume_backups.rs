@@ -1,18 +1,47 @@
 //! Backups, restores and moves of volumes on three machines, with real restic, rclone, PostgreSQL and SQLite. The steps
 //! are in `volume_backups.sh`.
 
-use crate::Test;
-use crate::cluster::Cluster;
+use crate::MachinesTests;
 use crate::compose_project::RKUBECTL;
+use Victim::{Agent, HungAgent, Leader, Restic, Target};
 use rkube_testing::cluster::demo_images;
 use rkube_testing::machines::Machines;
 use std::path::Path;
 
-pub const TESTS: &[Test] = &[
-    ("files, tenants and SQLite, in a directory", in_a_directory),
-    ("interrupted operations lose nothing", interruptions),
-    ("PostgreSQL survives the loss of all machines, in a bucket", in_a_bucket),
-];
+pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
+    start: || start(1, ""),
+    tests: &[
+        ("docker_volumes_are_imported_and_moved", |machines| on_a(machines, "from_docker")),
+        ("files_keep_their_attributes", |machines| on_a(machines, "files")),
+        ("tenants_reach_only_their_own_backups", |machines| on_a(machines, "tenants")),
+        ("busy_sqlite_is_copied_consistently", |machines| on_a(machines, "sqlite")),
+        ("a_pause_is_limited", |machines| on_a(machines, "long_pause")),
+        ("commands_run_and_failures_are_reported", |machines| {
+            on_a(machines, "commands_and_failures")
+        }),
+        ("a_drain_moves_volumes", |machines| on_a(machines, "drain")),
+    ],
+};
+
+pub const INTERRUPTED: MachinesTests = MachinesTests {
+    start: start_with_two_backups,
+    tests: &[
+        ("interrupted_backups_lose_nothing", |machines| interrupt(machines, BACKUP_INTERRUPTIONS)),
+        ("interrupted_restores_lose_nothing", |machines| {
+            interrupt(machines, RESTORE_INTERRUPTIONS)
+        }),
+        ("interrupted_moves_lose_nothing", |machines| interrupt(machines, MOVE_INTERRUPTIONS)),
+        ("a_committed_operation_is_completed", |machines| on_a(machines, "committed_operation")),
+    ],
+};
+
+pub const IN_A_BUCKET: MachinesTests = MachinesTests {
+    start: start_with_a_bucket,
+    tests: &[
+        ("busy_postgres_is_restored_from_a_bucket", |machines| on_a(machines, "postgres")),
+        ("postgres_survives_the_loss_of_all_machines", loss_of_all_machines),
+    ],
+};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 const PASSPHRASE: &str = "test -e passphrase || echo correct horse battery >passphrase";
@@ -53,20 +82,10 @@ pub fn step(machines: &Machines, on: char, script: &str) -> String {
     ran.stdout
 }
 
-fn in_a_directory(_: &Cluster) {
-    let machines = start(1, "");
-    for name in [
-        "from_docker",
-        "files",
-        "tenants",
-        "sqlite",
-        "start_counter",
-        "long_pause",
-        "commands_and_failures",
-        "drain",
-    ] {
-        step(&machines, 'a', name);
-    }
+/// Runs a step on the machine `a`.
+#[track_caller]
+pub fn on_a(machines: &Machines, script: &str) {
+    step(machines, 'a', script);
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -82,44 +101,53 @@ enum Victim {
 }
 
 /// An operation, one of its steps, the victims in every run, and further victims in a soak.
-const INTERRUPTIONS: &[(&str, &str, &[Victim], &[Victim])] = {
-    use Victim::*;
-    &[
-        ("backup left", "shows copying", &[], &[Agent, Leader]),
-        ("backup left", "is_frozen", &[Agent, HungAgent], &[Leader]),
-        ("backup left", "shows uploading && is_locked", &[Restic], &[Agent, Leader]),
-        ("backup left", "pgrep -f \"^restic forget\"", &[], &[Restic, Agent]),
-        ("backup left", "shows \"deleting.*\"", &[], &[Leader]),
-        ("restore left --yes", "pgrep -f \"^restic restore --json\"", &[Restic], &[]),
-        ("restore left --yes", "shows downloading", &[], &[Agent, Leader]),
-        ("restore left --yes", "shows \"stopping.*\"", &[], &[Agent, Leader]),
-        ("move left", "shows copying", &[], &[Agent, Target, Leader]),
-        ("move left", "shows \"stopping.*\"", &[], &[Agent, Target, Leader]),
-        ("move left", "shows \"copying the rest\"", &[Leader], &[Agent, Target]),
-    ]
-};
+type Interruption = (&'static str, &'static str, &'static [Victim], &'static [Victim]);
 
-fn interruptions(_: &Cluster) {
+const BACKUP_INTERRUPTIONS: &[Interruption] = &[
+    ("backup left", "shows copying", &[], &[Agent, Leader]),
+    ("backup left", "is_frozen", &[Agent, HungAgent], &[Leader]),
+    ("backup left", "shows uploading && is_locked", &[Restic], &[Agent, Leader]),
+    ("backup left", "pgrep -f \"^restic forget\"", &[], &[Restic, Agent]),
+    ("backup left", "shows \"deleting.*\"", &[], &[Leader]),
+];
+
+const RESTORE_INTERRUPTIONS: &[Interruption] = &[
+    ("restore left --yes", "pgrep -f \"^restic restore --json\"", &[Restic], &[]),
+    ("restore left --yes", "shows downloading", &[], &[Agent, Leader]),
+    ("restore left --yes", "shows \"stopping.*\"", &[], &[Agent, Leader]),
+];
+
+const MOVE_INTERRUPTIONS: &[Interruption] = &[
+    ("move left", "shows copying", &[], &[Agent, Target, Leader]),
+    ("move left", "shows \"stopping.*\"", &[], &[Agent, Target, Leader]),
+    ("move left", "shows \"copying the rest\"", &[Leader], &[Agent, Target]),
+];
+
+fn start_with_two_backups() -> Machines {
     let machines = start(3, "");
-    step(&machines, 'a', "start_counter; volume backup left; volume backup left");
-    for (operation, condition, always, in_soak) in INTERRUPTIONS {
+    on_a(&machines, "start_counter; volume backup left; volume backup left");
+    machines
+}
+
+fn interrupt(machines: &Machines, interruptions: &[Interruption]) {
+    for (operation, condition, always, in_soak) in interruptions {
         for &victim in always.iter().chain(in_soak.iter().filter(|_| rounds() > 1)) {
             let holder: char = machines.until('a', "node left").parse().unwrap();
             let others = Vec::from_iter(Machines::ALL.into_iter().filter(|name| *name != holder));
             let (on, member) = match victim {
-                Victim::Leader => [machines.leader(); 2].into(),
-                Victim::Target => (others[0], others[1]),
+                Leader => [machines.leader(); 2].into(),
+                Target => (others[0], others[1]),
                 _ => (holder, others[1]),
             };
             let signal = match victim {
-                Victim::Restic => "-KILL -x restic",
-                Victim::HungAgent => "-STOP -x rkube",
+                Restic => "-KILL -x restic",
+                HungAgent => "-STOP -x rkube",
                 _ => "-KILL -x rkube",
             };
             let arguments =
                 operation.replace("move left", &format!("move left --to {}", others[0]));
             step(
-                &machines,
+                machines,
                 on,
                 &format!(
                     "interrupt {} '{arguments}' '{condition}' '{signal}'",
@@ -127,25 +155,25 @@ fn interruptions(_: &Cluster) {
                 ),
             );
             if operation.starts_with("backup") {
-                step(&machines, on, "is_counting");
+                step(machines, on, "is_counting");
             }
             match victim {
-                Victim::Restic => {}
-                Victim::HungAgent => drop(step(&machines, on, "pkill -CONT -x rkube")),
+                Restic => {}
+                HungAgent => drop(step(machines, on, "pkill -CONT -x rkube")),
                 _ => {
                     machines.until(on, "! pgrep -x -r DRS 'rkube|restic'");
                     machines.start_rkube(on);
                 }
             }
             machines.await_health();
-            step(&machines, 'a', "has_recovered");
+            on_a(machines, "has_recovered");
         }
     }
-    step(&machines, 'a', "repositories_are_intact; committed_operation");
+    on_a(machines, "repositories_are_intact");
 }
 
 /// With a current restic, whereas the other tests use the distribution's.
-fn in_a_bucket(_: &Cluster) {
+fn start_with_a_bucket() -> Machines {
     let profile = format!(
         "export PATH={ROOT}/target/s3/bin:$PATH AWS_ACCESS_KEY_ID=key-id AWS_SECRET_ACCESS_KEY=secret-key
         RKUBE_BACKUP_TO=http://{}:9000/bucket/site
@@ -153,18 +181,20 @@ fn in_a_bucket(_: &Cluster) {
         serve() {{ mkdir -p store/bucket; setsid -f rclone serve s3 store --auth-key key-id,secret-key --addr :9000 >rclone.log 2>&1; }}",
         Machines::address('a')
     );
-    let mut machines = start(1, &profile);
-    for script in ["serve; start_shop", "postgres", "rkube backup create $RKUBE_BACKUP_TO"] {
-        step(&machines, 'a', script);
-    }
+    let machines = start(1, &profile);
+    on_a(&machines, "serve; start_shop");
+    machines
+}
+
+fn loss_of_all_machines(machines: &mut Machines) {
+    on_a(machines, "unmount_cache; rkube backup create $RKUBE_BACKUP_TO");
     Machines::ALL.into_iter().for_each(|name| machines.power_off(name));
     machines.boot('a');
-    step(
-        &machines,
-        'a',
+    on_a(
+        machines,
         "rm -rf a b c; touch restored; serve; retry 'rkube backup list $RKUBE_BACKUP_TO'",
     );
-    step(&machines, 'a', "rkube backup restore $(rkube backup list $RKUBE_BACKUP_TO | tail -1)");
+    on_a(machines, "rkube backup restore $(rkube backup list $RKUBE_BACKUP_TO | tail -1)");
     machines.start_rkube('a');
-    step(&machines, 'a', "retry 'k get --raw /api/v1/nodes/a/proxy/images'; restore_shop");
+    on_a(machines, "retry 'k get --raw /api/v1/nodes/a/proxy/images'; restore_shop");
 }

@@ -11,6 +11,13 @@ retry() {
     done
 }
 
+# once STEP: runs a step that several tests need, unless one of them has already run it on these machines.
+once() {
+    [ ! -e "done.$1" ] || return 0
+    $1
+    touch "done.$1"
+}
+
 # is EXPECTED ACTUAL
 is() { [ "$1" = "$2" ] || { echo "expected: $1"; echo "got: $2"; exit 1; } >&2; }
 
@@ -115,12 +122,18 @@ volumes: {data: {}}' >compose.yaml
     k compose down -v
 }
 
-files() {
+import_files() {
     mkdir -p original/sub original/empty
     (cd original; echo text >sub/file; ln sub/file hard; ln -s /etc link; mkfifo fifo; truncate -s 50M sparse; echo end >>sparse
         python3 -c 'import os; os.setxattr("sub/file", "user.note", b"kept")'; chown 7:8 . sub/file; chmod 4750 sub/file; chmod 710 .)
     claim files local
     tar -czSC original --xattrs . | prints imported volume import files
+}
+
+back_up_files() { retry 'volume backup files 2>&1 | grep "nothing has changed"'; }
+
+files() {
+    once import_files
     prints 'moved to node' volume move files
     is_original files
     [ "$(du -sm copy | cut -f1)" -lt 5 ]
@@ -129,7 +142,7 @@ files() {
     tar -c passphrase | head -c 1024 | rejects 'not a complete tar archive' volume import files --yes
     tar -cP --transform 's,^,../../,' passphrase | rejects "contains '..'" volume import files --yes
     tar -cC /dev null | rejects mknod volume import files --yes
-    retry 'volume backup files 2>&1 | grep "nothing has changed"'
+    once back_up_files
     alone files restore latest --target alone
     is "$(digest original)" "$(digest alone/data)"
 
@@ -144,6 +157,8 @@ files() {
 }
 
 tenants() {
+    once import_files
+    once back_up_files
     k create rolebinding ann --clusterrole=edit --user=ann
     k create rolebinding bob --clusterrole=view --user=bob
     k create role claims --verb=get,patch --resource=pvc
@@ -172,6 +187,7 @@ tenants() {
 }
 
 commands_and_failures() {
+    once start_counter
     k annotate pvc left 'rkube.dev/backup-command=echo no database >&2; false'
     rejects 'no database' volume backup left
     retry 'k why pvc/left | grep "its backup failed.*no database"'
@@ -189,6 +205,7 @@ commands_and_failures() {
 }
 
 drain() {
+    once start_counter
     from=$(node left)
     prints 'use --move-volumes.*default/left, default/right' k drain "$from" --dry-run
     k create pdb counter --selector=app=counter --min-available=1
@@ -207,6 +224,7 @@ shows() { grep -qx "$1" progress; }
 
 # A lease on a file blocks the agent's copy for as long as the pod is frozen.
 long_pause() {
+    once start_counter
     setsid -f python3 - "$(dir left)/slow" >lease.log 2>&1 <<END
 import contextlib, fcntl, os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])
@@ -339,6 +357,9 @@ postgres() {
         database_is_intact
     done
     prints 'cache .*not covered' volume list -A
+}
+
+unmount_cache() {
     sed -i 's/, cache:.cache//' compose.yaml
     compose up -d
 }

@@ -9,7 +9,6 @@ use crate::run::{CommandOutput, eventually, finish};
 use rkube_api::patch::merge;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -253,10 +252,9 @@ fn for_each<'f, I: Send, T: Send>(
         for _ in 0..WORKERS {
             scope.spawn(|| {
                 while let Some((fault, input)) = next() {
-                    match catch_unwind(AssertUnwindSafe(|| step(fault, input))) {
+                    match crate::run::catch(|| step(fault, input)) {
                         Ok(result) => results.lock().unwrap().push((fault, result)),
-                        Err(panic) => {
-                            let message = panic.downcast_ref::<String>().map_or("", String::as_str);
+                        Err(message) => {
                             failures.lock().unwrap().push(format!("{}: {message}", fault.name));
                         }
                     }

@@ -24,7 +24,6 @@ mod rotation;
 use libtest_mimic::{Arguments, Trial};
 use rkube_testing::run;
 use std::process::ExitCode;
-use std::time::Instant;
 
 /// A test's name and function.
 pub type Test = (&'static str, fn());
@@ -62,9 +61,7 @@ fn trials() -> Vec<Trial> {
     tests
         .map(|(group, (name, test))| {
             Trial::test(format!("{group}::{name}"), move || {
-                let began = Instant::now();
-                test();
-                eprintln!("{group}::{name}: {:.1} s", began.elapsed().as_secs_f64());
+                run::timed(test);
                 Ok(())
             })
         })

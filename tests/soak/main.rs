@@ -13,7 +13,6 @@ mod starts;
 use cluster::Cluster;
 use libtest_mimic::{Arguments, Trial};
 use rkube_testing::{cluster, run};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 const NODES: usize = 2;
@@ -26,15 +25,11 @@ fn main() -> ExitCode {
     let trial = Trial::test("nodes_survive_random_deaths", || {
         assert!(run::run("ip", &["link", "set", "lo", "up"]).code == 0, "no loopback");
         let cluster = Cluster::start(NODES);
-        let outcome = catch_unwind(AssertUnwindSafe(|| {
+        let outcome = run::catch(|| {
             rounds::run(&cluster);
             cluster.stop_and_check_cleanup();
-        }));
-        outcome.map_err(|panic| {
-            cluster.show_logs();
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            text.or_else(|| panic.downcast_ref().copied()).unwrap_or("panicked").into()
-        })
+        });
+        Ok(outcome.inspect_err(|_| cluster.show_logs())?)
     });
     libtest_mimic::run(&arguments, vec![trial]).exit_code()
 }
