@@ -1,6 +1,7 @@
 //! Repository rules that can be checked automatically: allowed dependencies between crates, file size, language, and
 //! that the mutants still apply.
 
+mod ci_cache;
 mod commit;
 mod imports;
 mod install_script;
