@@ -21,22 +21,32 @@ jobs:
       image: rust:bookworm
       options: --privileged --cgroupns host --init
       volumes: [/tmp, /var/tmp, "/lib/modules:/lib/modules:ro"]
-    # The checkout belongs to the runner's user.
     env:
+      CI_CACHE: /var/tmp/rkube-ci
+      # Incremental state would not fit on the runner's disk, nor in the repository's 10 GB of caches.
+      CARGO_INCREMENTAL: 0
+      CI_CACHE_LIMIT_MB: 12000
+      # The checkout belongs to the runner's user.
       GIT_CONFIG_COUNT: 1
       GIT_CONFIG_KEY_0: safe.directory
       GIT_CONFIG_VALUE_0: "*"
-    strategy:
-      fail-fast: false
-      matrix:
-        target: [test, test-slow]
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - name: Allow the user namespaces of the rootless test
+        run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+      # The container's /dev is a copy. The agent creates missing nodes, but the tests also attach loop devices themselves.
+      - name: Create the nodes of further loop devices
+        run: for n in $(seq 0 127); do [ -e "/dev/loop$n" ] || mknod "/dev/loop$n" b 7 "$n"; done
+      - uses: actions/cache@v5
+        with:
+          path: ${{ env.CI_CACHE }}
+          key: build-${{ github.sha }}
+          restore-keys: build-
       - run: make toolchain
-      - run: make ${{ matrix.target }}
+      - run: .ci/run
 
   checks:
     runs-on: ubuntu-24.04
