@@ -9,7 +9,7 @@ CARGO := MAKEFLAGS= cargo
 # Huge pages make rustc's allocator faster.
 export MALLOC_CONF ?= thp:always,metadata_thp:always
 # Unoptimized builds run Clippy while they compile, because a separate lint run would compile all libraries again. The
-# wrapper is part of an artifact's hash, so all targets use it and share their artifacts.
+# wrapper is part of an artifact's hash, so `make up` also uses it, and shares its artifacts with the tests.
 LINTER := $(if $(RELEASE),,$(if $(shell cargo clippy --version 2>/dev/null),$(CURDIR)/tests/rustc.sh))
 # Dependencies of a node and of the demo's images and registry. Each entry is a command or a file,
 # followed by the package to install if it is missing.
@@ -147,7 +147,8 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
-$(TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
+OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-s3 test-userns
+$(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
 # Use the same property test cases in every run; `make properties` tries new ones.
 $(TEST_TARGETS): export PROPTEST_RNG_SEED ?= 1
 TIMED := tests/timed.sh
