@@ -292,6 +292,7 @@ replaces_standby() {
 }
 
 make_manual() {
+    volume backup left
     class 'interval: 1h, failover: manual'
     retry "k get pv -o yaml | grep -c '\"armed\":false' | grep 2"
     is_writing left
