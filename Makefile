@@ -199,8 +199,9 @@ SHARDS := $(CARGO) test $(PROFILE) --quiet --test e2e -- --list | sed 's/^\[\([a
 ## Run one suite, such as `suite-conformance`, with the same variables as `e2e`
 $(addprefix suite-,$(SUITES)): suite-%: e2e-tools
 	tests/build.sh $(PROFILE) --test $*
-	@$(CARGO) test $(PROFILE) --quiet --test $* -- --list "$$TEST" | grep -q . \
-		|| { echo "no test of $* has '$$TEST' in its name" >&2; exit 1; }
+	@list() { $(CARGO) test $(PROFILE) --quiet --test $* -- --list "$$@" "$$TEST"; }; \
+		[ "$$(list)" != "$$(list --ignored)" ] \
+		|| { echo "no test of $* has '$$TEST' in its name, or only ignored ones, which have their own targets" >&2; exit 1; }
 	@$(TIMED) $* env $(CARGO) test $(PROFILE) --test $* -- "$$TEST"
 
 suite-anywhere: test-packages images $(if $(RELEASE),build,build-quick)
