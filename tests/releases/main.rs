@@ -1,5 +1,8 @@
 //! Tests that data stored by earlier releases opens intact. Each `<commit>.tar.gz` was written by that commit's
-//! binaries through `write.sh`, and holds the data directory of a `rkube up` and a saved snapshot.
+//! binaries through `write.sh`, and holds the data directory of a `rkube up` and a saved snapshot. A
+//! `<commit>-volumes.tar.gz` from `write-volumes.sh` also has volumes and their backups.
+
+mod volumes;
 
 use cluster::{Cluster, demo_images};
 use libtest_mimic::{Arguments, Trial};
@@ -19,6 +22,9 @@ const RELEASES: &[(&str, &[Test])] = &[
     ("a5b6d45", &[RESUMES, IS_RESTORED, ("its_changes_are_in_the_history", has_history)]),
     // The last release with `history/4`.
     ("85ef82b7", &[RESUMES, IS_RESTORED, ("its_history_is_kept", keeps_history)]),
+    // The last release in which all clusters had the same host name in restic's snapshots.
+    ("4c84ab52", &[RESUMES, IS_RESTORED]),
+    ("4c84ab52-volumes", volumes::TESTS),
 ];
 const RESUMES: Test = ("its_cluster_resumes", resumes);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);
