@@ -59,6 +59,20 @@ start_sshd() {
     "$ROOT/target/openssh/bin/sshd" -f /dev/null -h "$PWD/key" -o "AuthorizedKeysFile $PWD/key.pub" -o 'StrictModes no' -o 'PidFile none'
 }
 
+# The primary a loses the data of a volume whose standby is to be removed.
+keeps_last_copy() {
+    k cordon b c
+    claim copied standby 20Mi
+    put text copied
+    k uncordon "$1"
+    retry "volume list | grep -E '^copied +a .* $1, [0-9]+s old'"
+    k uncordon b c
+    rejects 'confirm with --yes' k cluster remove "$1" --move-volumes
+    ssh a btrfs subvolume delete "$(dir copied)"
+    rejects 'copy of the volume default/copied, which may be the last' k cluster remove "$1" --move-volumes --yes
+    k delete pvc copied
+}
+
 over_ssh() {
     printf 'Host %s\nHostName 10.8.0.%s\n' a 97 b 98 c 99 >ssh_config
     printf '%s\n' 'Host *' "IdentityFile $PWD/key" 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' >>ssh_config
@@ -73,6 +87,7 @@ over_ssh() {
     prints filler k get pods
     rejects 'the volume default/data' k cluster remove "$1" --yes
     rejects 'confirm with --yes' k cluster remove "$1" --move-volumes
+    keeps_last_copy "$1"
     rejects 'remove it without --lost' k cluster remove "$1" --lost --yes
     rejects 'needs a package' k cluster upgrade --package bin
     rejects 'backup-schedule: ' k cluster backup /backups --passphrase-file unwritten --schedule daily

@@ -194,7 +194,7 @@ maintenance() {
     data=$(dir right)
     rejects 'No space left' fallocate -l 2G "$data/full"
     rm "$data/full"
-    k patch pvc right -p '{"spec": {"resources": {"requests": {"storage": "700Mi"}}}}'
+    expand right 700Mi
     retry '[ $(stat -c %s ?/agent/volumes/$(pv right)/image | grep -c ^$((1656 << 20))$) = 2 ]'
 
     btrfs subvolume create "$data/inner"

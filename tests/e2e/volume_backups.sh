@@ -35,11 +35,23 @@ pv() { k get pvc "$1" -o jsonpath='{.spec.volumeName}'; }
 dir() { k get pv "$(pv "$1")" -o jsonpath='{.spec.local.path}'; }
 node() { k get pvc "$1" -o jsonpath='{.metadata.annotations.volume\.kubernetes\.io/selected-node}'; }
 
-# claim NAME CLASS [NAMESPACE]
+# claim NAME CLASS [SIZE [NAMESPACE]]
 claim() {
-    echo "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, namespace: ${3:-default}},
-        spec: {storageClassName: $2, accessModes: [ReadWriteOnce], resources: {requests: {storage: 600Mi}}}}" | k create -f -
+    echo "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1, namespace: ${4:-default}},
+        spec: {storageClassName: $2, accessModes: [ReadWriteOnce], resources: {requests: {storage: ${3:-600Mi}}}}}" | k create -f -
 }
+
+expand() { k patch pvc "$1" -p "{\"spec\": {\"resources\": {\"requests\": {\"storage\": \"$2\"}}}}"; }
+
+# put TEXT CLAIM [FLAG...]: replaces the claim's data with one file.
+put() {
+    echo "$1" >text
+    shift
+    tar -c text | volume import "$@" --yes
+}
+
+# get CLAIM [FLAG...]: the content of that file.
+get() { volume export "$@" | tar -xO ./text; }
 
 # app NAME FUNCTION CLAIM...: runs a function of this file in a pod, which has the machine's programs and /shared.
 app() {
@@ -92,7 +104,7 @@ is_original() {
 
 # alone CLAIM ARGUMENT...: restic without rkube.
 alone() {
-    repository=$(echo backups/volumes/*/default/"$1"/*)
+    repository=$(echo backups/volumes/*/*/"$1"/*)
     shift
     RESTIC_PASSWORD=$(rkube backup volume-password --passphrase-file passphrase "$repository") restic --no-cache -r "$repository" "$@"
 }

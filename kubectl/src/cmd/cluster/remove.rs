@@ -6,13 +6,15 @@ use super::site::{Site, is_healthy_voter};
 use super::ssh::Login;
 use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
-use rkube_api::kinds::{CLAIM, VOLUME};
+use rkube_api::kinds::{CLAIM, NODE, VOLUME};
 use rkube_api::object::{is_node_ready, name, namespace, text};
-use rkube_api::standby::RECORD;
+use rkube_api::standby::{RECORD, Record};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::volumes::Row;
 use rkube_report::volumes::standby::Status;
 use serde_json::Value;
+use std::time::{Duration, Instant};
 
 const DRAIN: [&str; 6] = [
     "rkubectl",
@@ -22,6 +24,10 @@ const DRAIN: [&str; 6] = [
     "--move-volumes",
     "--timeout=10m",
 ];
+
+/// How long a volume's new primary may take to open the data after a move.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct RemoveArgs {
@@ -89,6 +95,72 @@ fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
     own.chain(diverged).collect()
 }
 
+/// The volumes of other nodes of which a node may have a copy. A volume with an unreadable record counts.
+fn copies_on<'a>(node: &str, volumes: &'a [Value]) -> Vec<&'a Value> {
+    let has_copy = |volume: &&Value| {
+        let annotations = &volume["metadata"]["annotations"];
+        let Some(record) = annotations[RECORD].as_str() else { return false };
+        let is_holder = match serde_json::from_str::<Record>(record) {
+            Ok(record) => record.holders().any(|holder| holder == node),
+            Err(_) => true,
+        };
+        is_holder && annotations[LOCAL_NODE] != node
+    };
+    volumes.iter().filter(has_copy).collect()
+}
+
+/// Describes the copy of a volume, unless its primary has the data.
+///
+/// The proof is that the primary has just measured the data. A node remains ready for a while after it has failed, and
+/// also if it has lost a disk. Only a volume without a claim has no row, so there the readiness must suffice.
+fn last_copy(volume: &Value, rows: &[Row], nodes: &[Value]) -> Option<Data> {
+    let primary = text(&volume["metadata"]["annotations"][LOCAL_NODE]);
+    if volume["status"]["phase"] == "Released" {
+        let is_ready = nodes.iter().any(|node| name(node) == primary && is_node_ready(node));
+        let what = format!(
+            "a copy of the PersistentVolume {}, which may be the last (start node {primary})",
+            name(volume)
+        );
+        return (!is_ready).then_some(Data::Fixed(what));
+    }
+    let namespace = text(&volume["spec"]["claimRef"]["namespace"]);
+    let claim = text(&volume["spec"]["claimRef"]["name"]);
+    let row = rows.iter().find(|row| row.namespace == namespace && row.name == claim);
+    let is_measured =
+        row.is_some_and(|row| row.node.as_deref() == Some(primary) && row.used_bytes.is_some());
+    let what = format!(
+        "a copy of the volume {namespace}/{claim}, which may be the last (start node {primary}, or run `rkubectl \
+         volume promote -n {namespace} {claim}`)"
+    );
+    (!is_measured).then_some(Data::Fixed(what))
+}
+
+async fn last_copies(site: &Site, node: &str) -> Result<Vec<Data>> {
+    let volumes = site.list(VOLUME).await?;
+    let copies = copies_on(node, &volumes);
+    if copies.is_empty() {
+        return Ok(Vec::new());
+    }
+    let rows = site.volume_rows().await?;
+    let nodes = site.list(NODE).await?;
+    Ok(copies.into_iter().filter_map(|volume| last_copy(volume, &rows, &nodes)).collect())
+}
+
+/// Fails if a node still has data that exists nowhere else.
+async fn check_emptied(site: &Site, node: &str) -> Result<()> {
+    let start = Instant::now();
+    let mut left = last_copies(site, node).await?;
+    while !left.is_empty() && start.elapsed() < OPEN_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        left = last_copies(site, node).await?;
+    }
+    left.extend(data(site, node).await?);
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Error::msg(format!("{node} was not removed, because it still has:{}", listed(&left))))
+}
+
 fn check_quorum(members: &[Value], removed: &str) -> Result<()> {
     let others = Vec::from_iter(
         members.iter().filter(|one| name(one) != removed && one["spec"]["voter"] == true),
@@ -141,11 +213,8 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
             }
         }
     }
-    if let (Some(_), left @ [_, ..]) = (&machine, &data(&site, name).await?[..]) {
-        return Err(Error::msg(format!(
-            "{name} was not removed, because it still has:{}",
-            listed(left)
-        )));
+    if machine.is_some() {
+        check_emptied(&site, name).await?;
     }
     if site.member(name).is_some() {
         entry.ssh.show(&entry.command(&["rkube", "member", "remove", name])).await?;
@@ -192,7 +261,8 @@ async fn check(
                 .then(|| "The two members that remain tolerate no failure.".into()),
         );
     }
-    let data = data(site, name).await?;
+    let mut data = data(site, name).await?;
+    data.extend(last_copies(site, name).await?);
     if args.lost {
         if site.node(name).is_some_and(is_node_ready)
             || site.member(name).is_some_and(is_healthy_voter)
@@ -217,11 +287,9 @@ async fn check(
     }
     let can_move = |one: &&Data| matches!(one, Data::Claim { has_standby, .. } if *has_standby || args.move_volumes);
     if let kept @ [_, ..] = &Vec::from_iter(data.iter().filter(|one| !can_move(one)))[..] {
-        let advice = if args.move_volumes {
-            ""
-        } else {
-            "\n--move-volumes moves the volumes of claims first."
-        };
+        let has_claims = kept.iter().any(|one| matches!(one, Data::Claim { .. }));
+        let advice =
+            if has_claims { "\n--move-volumes moves the volumes of claims first." } else { "" };
         return Err(Error::msg(format!(
             "removing {name} would lose:{}{advice}",
             listed(kept.iter().copied())
@@ -258,6 +326,46 @@ mod tests {
         let is_allowed = |healths, removed| check_quorum(&members(healths), removed).is_ok();
         assert!(is_allowed(&["Ok", "Ok", "Unreachable"], "c") && is_allowed(&["Ok", "Ok"], "a"));
         assert!(!is_allowed(&["Ok", "Ok", "Unreachable"], "a") && !is_allowed(&["Ok"], "a"));
+    }
+
+    /// A volume with the primary a, the standby b and the former holder c.
+    fn replicated(phase: &str) -> Value {
+        let policy = json!({"intervalSeconds": 60, "automatic": false, "maxDataLossSeconds": 300});
+        let record = json!({"epoch": 2, "primary": "a", "standby": "b", "armed": false, "former": ["c"], "policy": policy});
+        json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: "a", RECORD: record.to_string()}},
+            "spec": {"claimRef": {"namespace": "shop", "name": "data"}}, "status": {"phase": phase}})
+    }
+
+    #[test]
+    fn standby_and_former_holders_may_have_a_copy() {
+        let mut volumes = [replicated("Bound")];
+        let holders =
+            |volumes: &[Value]| ["a", "b", "c", "d"].map(|node| copies_on(node, volumes).len());
+        assert_eq!(holders(&volumes), [0, 1, 1, 0]);
+        volumes[0]["metadata"]["annotations"][RECORD] = "damaged".into();
+        assert_eq!(holders(&volumes), [0, 1, 1, 1]);
+    }
+
+    #[test]
+    fn copy_may_be_the_last_unless_the_primary_has_the_data() {
+        for (phase, ready, used_bytes, may_be_last) in [
+            ("Bound", "True", Some(1), false),
+            ("Bound", "True", None, true),
+            ("Bound", "Unknown", None, true),
+            ("Released", "True", None, false),
+            ("Released", "Unknown", None, true),
+        ] {
+            let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            let row = Row {
+                namespace: "shop".into(),
+                name: "data".into(),
+                node: Some("a".into()),
+                used_bytes,
+                ..Row::default()
+            };
+            let copy = last_copy(&replicated(phase), &[row], &[node]);
+            assert_eq!(copy.is_some(), may_be_last, "{phase} {ready} {used_bytes:?}");
+        }
     }
 
     #[test]

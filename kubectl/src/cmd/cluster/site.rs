@@ -7,6 +7,7 @@ use rkube_api::object::{condition, is_node_ready, list, name, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::kubeconfig::authority;
+use rkube_report::volumes::Row;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -81,6 +82,13 @@ impl Site {
 
     pub async fn list(&self, kind: Kind) -> Result<Vec<Value>> {
         Ok(kind.items(self.get(&kind.collection("")).await?))
+    }
+
+    /// The volumes of all namespaces, which their nodes measure for this call.
+    pub async fn volume_rows(&self) -> Result<Vec<Row>> {
+        let command = ["rkubectl", "volume", "list", "--all-namespaces", "--output=json"];
+        serde_json::from_str(&self.entry.run(&command).await?)
+            .map_err(|error| self.entry.ssh.error(&format!("failed to list the volumes: {error}")))
     }
 
     pub async fn refresh(&mut self) -> Result<()> {
