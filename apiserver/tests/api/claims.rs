@@ -124,6 +124,11 @@ async fn node_with_storage(h: &Harness) -> VolumeDirs {
                 kept.lock().unwrap().remove(&name);
                 return Ok(Response::new(Full::default()));
             }
+            if method == Method::PATCH && !kept.lock().unwrap().contains_key(&name) {
+                let mut missing = Response::new(Full::from("the volume is not on this node"));
+                *missing.status_mut() = StatusCode::NOT_FOUND;
+                return Ok(missing);
+            }
             let requested: Value = serde_json::from_slice(&body).unwrap();
             let bytes = requested["bytes"].as_i64().unwrap();
             if bytes > 10 * GIB {
@@ -192,6 +197,21 @@ async fn a_volume_is_provisioned_expanded_and_deleted() {
 
     admin.delete(&path).await.expect(200);
     admin.until(VOLUMES, <[Value]>::is_empty).await;
+    assert!(dirs.lock().unwrap().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expansion_does_not_create_a_lost_volume() {
+    let h = Harness::with_controllers(&CONTROLLERS).await;
+    let admin = h.admin();
+    let dirs = node_with_storage(&h).await;
+    admin.post(CLAIMS, &claim("data", json!({"storageClassName": "local"}))).await.expect(201);
+    select_node(&admin, "data").await;
+    until_phase(&admin, CLAIMS, "data", "Bound").await;
+    dirs.lock().unwrap().clear();
+
+    admin.patch(&format!("{CLAIMS}/data"), MERGE, &storage_request("7Gi")).await.expect(200);
+    assert!(until_event(&admin, "VolumeResizeFailed").await.ends_with("not on this node"));
     assert!(dirs.lock().unwrap().is_empty());
 }
 

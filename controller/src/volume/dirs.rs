@@ -1,4 +1,4 @@
-//! Creates and removes the directories and block devices of local volumes, through the API server's node proxy.
+//! Creates, expands and removes the directories and block devices of local volumes, through the API server's node proxy.
 
 use async_trait::async_trait;
 use http::{Method, Request, StatusCode};
@@ -50,7 +50,7 @@ pub enum VolumeKind {
 /// Manages volume directories on nodes. Every call is idempotent.
 #[async_trait]
 pub trait VolumeDirs: Send + Sync + 'static {
-    /// Creates or expands a directory or block device.
+    /// Creates a directory or block device, unless it exists.
     async fn put(
         &self,
         node: &str,
@@ -58,6 +58,9 @@ pub trait VolumeDirs: Send + Sync + 'static {
         bytes: i64,
         kind: VolumeKind,
     ) -> Result<VolumeDir, NodeError>;
+
+    /// Expands a volume. Fails if the node does not have it, because an empty one would hide the loss of its data.
+    async fn expand(&self, node: &str, volume: &str, bytes: i64) -> Result<(), NodeError>;
 
     /// Removes a directory with its contents.
     async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError>;
@@ -103,7 +106,11 @@ fn node_error(node: &str, status: StatusCode, body: &[u8]) -> NodeError {
     let json = serde_json::from_slice::<Value>(body).ok();
     let message = json.as_ref().and_then(|parsed| parsed["message"].as_str()).map(str::to_owned);
     let message = message.unwrap_or_else(|| String::from_utf8_lossy(body).trim().to_owned());
-    let message = if message.is_empty() { status.to_string() } else { message };
+    let message = match status {
+        StatusCode::METHOD_NOT_ALLOWED => "its version of rkube is too old; upgrade it".into(),
+        _ if message.is_empty() => status.to_string(),
+        _ => message,
+    };
     NodeError {
         no_space: status == StatusCode::INSUFFICIENT_STORAGE,
         message: format!("node {node}: {message}"),
@@ -133,6 +140,11 @@ impl VolumeDirs for Agents {
         })
     }
 
+    async fn expand(&self, node: &str, volume: &str, bytes: i64) -> Result<(), NodeError> {
+        let body = json!({"bytes": bytes}).to_string();
+        self.send(Method::PATCH, node, volume, body.into_bytes()).await.map(drop)
+    }
+
     async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
         self.send(Method::DELETE, node, volume, Vec::new()).await.map(drop)
     }
@@ -152,5 +164,7 @@ mod tests {
         let away = parse(StatusCode::BAD_GATEWAY, status);
         assert_eq!((away.no_space, away.message.as_str()), (false, "node n: no route to it"));
         assert_eq!(parse(StatusCode::BAD_GATEWAY, "").message, "node n: 502 Bad Gateway");
+        let earlier = parse(StatusCode::METHOD_NOT_ALLOWED, "use PUT or DELETE");
+        assert!(earlier.message.ends_with("upgrade it"), "{earlier}");
     }
 }

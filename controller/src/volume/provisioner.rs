@@ -18,9 +18,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::api::DeleteParams;
-use rkube_api::claims::{
-    SELECTED_NODE, class_of_claim, find_class, is_block, requested, volume_name,
-};
+use rkube_api::claims::{SELECTED_NODE, class_of_claim, find_class, requested, volume_name};
 use rkube_runtime::{
     ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
     Recorder, Store, WorkQueue,
@@ -229,9 +227,7 @@ impl ProvisionController {
         bytes: i64,
     ) -> Result<(), ActError> {
         let volume_name = name(&volume.metadata);
-        // The node knows whether an existing directory has a size limit.
-        let kind = if is_block(claim) { VolumeKind::Block } else { VolumeKind::Limited };
-        if let Err(error) = self.0.dirs.put(node, volume_name, bytes, kind).await {
+        if let Err(error) = self.0.dirs.expand(node, volume_name, bytes).await {
             let message = format!(
                 "resize volume {volume_name:?} by resizer \"local.rkube.io\" failed: {error}"
             );

@@ -77,6 +77,11 @@ impl VolumeDirs for Disks {
         }
     }
 
+    async fn expand(&self, node: &str, volume: &str, _bytes: i64) -> Result<(), NodeError> {
+        let exists = self.dirs.lock().contains(&(node.to_owned(), volume.to_owned()));
+        if self.loses(node) || !exists { Err(no_response()) } else { Ok(()) }
+    }
+
     async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
         if self.loses(node) {
             return Err(no_response());

@@ -89,7 +89,8 @@ async fn handle(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Resp
         return text_response(StatusCode::BAD_REQUEST, text);
     };
     let (status, text) = match method {
-        Method::PUT => {
+        // A simulated volume has no data that could be missing.
+        Method::PUT | Method::PATCH => {
             let body =
                 Limited::new(request.into_body(), 4096).collect().await.map(|b| b.to_bytes());
             let wanted =
@@ -113,7 +114,7 @@ async fn handle(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Resp
         _ => {
             return text_response(
                 StatusCode::METHOD_NOT_ALLOWED,
-                "method not allowed; use PUT or DELETE\n",
+                "method not allowed; use PUT, PATCH or DELETE\n",
             );
         }
     };

@@ -162,8 +162,9 @@ impl Volumes {
                     Ok(record)
                 })?;
             }
-            Some(record) if record.bytes < bytes => self.grow(name, &record, bytes).map(|_| ())?,
-            Some(_) => {}
+            Some(record) => {
+                self.grow(name, &record, bytes)?;
+            }
         }
         drop(changing);
         self.subvolumes(name)?.with_context(|| format!("volume {name} is not a standby copy"))

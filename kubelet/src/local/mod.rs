@@ -70,12 +70,15 @@ pub struct Volume {
     pub enforced: bool,
 }
 
-/// Why a volume could not be created or removed.
+/// Why a volume could not be created, expanded or removed.
 #[derive(Debug, Error)]
 pub enum VolumeError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
+    /// The volume does not exist.
+    #[error("{0}")]
+    Missing(String),
     /// There is not enough space.
     #[error("{0}")]
     NoSpace(String),
@@ -212,9 +215,22 @@ impl Volumes {
                 let text = format!("volume {name} already exists with a different volumeMode");
                 return Err(VolumeError::Invalid(text));
             }
-            Some(record) if record.bytes >= bytes || record.is_unlimited() => record,
             Some(record) => self.grow(name, &record, bytes)?,
         };
+        self.describe(name, &record)
+    }
+
+    /// Expands a volume of any kind, unless it already has this size.
+    ///
+    /// # Errors
+    /// The volume does not exist, there is not enough space, or an operation on the host fails.
+    pub fn expand(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        let _changing = self.changing.lock();
+        let home = self.dir.join(name);
+        let record = Record::read(&home).map_err(VolumeError::failed)?;
+        let record = record.ok_or_else(|| missing(name, &home))?;
+        let record = self.grow(name, &record, bytes)?;
         self.describe(name, &record)
     }
 
@@ -231,13 +247,7 @@ impl Volumes {
         check_name(name)?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        let record = Record::read(&home)?.with_context(|| {
-            format!(
-                "volume {name} is not on this node: directory {} does not exist; `rkubectl volume restore --lost` \
-                 restores its last backup",
-                home.display()
-            )
-        })?;
+        let record = Record::read(&home)?.ok_or_else(|| missing(name, &home))?;
         if let Some(wanted) = record.wanted {
             // Whatever blocked the expansion may be over.
             let grown = self.enlarge(name, &record, wanted);
@@ -396,7 +406,11 @@ impl Volumes {
         bail!(reasons.join("; "))
     }
 
+    /// A volume never shrinks.
     fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
+        if record.bytes >= bytes || record.is_unlimited() {
+            return Ok(record.clone());
+        }
         let size = |bytes| self.backend(record.kept).size_for(bytes);
         self.capacity().check(name, size(bytes) - size(record.bytes))?;
         let failed = |why: anyhow::Error| {
@@ -435,6 +449,14 @@ impl Volumes {
             )),
         }
     }
+}
+
+fn missing(name: &str, home: &Path) -> VolumeError {
+    VolumeError::Missing(format!(
+        "volume {name} is not on this node: directory {} does not exist; `rkubectl volume restore --lost` \
+         restores its last backup",
+        home.display()
+    ))
 }
 
 /// The error message for a volume's missing backing file.

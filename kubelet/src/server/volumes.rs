@@ -3,7 +3,7 @@
 //! `/standby`: receives heartbeats and snapshots from another node.
 
 use super::handler::{Body, Shared, json, text};
-use crate::local::VolumeError;
+use crate::local::{Volume, VolumeError, Volumes};
 use anyhow::{Result, anyhow};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -17,7 +17,7 @@ use serde::Deserialize;
 /// The request body is a small JSON object.
 const MAX_BODY_BYTES: usize = 4096;
 
-/// The body of a `PUT` request.
+/// The body of a `PUT` request. That of a `PATCH` has only the size.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct VolumeRequest {
@@ -33,33 +33,48 @@ struct VolumeRequest {
     replicated: bool,
 }
 
-/// `PUT` creates or expands a volume, `DELETE` removes it.
+/// `PUT` creates a volume, `PATCH` expands it, and `DELETE` removes it. `PUT` also expands an existing volume, because
+/// earlier members send nothing else.
 pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> Response<Body> {
-    let (shared, name) = (shared.clone(), name.to_owned());
-    let done = match *request.method() {
-        Method::PUT => {
+    let shared = shared.clone();
+    let name = name.to_owned();
+    let method = request.method().clone();
+    let done = match method {
+        Method::PUT | Method::PATCH => {
             let wanted = match read(request).await {
                 Ok(wanted) => wanted,
                 Err(why) => return text(StatusCode::BAD_REQUEST, format!("{why:#}")),
             };
-            let put = move || {
+            let change = move || {
                 let volumes = &shared.context.volumes;
-                let volume = match wanted.block {
-                    true => volumes.put_device(&name, wanted.bytes),
-                    false if wanted.unlimited => volumes.put_unlimited(&name),
-                    false if wanted.replicated => volumes.put_replicated(&name, wanted.bytes),
-                    false => volumes.put(&name, wanted.bytes),
+                let volume = if method == Method::PATCH {
+                    volumes.expand(&name, wanted.bytes)
+                } else {
+                    provision(volumes, &name, &wanted)
                 };
                 volume.map_or_else(|error| error_response(&error), |volume| json(&volume))
             };
-            tokio::task::spawn_blocking(put).await
+            tokio::task::spawn_blocking(change).await
         }
         Method::DELETE => tokio::task::spawn_blocking(move || remove(&shared, &name)).await,
         _ => {
-            return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use PUT or DELETE\n");
+            let why = "method not allowed; use PUT, PATCH or DELETE\n";
+            return text(StatusCode::METHOD_NOT_ALLOWED, why);
         }
     };
     done.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+}
+
+fn provision(volumes: &Volumes, name: &str, wanted: &VolumeRequest) -> Result<Volume, VolumeError> {
+    if wanted.block {
+        volumes.put_device(name, wanted.bytes)
+    } else if wanted.unlimited {
+        volumes.put_unlimited(name)
+    } else if wanted.replicated {
+        volumes.put_replicated(name, wanted.bytes)
+    } else {
+        volumes.put(name, wanted.bytes)
+    }
 }
 
 pub fn transfer(shared: Shared, request: Request<Incoming>) -> Response<Body> {
@@ -118,6 +133,7 @@ fn remove(shared: &Shared, name: &str) -> Response<Body> {
 fn error_response(error: &VolumeError) -> Response<Body> {
     let status = match error {
         VolumeError::Invalid(_) => StatusCode::BAD_REQUEST,
+        VolumeError::Missing(_) => StatusCode::NOT_FOUND,
         VolumeError::NoSpace(_) => StatusCode::INSUFFICIENT_STORAGE,
         VolumeError::Busy(_) => StatusCode::CONFLICT,
         VolumeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,

@@ -63,7 +63,9 @@ async fn provisioner_creates_and_removes_volumes() {
             " 507 ",
             "not enough space",
         ),
-        (masters, "GET /volumes/pvc-1", "", " 405 ", "PUT or DELETE"),
+        (masters, "PATCH /volumes/pvc-1", r#"{"bytes": 1}"#, " 200 ", "67108864"),
+        (masters, "PATCH /volumes/pvc-2", r#"{"bytes": 67108864}"#, " 404 ", "not on this node"),
+        (masters, "GET /volumes/pvc-1", "", " 405 ", "PUT, PATCH or DELETE"),
     ] {
         let response = request_as(who, line, body).await;
         assert!(response.contains(code) && response.contains(why), "{line} {body}: {response}");
