@@ -7,13 +7,14 @@
 use crate::cli::{LoadBalancer, ServerArgs};
 use crate::{api_address, member_join, peers, scheduler_file, shutdown};
 use anyhow::{Context, Result, bail, ensure};
+use futures::FutureExt;
 use prometheus_client::registry::Registry;
 use rkube_admin::{backup, election};
 use rkube_api::family::{Family, OfFamily};
 use rkube_apiserver::membership::requests::two_voters_warning;
 use rkube_apiserver::membership::store_setup::Role;
 use rkube_apiserver::plans::PlanLimits;
-use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
+use rkube_apiserver::{ApiServer, ApiServerConfig, HexId, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
 use rkube_net::devices;
 use rkube_plan::Planner;
@@ -29,6 +30,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+/// How long backups and operations on volumes wait for this member's settings of volume backups.
+const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Runs until SIGTERM or SIGINT.
 pub async fn run(args: ServerArgs) -> Result<()> {
@@ -72,20 +76,27 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }
     let statuses =
         backup::Statuses { client: local_client(&server, "rkube-status"), member: member.clone() };
-    let (source, client) = (Arc::clone(&server), local_client(&server, "rkube-backup"));
+    let client = local_client(&server, "rkube-backup");
+    let publish =
+        backup::volumes::publish(client.clone(), volume_backups, member, cluster_id(&server));
+    let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
+    let published = tokio::time::timeout(PUBLICATION_TIMEOUT, published).map(drop).shared();
+    let source = Arc::clone(&server);
+    let before_backups = published.clone();
     tasks.spawn(components.clone().run_until_cancelled_owned(async move {
         match backups {
-            Some(backups) => backups.run(source, client, statuses).await,
+            Some(backups) => {
+                // A restored cluster's first backup must record under which name it backs up volumes.
+                before_backups.await;
+                backups.run(source, client, statuses).await
+            }
             None => statuses.publish(None).await,
         }
     }));
-    let publish =
-        backup::volumes::publish(local_client(&server, "rkube-backup"), volume_backups, member);
-    let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
     let operations = rkube_volumes::serve(volume_clients(&server), server.volume_sessions());
     tasks.spawn(components.clone().run_until_cancelled_owned(async {
         // A command that follows `rkube install` should find the new settings.
-        let _ = tokio::time::timeout(Duration::from_secs(15), published).await;
+        published.await;
         operations.await;
     }));
     let serving = CancellationToken::new();
@@ -180,8 +191,13 @@ fn local_client(server: &Arc<ApiServer>, name: &str) -> kube::Client {
     kube::Client::new(server.local(Identity::component(name)), "default")
 }
 
+fn cluster_id(server: &ApiServer) -> HexId {
+    HexId(server.store().identity().cluster_id)
+}
+
 fn volume_clients(server: &Arc<ApiServer>) -> rkube_volumes::Cluster {
-    rkube_volumes::Cluster::new(local_client(server, "rkube-volumes"), server.kubelets())
+    let client = local_client(server, "rkube-volumes");
+    rkube_volumes::Cluster::new(cluster_id(server), client, server.kubelets())
 }
 
 /// The controllers to enable.

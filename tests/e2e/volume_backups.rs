@@ -19,6 +19,7 @@ pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
         ("commands_run_and_failures_are_reported", |machines| {
             on_a(machines, "commands_and_failures")
         }),
+        ("an_unreadable_file_fails_the_backup_and_displaces_none", unreadable_file),
         ("a_drain_moves_volumes", |machines| on_a(machines, "drain")),
     ],
 };
@@ -55,9 +56,9 @@ fn start(members: usize, profile: &str) -> Machines {
     start_with("", members, profile)
 }
 
-/// `steps` names a further file in this directory.
+/// `steps` names further files in this directory, separated by spaces.
 pub fn start_with(steps: &str, members: usize, profile: &str) -> Machines {
-    let files = ["volume_backups.sh", steps].into_iter().filter(|name| !name.is_empty());
+    let files = ["volume_backups.sh"].into_iter().chain(steps.split_whitespace());
     let files = Vec::from_iter(files.map(|name| format!("{ROOT}/tests/e2e/{name}"))).join(" ");
     let profile = format!(
         "{PASSPHRASE}; STEPS='{files}' IMAGES={} ROUNDS={}; for file in $STEPS; do . $file; done
@@ -86,6 +87,19 @@ pub fn step(machines: &Machines, on: char, script: &str) -> String {
 #[track_caller]
 pub fn on_a(machines: &Machines, script: &str) {
     step(machines, 'a', script);
+}
+
+/// Changes the file `text` of a claim on its node, which has no kubeconfig unless it is a member.
+pub fn write_text(machines: &Machines, claim: &str, text: &str) {
+    let node = step(machines, 'a', &format!("node {claim}"));
+    let dir = step(machines, 'a', &format!("dir {claim}"));
+    step(machines, node.parse().unwrap(), &format!("retry 'echo {text} >{dir}/text'"));
+}
+
+fn unreadable_file(machines: &mut Machines) {
+    on_a(machines, "back_up_ledger");
+    write_text(machines, "damaged", "so that the next backup reads the files");
+    on_a(machines, "unreadable_file");
 }
 
 #[derive(Clone, Copy, PartialEq)]

@@ -230,6 +230,34 @@ drain() {
     retry "[ ! -e $from/agent/volumes/$(pv left) ] && [ -s $from/agent/volumes/$(pv left).previous-*/mount/data/log ]"
 }
 
+back_up_ledger() {
+    claim damaged standby 100Mi
+    yes the-only-copy-of-a-line | head -c 3000000 >ledger
+    tar -c ledger passphrase | volume import damaged
+    volume backup damaged
+}
+
+# btrfs detects the changed byte, and fails the read.
+unreadable_file() {
+    complete=$(volume backups damaged | tail -1 | cut -c-8)
+    image=$(node damaged)/agent/volumes/$(pv damaged)/image
+    offset=$(grep -abom 50000 the-only-copy-of-a-line "$image" | tail -1 | cut -d: -f1)
+    printf X | dd of="$image" bs=1 seek="$offset" conv=notrunc,fsync
+
+    for mode in paused live paused; do
+        k annotate pvc damaged --overwrite rkube.dev/backup=$mode
+        rejects 'failed to read "ledger" in claim damaged' volume backup damaged
+    done
+    is 'manual incomplete incomplete' "$(volume backups damaged | awk 'NR > 1 { print $4 }' | xargs)"
+    prints 'damaged .*backup failed' volume list
+    retry 'k why pvc/damaged | grep "its backup failed.*ledger"'
+
+    prints 'skipped the newest backup.*is incomplete' volume restore damaged --yes
+    grep "restored from backup $complete" printed
+    volume export damaged | tar -xO ./ledger | cmp - ledger
+    k delete pvc damaged
+}
+
 is_frozen() { grep -qsx 'FROZEN\|1' /sys/fs/cgroup/freezer/"${PWD##*/}"-?/pod*/freezer.state /sys/fs/cgroup/"${PWD##*/}"-?/pod*/cgroup.freeze; }
 is_locked() { [ -n "$(find backups/volumes/*/default/left/*/locks -type f ! -name '*tmp*')" ]; }
 shows() { grep -qx "$1" progress; }

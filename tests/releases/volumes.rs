@@ -1,11 +1,12 @@
 //! Opens the volumes, standby copies and restic repositories that `write-volumes.sh` has archived.
 
-use crate::{Stored, Test};
+use crate::{Stored, Test, rkube};
 use rkube_testing::cluster::{Cluster, demo_images};
 use rkube_testing::run::{eventually, run};
 
 pub const TESTS: &[Test] = &[
     ("its_volumes_and_backups_are_used", volumes_and_backups_are_used),
+    ("its_restored_cluster_creates_no_backups", restored_cluster_creates_no_backups),
 ];
 
 /// The content of a claim's file, once its node has opened the volume.
@@ -48,5 +49,16 @@ fn volumes_and_backups_are_used(stored: &Stored) {
             "the cluster prunes its earlier backups"
         );
     }
+    cluster.stop_and_check_cleanup();
+}
+
+fn restored_cluster_creates_no_backups(stored: &Stored) {
+    let cluster = Cluster::stopped(1, &demo_images());
+    let file = stored.path("state.snapshot").display().to_string();
+    let data_dir = cluster.data_dir().display().to_string();
+    rkube(&["snapshot", "restore", &file, "--data-dir", &data_dir]);
+    cluster.up();
+    let backup = cluster.rkubectl(&["volume", "backup", "local"]);
+    assert!(backup.stderr.contains("since the cluster was restored"), "{}", backup.stderr);
     cluster.stop_and_check_cleanup();
 }

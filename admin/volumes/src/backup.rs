@@ -1,6 +1,7 @@
 //! Creates and lists backups, and exports volumes.
 
 use crate::cluster::{Cluster, describe};
+use crate::generation::foreign_writer;
 use crate::inventory::{Inventory, Local, identity, mode, status};
 use crate::node::Node;
 use crate::operation::Operation;
@@ -13,12 +14,15 @@ use rkube_admin::backup::volumes::Settings;
 use rkube_report::volumes::tasks::{Saved, Snapshot, Subject, Target, Task};
 use rkube_report::volumes::{Backup, COMMAND, Failure, Mode, STATUS, Status};
 use rkube_runtime::EventType;
+use rkube_streaming::link::Frame;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const MAX_MESSAGE_CHARS: usize = 1000;
+/// Why a restored cluster creates no backups, which would go into the repositories of its ancestor.
+pub const INHERITED: &str = "no member has had --backup-volumes since the cluster was restored";
 
 fn subject(Local { claim, volume }: Local) -> Subject {
     let ((namespace, name, _), live) = (identity(claim), mode(claim) == Mode::Live);
@@ -82,6 +86,7 @@ async fn save(
     own: Local<'_>,
     group: &[Local<'_>],
 ) -> Result<Vec<Saved>> {
+    ensure!(!settings.is_inherited_by(cluster.id), INHERITED);
     let targets = Vec::from_iter(group.iter().map(|local| {
         let (namespace, name, uid) = identity(local.claim);
         Target {
@@ -132,10 +137,23 @@ pub async fn list(
             scheduled: snapshot.is_scheduled(),
             claim_uid: uid.clone(),
             claim_deleted: uid != current,
+            incomplete: !snapshot.is_complete(),
+            other_cluster: foreign_writer(snapshot, &snapshots, settings.lineage()).cloned(),
         }));
     }
     backups.sort_by_key(|backup| backup.time);
     Ok(backups)
+}
+
+/// The backup that replaces a claim's lost data.
+pub async fn newest(cluster: &Cluster, all: &Inventory, name: &str) -> Result<Backup> {
+    let backups = list(cluster, all, name, false).await?;
+    ensure!(!backups.is_empty(), "the claim has no backup");
+    let (newest, warning) = Backup::newest(&backups);
+    if let Some(warning) = warning {
+        cluster.report(Frame::Warning(format!("{}/{name}: {warning}", all.namespace))).await?;
+    }
+    newest.cloned().context("the claim has no complete backup of this cluster")
 }
 
 pub async fn export(cluster: &Cluster, all: &Inventory, name: &str) -> Result<Vec<String>> {

@@ -5,13 +5,15 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use kube::api::{Api, Patch, PatchParams};
 use rkube_admin::backup::volumes::Settings;
-use rkube_apiserver::Kubelets;
+use rkube_apiserver::{HexId, Kubelets};
 use rkube_runtime::{EventType, Recorder};
 use rkube_streaming::link::{Frame, Sender};
 use serde_json::{Value, json};
 
 #[derive(Clone)]
 pub struct Cluster {
+    /// The store's cluster ID, which a restore changes.
+    pub(crate) id: HexId,
     pub(crate) client: kube::Client,
     pub(crate) kubelets: Kubelets,
     events: Recorder,
@@ -27,8 +29,9 @@ struct User {
 }
 
 impl Cluster {
-    pub fn new(client: kube::Client, kubelets: Kubelets) -> Self {
+    pub fn new(id: HexId, client: kube::Client, kubelets: Kubelets) -> Self {
         Cluster {
+            id,
             events: Recorder::alone(client.clone(), "rkube-volumes", ""),
             client,
             kubelets,
@@ -76,7 +79,7 @@ impl Cluster {
 
     pub(crate) async fn settings(&self) -> Result<Settings> {
         let disabled = "backups of volumes are not enabled; start a member with --backup-volumes, as docs/volume-backup.md describes";
-        Settings::read(&self.client).await?.context(disabled)
+        Settings::read(&self.client, self.id).await?.context(disabled)
     }
 
     pub(crate) fn volumes(&self) -> Api<PersistentVolume> {

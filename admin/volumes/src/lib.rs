@@ -5,6 +5,7 @@
 
 mod backup;
 mod cluster;
+mod generation;
 mod inventory;
 mod janitor;
 mod list;

@@ -1,5 +1,6 @@
 //! Lists persistent data, with its use and its backups.
 
+use crate::backup::INHERITED;
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, mode, node_of, standby_status, status};
 use crate::node::Node;
@@ -18,10 +19,14 @@ const MAX_MEASUREMENTS: usize = 4;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn rows(cluster: &Cluster, all: &Inventory) -> Result<Vec<Row>> {
-    let is_enabled =
-        Settings::read(&cluster.client).await?.is_some_and(|settings| settings.schedule.is_some());
+    let settings = Settings::read(&cluster.client, cluster.id).await?;
+    let why_disabled = match settings.filter(|settings| settings.schedule.is_some()) {
+        None => Some("--backup-volumes is not set"),
+        Some(settings) if settings.is_inherited_by(cluster.id) => Some(INHERITED),
+        Some(_) => None,
+    };
     let claims =
-        Vec::from_iter(all.claims.iter().map(|claim| of_claim(cluster, all, claim, is_enabled)));
+        Vec::from_iter(all.claims.iter().map(|claim| of_claim(cluster, all, claim, why_disabled)));
     let claims: Vec<Row> = futures::stream::iter(claims).buffered(MAX_MEASUREMENTS).collect().await;
     let others = all
         .pods
@@ -35,7 +40,7 @@ async fn of_claim(
     cluster: &Cluster,
     all: &Inventory,
     claim: &PersistentVolumeClaim,
-    is_enabled: bool,
+    why_disabled: Option<&'static str>,
 ) -> Row {
     let (status, local) = (status(claim), all.classify(claim));
     let size = all
@@ -45,7 +50,7 @@ async fn of_claim(
         .map(|size| size.to_string());
     let not_covered = match local {
         Err(what) => Some(what),
-        Ok(_) if !is_enabled => Some("--backup-volumes is not set"),
+        Ok(_) if why_disabled.is_some() => why_disabled,
         Ok(_) => (mode(claim) == Mode::None).then_some("rkube.dev/backup is none"),
     };
     let mut row = Row {

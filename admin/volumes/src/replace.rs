@@ -35,15 +35,13 @@ pub async fn replace(
         Source::Backup { claim, id } => {
             let backups = backup::list(cluster, all, claim, cluster.is_administrator()).await?;
             let found = backups.into_iter().find(|backup| backup.id == *id);
-            Some((&**claim, found.with_context(|| format!("claim {claim} has no backup {id}"))?))
+            let found = found.with_context(|| format!("claim {claim} has no backup {id}"))?;
+            if let Some(caveat) = found.caveat() {
+                cluster.report(Frame::Warning(format!("backup {id} {caveat}"))).await?;
+            }
+            Some((&**claim, found))
         }
-        Source::BackupIfLost => Some((
-            name,
-            backup::list(cluster, all, name, false)
-                .await?
-                .pop()
-                .context("the claim has no backup")?,
-        )),
+        Source::BackupIfLost => Some((name, backup::newest(cluster, all, name).await?)),
         Source::Previous | Source::Archive => None,
     };
     provision(cluster, all, all.claim(name)?).await?;

@@ -1,6 +1,7 @@
 //! Saves volumes as restic snapshots, and restores them.
 
-use super::restic::Restic;
+use super::restic::{Created, Restic};
+use super::retention::Retention;
 use super::session::Session;
 use super::staging::{self, Stage};
 use crate::local::Replacement;
@@ -13,6 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rkube_api::claims::claim_name;
 use rkube_report::volumes::tasks::{Repository, Saved, Snapshot, Subject, Target};
 use std::fs;
+use std::iter::zip;
 use std::path::Path;
 use std::time::Duration;
 
@@ -20,70 +22,144 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The directory of a snapshot with the journal of [`crate::file_sync`], without which later uploads would conflict.
 const UPLOADS: &str = "uploads";
 
+/// A volume with its repository.
+struct Destination<'a> {
+    target: &'a Target,
+    restic: Restic<'a>,
+    /// Those from before this backup, the newest last.
+    snapshots: Vec<Snapshot>,
+}
+
+/// Backs up volumes at one moment.
+///
+/// If a file cannot be read, the snapshots of all volumes are kept but marked as incomplete, and the backup fails. No
+/// snapshot is deleted before all volumes are uploaded, so the earlier ones keep their counterparts.
 pub fn create(
     session: &Session,
     targets: &[Target],
     scheduled: bool,
     keep: usize,
 ) -> Result<Vec<Saved>> {
-    let volumes = &session.context.volumes;
     let _lock = session.lock(&targets.first().context("there is no volume")?.subject.namespace)?;
-    let mut repositories = Vec::new();
-    for target in targets {
-        volumes.open(&target.subject.volume)?;
-        let restic = Restic::new(session, &target.repository)?;
-        let snapshots =
-            restic.snapshots()?.map_or_else(|| restic.init().map(|()| Vec::new()), Ok)?;
-        repositories.push((restic, snapshots));
-    }
+    let destinations = targets.iter().map(|target| Destination::open(session, target));
+    let destinations = destinations.collect::<Result<Vec<_>>>()?;
     for Target { subject, command, .. } in targets {
         command.iter().try_for_each(|command| run_command(session, subject, command))?;
     }
-    let time = Timestamp::now();
+    let scan_time = Timestamp::now();
     let subjects = Vec::from_iter(targets.iter().map(|target| &target.subject));
     let mut stages = Stage::scan(session, &subjects)?;
-    let fingerprint = |stage: &Stage| stage.pass.fingerprint.map(|sum| format!("{sum:x}"));
-    let unchanged =
-        targets.iter().zip(&stages).zip(&repositories).map(|((target, stage), (_, snapshots))| {
-            let last = target.last.clone()?;
-            let is_same = last.fingerprint == Some(fingerprint(stage)?);
-            (is_same && snapshots.last()?.id.starts_with(&last.id))
-                .then_some(Saved { time, ..last })
-        });
-    if let Some(saved) = unchanged.collect() {
+    let confirmed = zip(&destinations, &stages)
+        .map(|(destination, stage)| destination.confirm_last(stage, scan_time));
+    if let Some(saved) = confirmed.collect() {
         session.progress("nothing has changed since the last backup")?;
         return Ok(saved);
     }
-    let time = staging::copy(session, &mut stages)?.unwrap_or(time);
-    let (mut saved, moment) = (Vec::new(), time.strftime("%F %T%.f").to_string());
-    for ((Target { subject, .. }, stage), (restic, snapshots)) in
-        targets.iter().zip(stages).zip(repositories)
-    {
-        copy_uploads(&volumes.uploads_dir(&subject.volume)?, &stage.dir.path.join(UPLOADS))?;
+    let time = staging::copy(session, &mut stages)?.unwrap_or(scan_time);
+
+    let mut saved = Vec::new();
+    let mut defects = Vec::new();
+    let mut unmarked = Vec::new();
+    for (destination, stage) in zip(&destinations, stages) {
+        let created = destination.upload(session, &stage, time, scheduled)?;
+        defects.extend(defect(session, &destination.target.subject, &created)?);
+        unmarked.push((destination, created.id.clone()));
+        if let Some(defect) = defects.first() {
+            for (destination, id) in unmarked.drain(..) {
+                destination.restic.mark_incomplete(&id).with_context(|| {
+                    format!("{defect}, and marking backup {id} as incomplete failed")
+                })?;
+            }
+        }
+        saved.push(Saved { id: created.id, time, fingerprint: fingerprint(&stage) });
+    }
+    let is_complete = defects.is_empty();
+    for destination in &destinations {
+        let host = &destination.target.repository.host;
+        let retention = Retention { host, is_scheduled: scheduled, is_complete, keep };
+        destination.delete_obsolete(session, &retention)?;
+    }
+    ensure!(
+        is_complete,
+        "{}; the other files are saved in an incomplete backup, and the complete backups remain",
+        defects.join("; ")
+    );
+    Ok(saved)
+}
+
+fn fingerprint(stage: &Stage) -> Option<String> {
+    stage.pass.fingerprint.map(|sum| format!("{sum:x}"))
+}
+
+/// Why a snapshot is incomplete. Files can vanish only from a live volume, and that is no defect.
+fn defect(session: &Session, subject: &Subject, created: &Created) -> Result<Option<String>> {
+    let Some(omissions) = &created.omissions else { return Ok(None) };
+    let files = omissions.describe();
+    let claim = &subject.claim;
+    if subject.live && omissions.have_all_vanished() {
+        session.warn(format!("files of claim {claim} were deleted during its backup: {files}"))?;
+        return Ok(None);
+    }
+    Ok(Some(format!("failed to read {files} in claim {claim}")))
+}
+
+impl<'a> Destination<'a> {
+    /// Creates the repository if it does not exist.
+    fn open(session: &'a Session, target: &'a Target) -> Result<Self> {
+        session.context.volumes.open(&target.subject.volume)?;
+        let restic = Restic::new(session, &target.repository)?;
+        let snapshots = match restic.snapshots()? {
+            Some(snapshots) => snapshots,
+            None => restic.init().map(|()| Vec::new())?,
+        };
+        Ok(Destination { target, restic, snapshots })
+    }
+
+    /// The newest snapshot that this cluster has written.
+    fn newest(&self) -> Option<&Snapshot> {
+        self.snapshots.iter().rfind(|snapshot| snapshot.is_by(&self.target.repository.host))
+    }
+
+    /// The last backup with a new time, if it is still the newest and the volume has not changed.
+    fn confirm_last(&self, stage: &Stage, time: Timestamp) -> Option<Saved> {
+        let last = self.target.last.clone()?;
+        let is_unchanged = last.fingerprint == Some(fingerprint(stage)?);
+        let is_newest = self.newest()?.id.starts_with(&last.id);
+        (is_unchanged && is_newest).then_some(Saved { time, ..last })
+    }
+
+    fn upload(
+        &self,
+        session: &Session,
+        stage: &Stage,
+        time: Timestamp,
+        scheduled: bool,
+    ) -> Result<Created> {
+        let subject = &self.target.subject;
+        let uploads = session.context.volumes.uploads_dir(&subject.volume)?;
+        copy_uploads(&uploads, &stage.dir.path.join(UPLOADS))?;
         let kind = if scheduled { Snapshot::SCHEDULED } else { "manual" };
         let tags = format!("{kind},{}/{}", subject.namespace, subject.claim);
-        // The timestamps of a staged copy prove nothing.
-        let parent = snapshots.last().filter(|_| subject.live);
-        let parent = parent.map_or("--force".into(), |parent| format!("--parent={}", parent.id));
-        let id = restic.backup(
-            &stage.dir.path,
-            stage.view(),
-            &[&parent, "--tag", &tags, "--time", &moment],
-        )?;
-        saved.push(Saved { id, time, fingerprint: fingerprint(&stage) });
-        drop(stage);
-
-        let same_kind = snapshots.iter().rev().filter(|old| old.is_scheduled() == scheduled);
-        let obsolete =
-            Vec::from_iter(same_kind.skip(keep.saturating_sub(1)).map(|old| old.id.as_str()));
-        if !obsolete.is_empty()
-            && let Err(error) = restic.forget(&obsolete)
-        {
-            session
-                .warn(format!("failed to delete old backups of {}: {error:#}", subject.claim))?;
-        }
+        // restic skips the files whose timestamps match the parent's. Those of a staged copy prove nothing.
+        let parent = match self.newest() {
+            Some(parent) if subject.live => format!("--parent={}", parent.id),
+            _ => "--force".into(),
+        };
+        let time = time.strftime("%F %T%.f").to_string();
+        let options = [&parent, "--tag", &tags, "--time", &time];
+        self.restic.backup(&stage.dir.path, stage.view(), &options)
     }
-    Ok(saved)
+
+    fn delete_obsolete(&self, session: &Session, retention: &Retention) -> Result<()> {
+        let obsolete = retention.obsolete(&self.snapshots);
+        if !obsolete.is_empty()
+            && let Err(error) = self.restic.forget(&obsolete)
+        {
+            let claim = &self.target.subject.claim;
+            session.warn(format!("failed to delete old backups of {claim}: {error:#}"))?;
+        }
+        Ok(())
+    }
 }
 
 pub fn restore(

@@ -4,8 +4,10 @@
 
 mod archive;
 mod backup;
+mod omissions;
 pub mod program;
 mod restic;
+mod retention;
 mod session;
 pub mod staging;
 

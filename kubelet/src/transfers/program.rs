@@ -11,8 +11,6 @@ use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The host name that the programs see, which restic writes into its locks.
-pub const HOST: &str = "rkube-agent";
 const MAX_ERROR_LINES: usize = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -28,7 +26,11 @@ pub struct Program {
     pub command: Command,
     pub view: Option<View>,
     pub timeout: Duration,
+    /// The host name that the program sees instead of the machine's.
+    pub host: Option<String>,
 }
+
+pub type Observer<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 pub struct Exit {
     pub code: Option<i32>,
@@ -59,7 +61,7 @@ impl Program {
         });
         command.env_clear().envs(inherited);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Ok(Program { name, command, view: None, timeout: Duration::MAX })
+        Ok(Program { name, command, view: None, timeout: Duration::MAX, host: None })
     }
 
     /// Runs the program, while `exchange` writes its input or reads its output.
@@ -68,12 +70,22 @@ impl Program {
         link: &Sender,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
     ) -> Result<Exit> {
+        self.run_observed(link, exchange, &mut |_| ())
+    }
+
+    /// Also passes each line of its standard error to `observe`.
+    pub fn run_observed(
+        &mut self,
+        link: &Sender,
+        exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
+        observe: Observer,
+    ) -> Result<Exit> {
         // The namespaces and the parent-death signal belong to a thread.
         thread::scope(|scope| {
             joined(scope.spawn(|| {
-                isolate(self.view.as_ref())
+                isolate(self.host.as_deref(), self.view.as_ref())
                     .with_context(|| format!("failed to isolate {}", self.name))?;
-                self.supervise(link, exchange)
+                self.supervise(link, exchange, observe)
             }))?
         })
     }
@@ -82,6 +94,7 @@ impl Program {
         &mut self,
         link: &Sender,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
+        observe: Observer,
     ) -> Result<Exit> {
         let (start, mut child) =
             (Instant::now(), self.command.spawn().context("failed to run setpriv")?);
@@ -89,7 +102,7 @@ impl Program {
         let ((input, output), errors) = pipes.context("the child has no pipes")?;
         thread::scope(|scope| {
             let exchanged = scope.spawn(|| exchange(input, output));
-            let errors = scope.spawn(|| last_lines(BufReader::new(errors)));
+            let errors = scope.spawn(|| last_lines(BufReader::new(errors), observe));
             while child.try_wait()?.is_none() {
                 if link.closed.is_cancelled() || start.elapsed() > self.timeout {
                     child.kill()?;
@@ -120,10 +133,11 @@ fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))
 }
 
-fn last_lines(from: impl BufRead) -> String {
+fn last_lines(from: impl BufRead, observe: Observer) -> String {
     let mut lines = VecDeque::new();
     for line in from.split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line).into_owned();
+        observe(&line);
         // restic reports some errors as JSON, and appends Go's stack trace to others.
         let json: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
         let line = json["message"].as_str().map_or(line, |message| message.replace('\n', " "));
@@ -135,9 +149,11 @@ fn last_lines(from: impl BufRead) -> String {
     Vec::from(lines).join(" ")
 }
 
-fn isolate(view: Option<&View>) -> Result<()> {
-    unshare(CloneFlags::CLONE_NEWUTS)?;
-    nix::unistd::sethostname(HOST)?;
+fn isolate(host: Option<&str>, view: Option<&View>) -> Result<()> {
+    if let Some(host) = host {
+        unshare(CloneFlags::CLONE_NEWUTS)?;
+        nix::unistd::sethostname(host)?;
+    }
     let Some(View { source, target, writable }) = view else { return Ok(()) };
     let none = None::<&str>;
     unshare(CloneFlags::CLONE_NEWNS)?;

@@ -1,11 +1,13 @@
 //! The commands of restic 0.14 and later.
 
-use super::program::{Exit, HOST, Program, View};
+use super::omissions::Omissions;
+use super::program::{Exit, Observer, Program, View};
 use super::session::Session;
 use crate::local::Scratch;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use rkube_report::volumes::size_text;
 use rkube_report::volumes::tasks::{Repository, Snapshot};
+use serde::Deserialize;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -20,6 +22,25 @@ pub struct Restic<'a> {
     session: &'a Session,
     repository: &'a Repository,
     cache: Scratch<'a>,
+}
+
+/// A new snapshot.
+pub struct Created {
+    /// The start of its ID.
+    pub id: String,
+    /// The files that it lacks. `None` if restic has read all.
+    pub omissions: Option<Omissions>,
+}
+
+/// The output of `restic stats`.
+#[derive(Deserialize)]
+struct Statistics {
+    total_size: u64,
+    total_file_count: u64,
+}
+
+fn is_locked(exit: &Exit) -> bool {
+    exit.code != Some(0) && exit.message.contains("already locked")
 }
 
 impl<'a> Restic<'a> {
@@ -39,13 +60,14 @@ impl<'a> Restic<'a> {
         let cache = std::path::absolute(&self.cache.path)?;
         program.command.envs([("RESTIC_CACHE_DIR", &cache), ("TMPDIR", &cache), ("HOME", &cache)]);
         program.command.envs([("RESTIC_PROGRESS_FPS", "1"), ("TZ", "UTC")]);
+        program.host = Some(self.repository.host.clone());
         Ok(program)
     }
 
     /// Reports the progress as `step`, and returns the other output.
-    fn run(&self, program: &mut Program, step: &str) -> Result<(Exit, String)> {
+    fn run(&self, program: &mut Program, step: &str, observe: Observer) -> Result<(Exit, String)> {
         let mut text = String::new();
-        let exit = program.run(&self.session.to, |_, output| {
+        let read = |_, output| {
             for line in BufReader::new(output).lines() {
                 let line = line?;
                 let status: Value = serde_json::from_str(&line).unwrap_or_default();
@@ -57,14 +79,15 @@ impl<'a> Restic<'a> {
                 }
             }
             Ok(())
-        })?;
+        };
+        let exit = program.run_observed(&self.session.to, read, observe)?;
         Ok((exit, text))
     }
 
     fn try_query(&self, arguments: &[&str]) -> Result<(Exit, String)> {
         let mut program = self.program(arguments)?;
         program.timeout = QUERY_TIMEOUT;
-        self.run(&mut program, "")
+        self.run(&mut program, "", &mut |_| ())
     }
 
     fn query(&self, arguments: &[&str]) -> Result<String> {
@@ -72,24 +95,47 @@ impl<'a> Restic<'a> {
         exit.check().map(|()| output)
     }
 
-    /// Runs a command that locks the repository. rkube runs one at a time, so its locks are those of killed runs.
-    fn modify(&self, program: &mut Program, step: &str) -> Result<(Exit, String)> {
+    /// Runs a command that locks the repository.
+    ///
+    /// A cluster runs one at a time, so the locks with its host name are those of killed runs. Any other lock is removed
+    /// only if restic considers it stale, which it does after 30 minutes without a renewal.
+    fn modify(
+        &self,
+        program: &mut Program,
+        step: &str,
+        observe: Observer,
+    ) -> Result<(Exit, String)> {
         self.session.progress(step)?;
-        let (exit, output) = self.run(program, step)?;
-        if exit.code == Some(0) || !exit.message.contains("already locked") {
+        let (exit, output) = self.run(program, step, observe)?;
+        if !is_locked(&exit) {
             return Ok((exit, output));
         }
-        for id in self.query(&["list", "locks", "--no-lock"])?.lines() {
-            let lock: Value =
-                serde_json::from_str(&self.query(&["cat", "lock", id, "--no-lock"])?)?;
-            let host = &lock["hostname"];
-            ensure!(
-                host == HOST,
-                "restic on {host} has locked the repository; if it has ended, run `restic unlock`"
+        let other_holder = self.other_lock_holder()?;
+        match other_holder {
+            Some(_) => self.query(&["unlock"])?,
+            None => self.query(&["unlock", "--remove-all"])?,
+        };
+        let (exit, output) = self.run(program, step, observe)?;
+        if let Some(host) = other_holder
+            && is_locked(&exit)
+        {
+            bail!(
+                "restic on {host} has locked the repository; its lock expires 30 minutes after it has ended"
             );
         }
-        self.query(&["unlock", "--remove-all"])?;
-        self.run(program, step)
+        Ok((exit, output))
+    }
+
+    /// The host name in a lock that is not this cluster's.
+    fn other_lock_holder(&self) -> Result<Option<Value>> {
+        for id in self.query(&["list", "locks", "--no-lock"])?.lines() {
+            let lock = self.query(&["cat", "lock", id, "--no-lock"])?;
+            let host = serde_json::from_str::<Value>(&lock)?["hostname"].take();
+            if host != self.repository.host {
+                return Ok(Some(host));
+            }
+        }
+        Ok(None)
     }
 
     /// The snapshots, the newest last. `None` if the repository does not exist.
@@ -111,27 +157,35 @@ impl<'a> Restic<'a> {
         self.query(&["init"]).map(drop)
     }
 
-    /// Saves the entries of `dir`, and returns the start of the snapshot's ID. With the path `.`, restic would lose the
-    /// attributes of the volume's root.
-    pub fn backup(&self, dir: &Path, view: Option<View>, options: &[&str]) -> Result<String> {
+    /// Saves the entries of `dir`. With the path `.`, restic would lose the attributes of the volume's root.
+    pub fn backup(&self, dir: &Path, view: Option<View>, options: &[&str]) -> Result<Created> {
         let mut program = self.program(&["backup", "--json"])?;
         program.command.args(options).current_dir(dir).args(crate::files::names(dir));
+        let mut omissions = Omissions::new(dir, view.as_ref().map(|view| view.source.clone()));
         program.view = view;
-        let (exit, output) = self.modify(&mut program, "uploading")?;
-        match exit.code {
-            Some(INCOMPLETE) if program.view.is_some() => self.session.warn(exit.message)?,
-            _ => exit.check()?,
+        let (exit, output) =
+            self.modify(&mut program, "uploading", &mut |line| omissions.observe(line))?;
+        let is_incomplete = exit.code == Some(INCOMPLETE);
+        if !is_incomplete {
+            exit.check()?;
         }
         let mut messages =
             output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let id = messages
-            .find_map(|message| Some(message["snapshot_id"].as_str()?.get(..8)?.to_owned()));
-        id.context("restic reported no snapshot")
+            .find_map(|message| Some(message["snapshot_id"].as_str()?.get(..8)?.to_owned()))
+            .context("restic reported no snapshot")?;
+        Ok(Created { id, omissions: is_incomplete.then_some(omissions) })
+    }
+
+    /// Gives the snapshot a new ID.
+    pub fn mark_incomplete(&self, id: &str) -> Result<()> {
+        let mut program = self.program(&["tag", "--add", Snapshot::INCOMPLETE, id])?;
+        self.modify(&mut program, "marking the backup as incomplete", &mut |_| ())?.0.check()
     }
 
     pub fn forget(&self, ids: &[&str]) -> Result<()> {
         let mut program = self.program(&[&["forget", "--quiet", "--prune"], ids].concat())?;
-        self.modify(&mut program, "deleting old backups")?.0.check()
+        self.modify(&mut program, "deleting old backups", &mut |_| ())?.0.check()
     }
 
     pub fn restore(&self, id: &str, target: &Path) -> Result<()> {
@@ -139,6 +193,24 @@ impl<'a> Restic<'a> {
         let has_sparse = self.query(&["restore", "--help"])?.contains("--sparse");
         program.command.arg(target).args(has_sparse.then_some("--sparse")).args(["--", id]);
         self.session.progress("downloading")?;
-        self.run(&mut program, "downloading")?.0.check()
+        let mut is_full = false;
+        let (exit, _) = self.run(&mut program, "downloading", &mut |line| {
+            is_full |= line.contains("no space left on device");
+        })?;
+        if is_full && exit.code != Some(0) {
+            let statistics =
+                self.statistics(id).context("the backup does not fit, and measuring it failed")?;
+            bail!(
+                "backup {id} does not fit: it has {} in {} files and directories; raise the claim's request, or free \
+                 space on the node, and try again",
+                size_text(statistics.total_size),
+                statistics.total_file_count
+            );
+        }
+        exit.check()
+    }
+
+    fn statistics(&self, id: &str) -> Result<Statistics> {
+        Ok(serde_json::from_str(&self.query(&["stats", "--json", "--no-lock", "--", id])?)?)
     }
 }

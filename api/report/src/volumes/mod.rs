@@ -154,6 +154,40 @@ pub struct Backup {
     pub claim_uid: String,
     /// Whether it belongs to a deleted claim of the same name.
     pub claim_deleted: bool,
+    /// Whether it, or the backup of another volume of its pods, lacks files that could not be read.
+    #[serde(default)]
+    pub incomplete: bool,
+    /// The host name of its writer, if that is another cluster with the same claim, such as a rehearsal.
+    #[serde(default)]
+    pub other_cluster: Option<String>,
+}
+
+impl Backup {
+    /// Why it is restored only if the user names it, as the rest of a sentence.
+    pub fn caveat(&self) -> Option<String> {
+        match &self.other_cluster {
+            Some(host) => Some(format!("was written by another cluster ({host})")),
+            None if self.incomplete => {
+                Some("is incomplete, because files could not be read".into())
+            }
+            None => None,
+        }
+    }
+
+    /// Selects the backup for a user who names none, from a list with the newest last. Also returns a warning if that
+    /// is not the claim's newest.
+    pub fn newest(backups: &[Backup]) -> (Option<&Backup>, Option<String>) {
+        let mut newest_first =
+            backups.iter().rev().filter(|backup| !backup.claim_deleted).peekable();
+        let warning = newest_first.peek().and_then(|newest| {
+            let caveat = newest.caveat()?;
+            Some(format!(
+                "skipped the newest backup, {} of {:.0}, which {caveat}; --from selects it",
+                newest.id, newest.time
+            ))
+        });
+        (newest_first.find(|backup| backup.caveat().is_none()), warning)
+    }
 }
 
 /// A claim, or a volume of a pod that has persistent data without a claim.

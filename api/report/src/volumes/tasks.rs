@@ -122,6 +122,16 @@ pub struct Repository {
     pub environment: BTreeMap<String, String>,
     /// For a directory: a file that exists only if the node has the same directory as the member.
     pub marker: Option<String>,
+    /// The host name in this cluster's snapshots and locks. A restored cluster shares the repository under another name.
+    #[serde(default = "Repository::first_host")]
+    pub host: String,
+}
+
+impl Repository {
+    /// The host name of a cluster that was never restored. Earlier versions use it in every cluster.
+    pub fn first_host() -> String {
+        "rkube-agent".into()
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -130,13 +140,26 @@ pub struct Snapshot {
     pub time: Timestamp,
     #[serde(default)]
     pub tags: Vec<String>,
+    /// The writer's [`Repository::host`]. Earlier agents do not report it.
+    #[serde(default)]
+    pub hostname: Option<String>,
 }
 
 impl Snapshot {
     pub const SCHEDULED: &str = "scheduled";
+    /// The tag of a snapshot that lacks unreadable files, and of the others that were taken with it.
+    pub const INCOMPLETE: &str = "incomplete";
 
     pub fn is_scheduled(&self) -> bool {
         self.tags.iter().any(|tag| tag == Self::SCHEDULED)
+    }
+
+    pub fn is_complete(&self) -> bool {
+        self.tags.iter().all(|tag| tag != Self::INCOMPLETE)
+    }
+
+    pub fn is_by(&self, host: &str) -> bool {
+        self.hostname.as_deref() == Some(host)
     }
 }
 

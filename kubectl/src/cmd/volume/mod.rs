@@ -228,14 +228,21 @@ async fn restore(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         (Source::Previous, "its previous data".to_owned())
     } else {
         let backups: Vec<Backup> = call(ctx, namespace, name, Action::Backups).await?;
-        let is_meant = |backup: &Backup| {
-            args.from.as_ref().map_or(!backup.claim_deleted, |id| *id == backup.id)
+        let (selected, warning) = match &args.from {
+            Some(id) => (backups.iter().find(|backup| backup.id == *id), None),
+            None => Backup::newest(&backups),
         };
-        let Backup { id, time, .. } = backups.into_iter().rfind(is_meant).ok_or_else(|| {
+        if let Some(warning) = warning {
+            ctx.io.warn(&warning);
+        }
+        let backup = selected.ok_or_else(|| {
             Error::msg(format!("claim {name} has no such backup; `rkubectl volume backups {name}` lists the IDs for --from"))
         })?;
-        let described = format!("backup {id} of {time:.0}");
-        (Source::Backup { claim: name.clone(), id }, described)
+        let mut described = format!("backup {} of {:.0}", backup.id, backup.time);
+        if let Some(caveat) = backup.caveat() {
+            described += &format!(", which {caveat}");
+        }
+        (Source::Backup { claim: name.clone(), id: backup.id.clone() }, described)
     };
     if let Some(new) = &args.into {
         let spec = ["accessModes", "resources", "storageClassName"]

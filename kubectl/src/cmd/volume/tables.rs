@@ -49,9 +49,17 @@ impl Output {
 
     pub fn backups(&self, ctx: &Context, backups: &[Backup]) {
         self.print(ctx, "backups", backups, &["ID", "TIME", "AGE", "KIND", "CLAIM"], |backup| {
-            let kind = if backup.scheduled { "scheduled" } else { "manual" };
+            let kind = if backup.incomplete {
+                "incomplete"
+            } else if backup.scheduled {
+                "scheduled"
+            } else {
+                "manual"
+            };
             let claim = if backup.claim_deleted {
                 format!("deleted ({})", backup.claim_uid)
+            } else if let Some(host) = &backup.other_cluster {
+                format!("other cluster ({host})")
             } else {
                 "current".into()
             };

@@ -1,0 +1,76 @@
+//! Selects the snapshots that a new one makes obsolete. Pure.
+
+use rkube_report::volumes::tasks::Snapshot;
+
+/// The facts about a new snapshot that decide which earlier ones remain.
+pub struct Retention<'a> {
+    /// The host name of the cluster that has written it.
+    pub host: &'a str,
+    pub is_scheduled: bool,
+    pub is_complete: bool,
+    /// How many snapshots of its kind remain.
+    pub keep: usize,
+}
+
+impl Retention<'_> {
+    /// The IDs of the obsolete ones among the earlier snapshots, which have the newest last.
+    ///
+    /// A snapshot displaces only those of the same cluster and kind, and an incomplete one never displaces a complete one.
+    pub fn obsolete<'a>(&self, earlier: &'a [Snapshot]) -> Vec<&'a str> {
+        let is_comparable = |snapshot: &&Snapshot| {
+            snapshot.is_by(self.host) && snapshot.is_scheduled() == self.is_scheduled
+        };
+        let mut newer_complete = usize::from(self.is_complete);
+        let mut newer_incomplete = usize::from(!self.is_complete);
+        let mut obsolete = Vec::new();
+        for snapshot in earlier.iter().rev().filter(is_comparable) {
+            let mut displacing = newer_complete;
+            if snapshot.is_complete() {
+                newer_complete += 1;
+            } else {
+                displacing += newer_incomplete;
+                newer_incomplete += 1;
+            }
+            if displacing >= self.keep {
+                obsolete.push(snapshot.id.as_str());
+            }
+        }
+        obsolete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first letter of the ID selects a complete, an incomplete, a manual or a foreign snapshot.
+    fn snapshot(id: &str) -> Snapshot {
+        let (host, tags) = match &id[..1] {
+            "c" => ("this", "scheduled"),
+            "i" => ("this", "scheduled incomplete"),
+            "m" => ("this", "manual"),
+            _ => ("other", "scheduled"),
+        };
+        Snapshot {
+            id: id.into(),
+            time: jiff::Timestamp::UNIX_EPOCH,
+            tags: tags.split(' ').map(String::from).collect(),
+            hostname: Some(host.into()),
+        }
+    }
+
+    #[test]
+    fn snapshot_displaces_only_its_equals_and_incomplete_ones() {
+        for (earlier, is_complete, expected) in [
+            ("c1 c2 c3", true, "c2 c1"),
+            ("f1 m2 c3 f4 m5", true, ""),
+            ("c1 c2 i3 i4", false, "i3"),
+            ("c1 c2 i3 i4", true, "i3 c1"),
+            ("c1 i2 c3", true, "i2 c1"),
+        ] {
+            let snapshots = Vec::from_iter(earlier.split(' ').map(snapshot));
+            let retention = Retention { host: "this", is_scheduled: true, is_complete, keep: 2 };
+            assert_eq!(retention.obsolete(&snapshots).join(" "), expected, "{earlier}");
+        }
+    }
+}
