@@ -93,7 +93,7 @@ impl Policy {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Record {
-    /// Increases whenever `primary`, `standby` or `armed` changes.
+    /// Increases whenever `primary`, `standby` or `armed` changes, and when the data is replaced.
     pub epoch: u64,
     /// The node on which pods use the volume.
     pub primary: String,
@@ -104,12 +104,23 @@ pub struct Record {
     pub former: BTreeSet<String>,
     /// That of the class, which may be deleted.
     pub policy: Policy,
+    /// The epoch in which lost data was last replaced. What a node has from an earlier epoch may be newer than that
+    /// replacement, so the node sets it aside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovered_in: Option<u64>,
 }
 
 impl Record {
     pub fn new(primary: &str, policy: Policy) -> Self {
-        let (primary, former) = (primary.into(), BTreeSet::new());
-        Record { epoch: 1, primary, standby: None, armed: false, former, policy }
+        Record {
+            epoch: 1,
+            primary: primary.into(),
+            standby: None,
+            armed: false,
+            former: BTreeSet::new(),
+            policy,
+            recovered_in: None,
+        }
     }
 
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
@@ -136,6 +147,7 @@ impl Record {
             armed: false,
             former: self.holders().filter(is_former).cloned().collect(),
             policy: self.policy,
+            recovered_in: self.recovered_in,
         }
     }
 
@@ -145,6 +157,22 @@ impl Record {
             true => self.clone(),
             false => self.with_roles(node, Some(&self.primary)),
         }
+    }
+
+    /// The record once data on `node` has replaced the primary's. It is not armed, because the standby lacks that data.
+    pub fn replaced_on(&self, node: &str, min_epoch: u64) -> Self {
+        let standby =
+            if node == self.primary { self.standby.as_ref() } else { Some(&self.primary) };
+        let next = self.with_roles(node, standby.map(String::as_str));
+        Record { epoch: next.epoch.max(min_epoch), ..next }
+    }
+
+    /// The record once data on `node` has replaced data that was missing. It has no standby, because the former one must
+    /// set its copy aside before a transfer overwrites it.
+    pub fn recovered_on(&self, node: &str, min_epoch: u64) -> Self {
+        let next = self.with_roles(node, None);
+        let epoch = next.epoch.max(min_epoch);
+        Record { epoch, recovered_in: Some(epoch), ..next }
     }
 }
 

@@ -52,6 +52,7 @@ mod policies;
 mod pool;
 mod prober;
 mod readme;
+mod recoveries;
 mod runtime;
 mod shared_images;
 mod shop;
@@ -122,7 +123,13 @@ const SHARDS: &[Shard] = &[
             ("standby_volumes", OnMachines(standby_volumes::TREE)),
         ],
     },
-    Shard { name: "standby", groups: &[("standby_volumes", OnMachines(standby_volumes::LEDGER))] },
+    Shard {
+        name: "standby",
+        groups: &[
+            ("standby_volumes", OnMachines(standby_volumes::LEDGER)),
+            ("recoveries", OnMachines(recoveries::TESTS)),
+        ],
+    },
     Shard {
         name: "machines",
         groups: &[

@@ -4,7 +4,23 @@
 //! shares their repositories and may meet their nodes. The ancestor may still be running, and there may be siblings
 //! that were restored from the same backup, such as a rehearsal.
 
+use jiff::Timestamp;
+use rkube_apiserver::membership::store_setup::REVISIONS_SKIPPED;
 use rkube_report::volumes::tasks::Snapshot;
+
+/// As many as there are milliseconds from 1970 to 2109.
+const EPOCHS_PER_GENERATION: u64 = 1 << 42;
+
+/// The lowest epoch for data that replaces a standby volume's data at this revision and time.
+///
+/// It exceeds the epochs of all ancestors, because each restore raises the revision. Among siblings, the one that
+/// replaced the data last has the highest epoch, provided that their clocks agree on that order.
+pub fn first_epoch(revision: u64, now: Timestamp) -> u64 {
+    let generation = revision / REVISIONS_SKIPPED;
+    let milliseconds = now.as_millisecond().max(0).unsigned_abs();
+    let within_generation = milliseconds.min(EPOCHS_PER_GENERATION - 1);
+    generation.saturating_mul(EPOCHS_PER_GENERATION).saturating_add(within_generation)
+}
 
 /// The writer of a snapshot that is not part of this cluster's history: a sibling, a descendant, or an ancestor that
 /// continued after its successor's first snapshot.
@@ -31,10 +47,19 @@ pub fn foreign_writer<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jiff::Timestamp;
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn epochs_are_ordered_by_generation_and_then_by_time() {
+        let ancestor = first_epoch(500, at(2_000_000_000));
+        let with_slow_clock = first_epoch(100 + REVISIONS_SKIPPED, at(1_000_000_000));
+        let later_sibling = first_epoch(50 + REVISIONS_SKIPPED, at(1_000_000_060));
+        let changes_of_roles = 10_000;
+        assert!(ancestor + changes_of_roles < with_slow_clock);
+        assert!(with_slow_clock + changes_of_roles < later_sibling);
     }
 
     #[test]

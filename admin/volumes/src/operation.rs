@@ -5,7 +5,9 @@
 //! updates the volumes. Any member can call that at any time without endangering data.
 
 use crate::cluster::{Cluster, update};
+use crate::generation::first_epoch;
 use anyhow::{Context, Result, anyhow, ensure};
+use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -44,6 +46,21 @@ pub struct Decision {
     pub paths: BTreeMap<String, String>,
     /// False if the former node was deleted. Should it return, its data may be newer than any backup.
     pub retires_former: bool,
+    #[serde(default)]
+    pub outcome: Outcome,
+}
+
+/// What an operation does to the data of its volumes.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Outcome {
+    /// The node has the same data as the former one.
+    #[default]
+    Moved,
+    /// A backup, an archive or a standby copy replaces the data.
+    Replaced,
+    /// A backup or an archive replaces data that is missing.
+    Recovered,
 }
 
 pub struct Operation<'a> {
@@ -164,7 +181,7 @@ impl<'a> Operation<'a> {
     async fn renew(&self) {
         loop {
             sleep(RENEW_INTERVAL).await;
-            let renewal = json!({"spec": {"renewTime": MicroTime(jiff::Timestamp::now())}});
+            let renewal = json!({"spec": {"renewTime": MicroTime(Timestamp::now())}});
             if matches!(self.patch_lease(renewal).await, Err(kube::Error::Api(status)) if status.code == 404)
             {
                 return;
@@ -224,7 +241,8 @@ pub async fn settle(cluster: &Cluster, id: &str) -> Result<()> {
             cluster.annotate(claim.into(), SELECTED_NODE, |_| decision.node.clone()).await?;
         }
         let release = |volume: &PersistentVolume| {
-            Ok(is_marked(volume).then(|| released(volume, decision.as_ref())))
+            let patch = || released(volume, decision.as_ref(), Timestamp::now());
+            is_marked(volume).then(patch).transpose()
         };
         update(&cluster.volumes(), &volume.name_any(), release).await?;
     }
@@ -232,26 +250,85 @@ pub async fn settle(cluster: &Cluster, id: &str) -> Result<()> {
 }
 
 /// The patch with which a volume leaves its operation.
-fn released(volume: &PersistentVolume, decision: Option<&Decision>) -> Value {
-    let Some(Decision { node, affinity, paths, retires_former }) = decision else {
-        return json!({"metadata": {"annotations": {OPERATION: null, SWITCHING: null}}});
+fn released(
+    volume: &PersistentVolume,
+    decision: Option<&Decision>,
+    now: Timestamp,
+) -> Result<Value> {
+    let Some(decision) = decision else {
+        return Ok(json!({"metadata": {"annotations": {OPERATION: null, SWITCHING: null}}}));
     };
-    // The former primary of a volume with a record becomes its standby.
-    let record = Record::of(volume).map(|record| record.switched_to(node).text());
-    let former = Some(annotation(&volume.metadata, LOCAL_NODE))
-        .filter(|former| *retires_former && (record.is_none() || former == node));
+    let record = Record::of(volume);
+    let former = annotation(&volume.metadata, LOCAL_NODE);
+    let former_becomes_standby = record.is_some() && former != decision.node;
+    let is_retired = decision.retires_former && !former_becomes_standby;
+    let retired = is_retired.then_some(former);
+    let path = decision.paths.get(&volume.name_any());
     let mut patch = json!({
         "metadata": {"annotations": {
             OPERATION: null,
             SWITCHING: null,
-            LOCAL_NODE: node,
-            PREVIOUS_NODE: former,
-            STALE_COPIES: with_copies(volume, former, node),
+            LOCAL_NODE: decision.node,
+            PREVIOUS_NODE: retired,
+            STALE_COPIES: with_copies(volume, retired, &decision.node),
         }},
-        "spec": {"nodeAffinity": affinity, "local": {"path": paths.get(&volume.name_any())}},
+        "spec": {"nodeAffinity": decision.affinity, "local": {"path": path}},
     });
     if let Some(record) = record {
-        patch["metadata"]["annotations"][RECORD] = record.into();
+        let revision = volume.resource_version().context("the volume has no revision")?;
+        let min_epoch = first_epoch(revision.parse()?, now);
+        let next = match decision.outcome {
+            Outcome::Moved => record.switched_to(&decision.node),
+            Outcome::Replaced => record.replaced_on(&decision.node, min_epoch),
+            Outcome::Recovered => record.recovered_on(&decision.node, min_epoch),
+        };
+        patch["metadata"]["annotations"][RECORD] = next.text().into();
     }
-    patch
+    Ok(patch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkube_api::standby::Policy;
+
+    const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
+    /// The record after an operation on a volume that was armed in epoch 3, with the primary a and the standby b.
+    fn record_after(outcome: Outcome, node: &str) -> Record {
+        let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
+        let standby = Some("b".into());
+        let record = Record { epoch: 3, standby, armed: true, ..Record::new("a", policy) };
+        let annotations = json!({LOCAL_NODE: "a", RECORD: record.text()});
+        let volume =
+            json!({"metadata": {"name": "v", "resourceVersion": "7", "annotations": annotations}});
+        let decision = Decision {
+            node: node.into(),
+            affinity: Value::Null,
+            paths: BTreeMap::new(),
+            retires_former: true,
+            outcome,
+        };
+        let patch = released(&serde_json::from_value(volume).unwrap(), Some(&decision), NOW);
+        let patch = patch.unwrap();
+        serde_json::from_str(patch["metadata"]["annotations"][RECORD].as_str().unwrap()).unwrap()
+    }
+
+    #[test]
+    fn replaced_data_gets_an_epoch_that_no_earlier_cluster_has_reached() {
+        let late = first_epoch(7, NOW);
+        for (outcome, primary, standby, epoch, recovered_in) in [
+            (Outcome::Moved, "b", Some("a"), 4, None),
+            (Outcome::Replaced, "b", Some("a"), late, None),
+            (Outcome::Replaced, "a", Some("b"), late, None),
+            (Outcome::Recovered, "c", None, late, Some(late)),
+        ] {
+            let record = record_after(outcome, primary);
+            assert_eq!(record.primary, primary);
+            assert_eq!(record.standby.as_deref(), standby);
+            assert_eq!(record.epoch, epoch);
+            assert_eq!(record.recovered_in, recovered_in);
+            assert!(!record.armed);
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, Local, identity, standby_status};
 use crate::node::Node;
-use crate::operation::PREVIOUS_NODE;
+use crate::operation::{Outcome, PREVIOUS_NODE};
 use crate::standby::observe::{Group, update_record};
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT, wait_while};
 use crate::{backup, janitor};
@@ -97,7 +97,8 @@ pub async fn replace(
         if has_data {
             switch.stop_pods(Budgets::Ignore).await?;
         }
-        switch.commit(&mut target, BTreeMap::new(), "Restored", &done).await
+        let outcome = if has_data { Outcome::Replaced } else { Outcome::Recovered };
+        switch.commit(&mut target, BTreeMap::new(), outcome, &done).await
     };
     switch.run(node, work).await
 }
@@ -140,7 +141,7 @@ pub async fn relocate(
         switch.stop_pods(Budgets::Obey).await?;
         copy(&mut source, &mut target, (&files, &snapshots), true).await?;
         let paths = replicated.confirm(cluster, all, to).await?;
-        switch.commit(&mut target, paths, "Moved", &format!("moved to node {to}")).await
+        switch.commit(&mut target, paths, Outcome::Moved, &format!("moved to node {to}")).await
     };
     switch.run(to, work).await
 }

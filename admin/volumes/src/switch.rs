@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, Local, node_of};
 use crate::node::Node;
-use crate::operation::{Decision, Operation, STALE_COPIES, with_copies};
+use crate::operation::{Decision, Operation, Outcome, STALE_COPIES, with_copies};
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -253,7 +253,7 @@ impl<'a> Switch<'a> {
         &self,
         target: &mut Node<'_>,
         mut paths: BTreeMap<String, String>,
-        reason: &str,
+        outcome: Outcome,
         done: &str,
     ) -> Result<Vec<String>> {
         let node = target.name.clone();
@@ -282,7 +282,8 @@ impl<'a> Switch<'a> {
                 String::from_iter(kept)
             ));
         }
-        self.decide(&node, paths).await?;
+        self.decide(&node, paths, outcome).await?;
+        let reason = if outcome == Outcome::Moved { "Moved" } else { "Restored" };
         self.group
             .iter()
             .for_each(|local| self.cluster.event(local.claim, EventType::Normal, reason, done));
@@ -290,13 +291,18 @@ impl<'a> Switch<'a> {
     }
 
     /// Commits the operation: from now on, this node has the current data of all volumes.
-    pub async fn decide(&self, node: &str, paths: BTreeMap<String, String>) -> Result<()> {
+    pub async fn decide(
+        &self,
+        node: &str,
+        paths: BTreeMap<String, String>,
+        outcome: Outcome,
+    ) -> Result<()> {
         let unknown = ObjectMeta { name: Some(node.into()), ..ObjectMeta::default() };
         let affinity =
             claims::affinity_to(self.all.nodes.get(node).map_or(&unknown, |own| &own.metadata));
         let retires_former = self.former().is_some();
         self.operation
-            .commit(&Decision { node: node.into(), affinity, paths, retires_former })
+            .commit(&Decision { node: node.into(), affinity, paths, retires_former, outcome })
             .await
     }
 }

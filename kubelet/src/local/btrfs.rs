@@ -5,7 +5,7 @@
 //!
 //! - `data`: what pods mount; only the primary has it
 //! - `snapshots/ID`: read-only, with the same content on every node that has the ID
-//! - `diverged/TIME`: a former `data` with writes that were not copied
+//! - `diverged/TIME`: a former `data` or copy, with writes that the primary may lack
 //! - `reading/ID`: what a backup or an export reads
 
 use super::image;
@@ -270,6 +270,13 @@ impl Subvolumes {
             true => fs::rename(self.data(), self.dir(DIVERGED)?.join(Self::new_id()))?,
             false => delete(&self.data())?,
         }
+        self.sync()
+    }
+
+    /// Sets the content of a snapshot aside, if that snapshot exists.
+    pub fn set_aside(&self, id: &str) -> Result<()> {
+        let Some(snapshot) = self.find(id) else { return Ok(()) };
+        btrfs(&["subvolume", "snapshot"], &[&snapshot, &self.dir(DIVERGED)?.join(Self::new_id())])?;
         self.sync()
     }
 

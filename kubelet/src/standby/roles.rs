@@ -64,7 +64,14 @@ fn as_other(context: &Context, volume: &str, replica: &Replica) -> Result<()> {
         replicas.save()?;
         let copied = replica.copy.as_ref().filter(|copy| copy.standby == record.primary);
         own.demote(copied.map(|copy| copy.snapshot.as_str()))?;
+    } else if let Some(own) = &own
+        && let Some(superseded) = &replica.superseded
+    {
+        own.set_aside(&superseded.snapshot)?;
     }
+    replicas.with(volume, |entry| {
+        entry.replica.superseded.take_if(|copy| replica.superseded.as_ref() == Some(copy))
+    });
     let copy = replica.copy.as_ref().zip(own.as_ref());
     if is_released || copy.is_none_or(|(copy, own)| own.find(&copy.snapshot).is_none()) {
         replicas.with(volume, |entry| entry.replica.copy = None);

@@ -79,7 +79,8 @@ impl Observed {
         }
     }
 
-    /// A node knows a later epoch than the cluster if that was restored from a backup.
+    /// A node knows a later epoch than the cluster if that was restored from a backup, and has not replaced the volume's
+    /// data since then ([`crate::generation::first_epoch`]).
     fn later_record(&self) -> Option<Record> {
         let known = self.reports.values().filter_map(|report| report.record.as_ref());
         let mut later = known.max_by_key(|record| record.epoch)?.clone();

@@ -5,7 +5,7 @@ use super::status;
 use crate::cluster::Cluster;
 use crate::inventory::{Inventory, Local};
 use crate::node::Node;
-use crate::operation::settle;
+use crate::operation::{Outcome, settle};
 use crate::switch::Switch;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
@@ -89,7 +89,7 @@ pub async fn promote(
             paths.insert(volume, report.path);
         }
         switch.abandon_pods(to).await?;
-        switch.decide(to, paths).await?;
+        switch.decide(to, paths, Outcome::Replaced).await?;
 
         let (time, mut lines) = (Timestamp::now(), Vec::new());
         for (local, Record { primary: from, .. }) in &group.0 {
@@ -147,7 +147,8 @@ pub async fn follow(cluster: &Cluster, all: &Inventory, group: &Group<'_>) -> Re
         let work = async {
             switch.hold().await?;
             switch.abandon_pods(to).await?;
-            switch.decide(to, [(local.volume.name_any(), path)].into()).await.map(|()| Vec::new())
+            let paths = BTreeMap::from([(local.volume.name_any(), path)]);
+            switch.decide(to, paths, Outcome::Moved).await.map(|()| Vec::new())
         };
         switch.run(to, work).await?;
     }

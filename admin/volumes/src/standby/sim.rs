@@ -257,7 +257,7 @@ impl World {
                 self.send(if commits { Message::Commit(node) } else { Message::Abort });
             }
             Message::Commit(node) => {
-                self.record = self.record.switched_to(NODES[node]);
+                self.record = self.record.replaced_on(NODES[node], self.now);
                 (self.is_held, self.promotions) = (false, self.promotions + 1);
             }
             Message::Abort => self.is_held = false,

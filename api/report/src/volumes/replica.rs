@@ -26,6 +26,9 @@ pub struct Replica {
     pub sealed: bool,
     /// Whether the node has become the primary, and has yet to create the data from `copy`.
     pub promoting: bool,
+    /// A copy from before lost data was replaced, which the node has yet to set aside.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superseded: Option<Checkpoint>,
     /// The start of the agent, or of this pair of primary and standby.
     #[serde(skip)]
     since: Duration,
@@ -44,6 +47,7 @@ impl Replica {
             copy: None,
             sealed: false,
             promoting: false,
+            superseded: None,
             since: now,
             contact: None,
         }
@@ -58,13 +62,17 @@ impl Replica {
         &self.assignment.record
     }
 
-    /// Follows an assignment, unless it is outdated. Returns whether the primary or the standby has changed.
+    /// Follows an assignment, unless it is outdated. Returns whether the roles or the primary's data have changed.
     pub fn assign(&mut self, new: Assignment, node: &str, now: Duration) -> bool {
         let old = &self.assignment.record;
         if new.record.epoch < old.epoch {
             return false;
         }
-        let has_changed = pair(old) != pair(&new.record);
+        let missed_recovery = new.record.recovered_in.is_some_and(|epoch| epoch > old.epoch);
+        if missed_recovery && self.copy.is_some() {
+            self.superseded = self.copy.take();
+        }
+        let has_changed = missed_recovery || pair(old) != pair(&new.record);
         self.sealed &= new.record.epoch == old.epoch;
         self.promoting = new.record.primary == node && (self.promoting || old.primary != node);
         self.assignment = new;
@@ -104,5 +112,30 @@ impl Replica {
 
     pub fn may_start(&self, node: &str, now: Duration) -> bool {
         self.may_run(node, now) && (!self.record().armed || self.contact.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A standby, as 4c84ab52 stored it.
+    const STORED: &str = r#"{"assignment": {"volume": "v", "bytes": 1, "address": null, "group": "v", "release": false,
+            "record": {"epoch": 3, "primary": "a", "standby": "b", "armed": true, "former": [],
+                "policy": {"intervalSeconds": 60, "automatic": true, "maxDataLossSeconds": 300}}},
+        "copy": {"snapshot": "1", "time": "2026-01-01T00:00:00Z", "epoch": 3, "standby": "b"},
+        "sealed": false, "promoting": false}"#;
+
+    #[test]
+    fn only_a_copy_from_before_a_recovery_is_superseded() {
+        let stored: Replica = serde_json::from_str(STORED).unwrap();
+        for (recovered_in, is_superseded) in [(None, false), (Some(3), false), (Some(9), true)] {
+            let mut replica = stored.clone();
+            let record = Record { recovered_in, ..stored.record().replaced_on("a", 9) };
+            let assignment = Assignment { record, ..stored.assignment.clone() };
+            assert_eq!(replica.assign(assignment, "b", Duration::ZERO), is_superseded);
+            assert_eq!(replica.superseded.is_some(), is_superseded);
+            assert_eq!(replica.copy.is_none(), is_superseded);
+        }
     }
 }
