@@ -179,7 +179,20 @@ impl Machines {
         run("ip", &["link", "delete", &format!("cable-{name}")]);
         if let Some((mut child, init)) = self.powered.remove(&name) {
             run("kill", &["-KILL", &init]);
-            let _ = child.wait();
+            while matches!(child.try_wait(), Ok(None)) {
+                self.thaw(name);
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        }
+    }
+
+    /// Thaws the pods that a machine has paused. With cgroup v1, a killed process does not exit while it is frozen.
+    fn thaw(&self, name: char) {
+        let cluster = self.dir.path().file_name().unwrap_or_default().display();
+        let root = format!("/sys/fs/cgroup/freezer/{cluster}-{name}");
+        for cgroup in std::fs::read_dir(root).into_iter().flatten().flatten() {
+            // Not every entry is a cgroup.
+            let _ = std::fs::write(cgroup.path().join("freezer.state"), "THAWED");
         }
     }
 
