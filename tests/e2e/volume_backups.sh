@@ -234,6 +234,7 @@ back_up_ledger() {
     claim damaged standby 100Mi
     yes the-only-copy-of-a-line | head -c 3000000 >ledger
     tar -c ledger passphrase | volume import damaged
+    prints '^damaged .* no backup yet' volume list
     volume backup damaged
 }
 

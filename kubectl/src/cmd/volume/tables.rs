@@ -32,6 +32,7 @@ impl Output {
                 _ if row.lost => "lost".into(),
                 (Some(why), _) => format!("not covered: {why}"),
                 (None, Some(_)) => format!("backup failed: see `rkubectl why pvc/{}`", row.name),
+                (None, None) if row.last_backup.is_none() => "no backup yet".into(),
                 (None, None) => "covered".into(),
             };
             let last = row.last_backup.map(|time| format!("{} ago", age(ctx, time)));
