@@ -14,7 +14,7 @@ echo 'correct horse battery' >passphrase
 : >log
 RKUBE_BACKUP_TO=$dir/backups RKUBE_BACKUP_PASSPHRASE_FILE=$dir/passphrase RKUBE_BACKUP_VOLUMES=true \
     rkube up --nodes 2 --data-dir "$dir/data" --registry-images "$images" >log 2>&1 &
-until grep -q '^ready:' log; do sleep 0.1; done
+until grep -q '^ready:' log; do kill -0 $!; sleep 0.1; done
 export KUBECONFIG="$dir/data/admin.kubeconfig"
 
 # put TEXT CLAIM
@@ -31,7 +31,16 @@ for class in local standby; do
     rkubectl volume backup $class
     put current $class
 done
-sleep 70
+# Waits for a standby copy from after the last import.
+imported=$(date +%s)
+is_copied() {
+    rkubectl volume list -o json | jq -e --argjson imported "$imported" \
+        'any(.[].standby.copiedAt // empty; (.[:19] + "Z" | fromdate) > $imported)' >/dev/null
+}
+until is_copied; do
+    [ "$(date +%s)" -lt $((imported + 180)) ] || { echo 'the standby has received no copy' >&2; exit 1; }
+    sleep 1
+done
 rkubectl volume list | grep -E '^standby .* node-., [0-9]+s old'
 rkube snapshot save state.snapshot --data-dir "$dir/data"
 kill -INT $!
