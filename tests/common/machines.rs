@@ -186,10 +186,14 @@ impl Machines {
         }
     }
 
+    /// Followed by its name, this is a machine's root cgroup.
+    fn cgroup_prefix(&self) -> String {
+        format!("{}-", self.dir.path().file_name().unwrap_or_default().display())
+    }
+
     /// Thaws the pods that a machine has paused. With cgroup v1, a killed process does not exit while it is frozen.
     fn thaw(&self, name: char) {
-        let cluster = self.dir.path().file_name().unwrap_or_default().display();
-        let root = format!("/sys/fs/cgroup/freezer/{cluster}-{name}");
+        let root = format!("/sys/fs/cgroup/freezer/{}{name}", self.cgroup_prefix());
         for cgroup in std::fs::read_dir(root).into_iter().flatten().flatten() {
             // Not every entry is a cgroup.
             let _ = std::fs::write(cgroup.path().join("freezer.state"), "THAWED");
@@ -260,7 +264,7 @@ impl Drop for Machines {
             self.power_off(name);
         }
         run("ip", &["link", "delete", BRIDGE]);
-        let cgroups = format!("*/{}-*", self.dir.path().file_name().unwrap_or_default().display());
+        let cgroups = format!("*/{}*", self.cgroup_prefix());
         run("find", &["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &cgroups, "-delete"]);
     }
 }

@@ -71,7 +71,10 @@ impl Stored {
 
 /// A stopped cluster with the release's data directory.
 fn cluster_of(stored: &Stored) -> Cluster {
-    let cluster = Cluster::stopped(1, &demo_images());
+    with_data_of(stored, Cluster::stopped(1, &demo_images()))
+}
+
+fn with_data_of(stored: &Stored, cluster: Cluster) -> Cluster {
     std::fs::rename(stored.path("data"), cluster.data_dir()).expect("one file system");
     cluster
 }
@@ -121,11 +124,17 @@ fn keeps_history(stored: &Stored) {
     cluster.stop_and_check_cleanup();
 }
 
-fn is_restored(stored: &Stored) {
+/// A stopped cluster that is restored from the release's snapshot.
+fn restored_from(stored: &Stored) -> Cluster {
     let cluster = Cluster::stopped(1, &demo_images());
     let file = stored.path("state.snapshot").display().to_string();
     let data_dir = cluster.data_dir().display().to_string();
     rkube(&["snapshot", "restore", &file, "--data-dir", &data_dir]);
+    cluster
+}
+
+fn is_restored(stored: &Stored) {
+    let cluster = restored_from(stored);
     cluster.up();
     assert_kept(&cluster);
     assert_eq!(cluster.get(&["configmap", "kept"], "{.data.second}"), "");

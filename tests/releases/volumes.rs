@@ -1,6 +1,6 @@
 //! Opens the volumes, standby copies and restic repositories that `write-volumes.sh` has archived.
 
-use crate::{Stored, Test, rkube};
+use crate::{Stored, Test, restored_from, with_data_of};
 use rkube_testing::cluster::{Cluster, demo_images};
 use rkube_testing::run::{eventually, run};
 
@@ -21,8 +21,7 @@ fn text_of(cluster: &Cluster, claim: &str) -> String {
 }
 
 fn volumes_and_backups_are_used(stored: &Stored) {
-    let mut cluster = Cluster::stopped(2, &demo_images());
-    std::fs::rename(stored.path("data"), cluster.data_dir()).expect("one file system");
+    let mut cluster = with_data_of(stored, Cluster::stopped(2, &demo_images()));
     let path = |name| &*stored.path(name).display().to_string().leak();
     cluster.environment.extend([
         ("RKUBE_BACKUP_TO", path("backups")),
@@ -53,10 +52,7 @@ fn volumes_and_backups_are_used(stored: &Stored) {
 }
 
 fn restored_cluster_creates_no_backups(stored: &Stored) {
-    let cluster = Cluster::stopped(1, &demo_images());
-    let file = stored.path("state.snapshot").display().to_string();
-    let data_dir = cluster.data_dir().display().to_string();
-    rkube(&["snapshot", "restore", &file, "--data-dir", &data_dir]);
+    let cluster = restored_from(stored);
     cluster.up();
     let backup = cluster.rkubectl(&["volume", "backup", "local"]);
     assert!(backup.stderr.contains("since the cluster was restored"), "{}", backup.stderr);

@@ -117,7 +117,8 @@ impl Stored {
     }
 }
 
-fn parse_revision(text: Option<String>) -> Result<u64> {
+/// Parses the `resourceVersion` of a response.
+pub fn parse_revision(text: Option<String>) -> Result<u64> {
     Ok(text.context("the response has no resourceVersion")?.parse()?)
 }
 

@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Resource, ResourceExt};
+use rkube_admin::backup::volumes::parse_revision;
 use rkube_api::claims::{LOCAL_NODE, OPERATION, SELECTED_NODE, SWITCHING, annotation, capacity};
 use rkube_api::standby::{RECORD, Record};
 use rkube_streaming::link::Frame;
@@ -275,8 +276,7 @@ fn released(
         "spec": {"nodeAffinity": decision.affinity, "local": {"path": path}},
     });
     if let Some(record) = record {
-        let revision = volume.resource_version().context("the volume has no revision")?;
-        let min_epoch = first_epoch(revision.parse()?, now);
+        let min_epoch = first_epoch(parse_revision(volume.resource_version())?, now);
         let next = match decision.outcome {
             Outcome::Moved => record.switched_to(&decision.node),
             Outcome::Replaced => record.replaced_on(&decision.node, min_epoch),
