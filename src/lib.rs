@@ -15,6 +15,7 @@ mod repeats;
 mod scheduler_file;
 mod server;
 mod shutdown;
+mod storage;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};

@@ -5,16 +5,16 @@
 //! ([`local_client`]), and each of their writes carries the leader's term.
 
 use crate::cli::{LoadBalancer, ServerArgs};
-use crate::{api_address, member_join, peers, scheduler_file, shutdown};
+use crate::{api_address, member_join, peers, scheduler_file, shutdown, storage};
 use anyhow::{Context, Result, bail, ensure};
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 use prometheus_client::registry::Registry;
 use rkube_admin::{backup, election};
 use rkube_api::family::{Family, OfFamily};
 use rkube_apiserver::membership::requests::two_voters_warning;
 use rkube_apiserver::membership::store_setup::Role;
 use rkube_apiserver::plans::PlanLimits;
-use rkube_apiserver::{ApiServer, ApiServerConfig, HexId, Identity};
+use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_controller::{ControllersConfig, Parts, SERVICE_LB};
 use rkube_net::devices;
 use rkube_plan::Planner;
@@ -42,7 +42,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let config = api_config(&args, advertise_address(&args).await?);
     let backups = backup::Scheduled::of(&args.backup)?;
     let member = config.member_name.clone();
-    let volume_backups = backup::volumes::Settings::of(&args.backup, &member)?;
+    let volume_backups = backup::volumes::settings(&args.backup, &member)?;
     member_join::ensure_member(&args.peers, &config).await?;
     dir::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("failed to start the API server")?;
@@ -78,7 +78,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         backup::Statuses { client: local_client(&server, "rkube-status"), member: member.clone() };
     let client = local_client(&server, "rkube-backup");
     let publish =
-        backup::volumes::publish(client.clone(), volume_backups, member, cluster_id(&server));
+        rkube_storage::publish(storage::cluster(&server, client.clone()), member, volume_backups);
     let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
     let published = tokio::time::timeout(PUBLICATION_TIMEOUT, published).map(drop).shared();
     let source = Arc::clone(&server);
@@ -93,7 +93,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
             None => statuses.publish(None).await,
         }
     }));
-    let operations = rkube_volumes::serve(volume_clients(&server), server.volume_sessions());
+    let operations =
+        rkube_storage::serve(volume_clients(&server), storage::sessions(&server).boxed());
     tasks.spawn(components.clone().run_until_cancelled_owned(async {
         // A command that follows `rkube install` should find the new settings.
         published.await;
@@ -191,13 +192,8 @@ fn local_client(server: &Arc<ApiServer>, name: &str) -> kube::Client {
     kube::Client::new(server.local(Identity::component(name)), "default")
 }
 
-fn cluster_id(server: &ApiServer) -> HexId {
-    HexId(server.store().identity().cluster_id)
-}
-
-fn volume_clients(server: &Arc<ApiServer>) -> rkube_volumes::Cluster {
-    let client = local_client(server, "rkube-volumes");
-    rkube_volumes::Cluster::new(cluster_id(server), client, server.kubelets())
+fn volume_clients(server: &Arc<ApiServer>) -> rkube_storage::Cluster {
+    storage::cluster(server, local_client(server, "rkube-volumes"))
 }
 
 /// The controllers to enable.
@@ -220,7 +216,7 @@ fn start_components(
     let mut registry = Registry::default();
     let metrics = Metrics::register(&mut registry);
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
-    let claim_metrics = rkube_volumes::ClaimMetrics::register(&mut registry);
+    let claim_metrics = rkube_storage::ClaimMetrics::register(&mut registry);
     server.diagnostics().add_metrics(registry);
     let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
     let components = Components {
@@ -260,7 +256,7 @@ struct Components {
     tasks: Tasks,
     metrics: Metrics,
     scheduler_metrics: rkube_scheduler::Metrics,
-    claim_metrics: rkube_volumes::ClaimMetrics,
+    claim_metrics: rkube_storage::ClaimMetrics,
 }
 
 impl Components {
@@ -280,7 +276,7 @@ impl Components {
         );
         let _end = caches.end_on_drop();
         let volumes = || {
-            rkube_volumes::lead(
+            rkube_storage::lead(
                 volume_clients(&self.server),
                 &caches,
                 &self.metrics,
@@ -379,7 +375,7 @@ mod tests {
                 tasks: Tasks::default(),
                 metrics: Metrics::default(),
                 scheduler_metrics: rkube_scheduler::Metrics::default(),
-                claim_metrics: rkube_volumes::ClaimMetrics::default(),
+                claim_metrics: rkube_storage::ClaimMetrics::default(),
             };
             let (ended, tasks) = (stop.clone(), components.tasks.clone());
             tokio::spawn(async move { components.lead(&scope, &ended).await });

@@ -21,6 +21,7 @@ pub mod error;
 pub mod family;
 pub mod file_sync;
 pub mod gateway;
+pub mod generation;
 pub mod host_port;
 pub mod images;
 pub mod ingress;

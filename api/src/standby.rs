@@ -1,4 +1,4 @@
-//! Built-in volumes that have a copy on a second node: the parameters of their class, and the record of their roles.
+//! Built-in volumes that have a copy on a second node: the parameters of their class, and the roles of their nodes.
 
 use crate::claims::{LOCAL_PROVISIONER, LOCAL_UNLIMITED, annotation};
 use crate::duration;
@@ -12,8 +12,8 @@ use std::time::Duration;
 pub const CLASS: &str = "standby";
 /// On a node, `"true"` if it can store such volumes.
 pub const NODE_LABEL: &str = "local.rkube.io/standby";
-/// On a volume: its [`Record`].
-pub const RECORD: &str = "rkube.dev/standby.v1";
+/// On a volume: its [`Roles`].
+pub const ROLES: &str = "rkube.dev/standby.v1";
 
 const MIN_INTERVAL: Duration = Duration::from_secs(5);
 /// A copy ages while the failure is being detected.
@@ -88,11 +88,11 @@ impl Policy {
     }
 }
 
-/// Which nodes have a volume's copies. The PersistentVolume has the current record, and each of the nodes has the
+/// Which nodes have a volume's copies. The PersistentVolume has the current roles, and each of the nodes has the
 /// newest that it has received.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct Roles {
     /// Increases whenever `primary`, `standby` or `armed` changes, and when the data is replaced.
     pub epoch: u64,
     /// The node on which pods use the volume.
@@ -110,9 +110,9 @@ pub struct Record {
     pub recovered_in: Option<u64>,
 }
 
-impl Record {
+impl Roles {
     pub fn new(primary: &str, policy: Policy) -> Self {
-        Record {
+        Roles {
             epoch: 1,
             primary: primary.into(),
             standby: None,
@@ -123,11 +123,12 @@ impl Record {
         }
     }
 
+    /// `None` for a volume without standby copies. Validation rejects an annotation that does not parse.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
-        serde_json::from_str(annotation(&volume.metadata, RECORD)).ok()
+        serde_json::from_str(annotation(&volume.metadata, ROLES)).ok()
     }
 
-    /// The value of [`RECORD`].
+    /// The value of [`ROLES`].
     pub fn text(&self) -> String {
         serde_json::json!(self).to_string()
     }
@@ -140,7 +141,7 @@ impl Record {
     /// The next epoch with these roles, which is not armed.
     pub fn with_roles(&self, primary: &str, standby: Option<&str>) -> Self {
         let is_former = |node: &&String| *node != primary && Some(node.as_str()) != standby;
-        Record {
+        Roles {
             epoch: self.epoch.saturating_add(1),
             primary: primary.into(),
             standby: standby.map(String::from),
@@ -151,28 +152,25 @@ impl Record {
         }
     }
 
-    /// The record once `node` has the current data. Replication reverses if that is another node.
+    /// The roles once `node` has the current data. Replication reverses if that is another node.
     pub fn switched_to(&self, node: &str) -> Self {
-        match node == self.primary {
-            true => self.clone(),
-            false => self.with_roles(node, Some(&self.primary)),
-        }
+        if node == self.primary { self.clone() } else { self.with_roles(node, Some(&self.primary)) }
     }
 
-    /// The record once data on `node` has replaced the primary's. It is not armed, because the standby lacks that data.
+    /// The roles once data on `node` has replaced the primary's. They are not armed, because the standby lacks that data.
     pub fn replaced_on(&self, node: &str, min_epoch: u64) -> Self {
         let standby =
             if node == self.primary { self.standby.as_ref() } else { Some(&self.primary) };
         let next = self.with_roles(node, standby.map(String::as_str));
-        Record { epoch: next.epoch.max(min_epoch), ..next }
+        Roles { epoch: next.epoch.max(min_epoch), ..next }
     }
 
-    /// The record once data on `node` has replaced data that was missing. It has no standby, because the former one must
+    /// The roles once data on `node` has replaced data that was missing. They have no standby, because the former one must
     /// set its copy aside before a transfer overwrites it.
     pub fn recovered_on(&self, node: &str, min_epoch: u64) -> Self {
         let next = self.with_roles(node, None);
         let epoch = next.epoch.max(min_epoch);
-        Record { epoch, recovered_in: Some(epoch), ..next }
+        Roles { epoch, recovered_in: Some(epoch), ..next }
     }
 }
 
@@ -210,7 +208,7 @@ mod tests {
     fn record_of_version_1_is_read_and_forgets_no_node() {
         let stored = r#"{"epoch":3,"primary":"a","standby":"b","armed":true,"former":["c"],
             "policy":{"intervalSeconds":60,"automatic":true,"maxDataLossSeconds":300}}"#;
-        let record: Record = serde_json::from_str(stored).unwrap();
+        let record: Roles = serde_json::from_str(stored).unwrap();
         assert_eq!(record.switched_to("a"), record);
         let next = record.switched_to("c");
         assert_eq!(Vec::from_iter(next.holders()), ["c", "a", "b"]);

@@ -104,14 +104,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-report",
         ],
     ),
+    ("rkube-standby", &["rkube-api", "rkube-report"]),
     (
-        "rkube-volumes",
+        "rkube-storage",
         &[
-            "rkube-admin",
             "rkube-api",
-            "rkube-apiserver",
+            "rkube-process",
             "rkube-report",
             "rkube-runtime",
+            "rkube-standby",
             "rkube-streaming",
         ],
     ),
@@ -159,6 +160,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-proto",
             "rkube-report",
             "rkube-runtime",
+            "rkube-standby",
             "rkube-streaming",
             "rkube-transport",
         ],
@@ -336,7 +338,7 @@ fn rkubectl_has_no_linux_only_dependency() {
 #[test]
 fn api_crates_have_no_io_dependencies() {
     let dependencies = dependencies();
-    for name in ["rkube-api", "rkube-cel", "rkube-primitives"] {
+    for name in ["rkube-api", "rkube-cel", "rkube-primitives", "rkube-standby"] {
         let banned =
             dependencies[name].iter().find(|d| FORBIDDEN_API_DEPENDENCIES.contains(&d.as_str()));
         assert_eq!(banned, None, "{name} must stay free of I/O, clocks and randomness");

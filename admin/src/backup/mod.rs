@@ -52,7 +52,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::VolumePassword { passphrase_file, repository } => {
             let uid = repository.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
-            println!("{}", volumes::Key::of(&Passphrase::read(&passphrase_file)?).password(uid));
+            println!("{}", volumes::key_of(&Passphrase::read(&passphrase_file)?).password(uid));
         }
         BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
             let passphrase = Passphrase::read(&passphrase_file)?;

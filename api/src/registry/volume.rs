@@ -13,6 +13,7 @@ use crate::claims::{LOCAL_PROVISIONER, NO_SOURCES, OLD_CLASS, PROVISIONED_BY, SW
 use crate::object;
 use crate::object::is_terminating;
 use crate::quantity::Quantity;
+use crate::standby::{ROLES, Roles};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
@@ -128,7 +129,20 @@ fn default_volume(volume: &mut Value) {
     }
 }
 
+/// Without its roles, a volume with a standby copy would be treated as a plain one.
+fn check_standby_roles(errors: &mut ErrorList, volume: &Value) {
+    let Some(roles) = volume["metadata"]["annotations"][ROLES].as_str() else { return };
+    if let Err(error) = serde_json::from_str::<Roles>(roles) {
+        errors.invalid(
+            &Path::root("metadata").field("annotations").key(ROLES),
+            roles,
+            error.to_string(),
+        );
+    }
+}
+
 fn check_volume(errors: &mut ErrorList, volume: &Value) {
+    check_standby_roles(errors, volume);
     let spec = spec(volume);
     let path = SPEC.field("accessModes");
     if len(spec, "accessModes") == 0 {

@@ -17,12 +17,10 @@ use crate::snapshot::{self, Snapshot, stream};
 use crate::splitmix;
 use crate::state::{Remembered, State};
 use raft::eraftpb::{ConfState, Entry, EntryType};
+pub use rkube_api::generation::REVISIONS_SKIPPED;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How far the revision is raised: by more than a cluster writes during the useful life of a backup, so that clients
-/// never see the revision decrease.
-pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// A summary of a snapshot's contents.

@@ -20,7 +20,7 @@ use rkube_api::claims::{
     annotation, capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited,
     requested, volume_name,
 };
-use rkube_api::standby::{Policy, RECORD, Record};
+use rkube_api::standby::{Policy, ROLES, Roles};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -216,7 +216,7 @@ pub(super) fn volume_of(
     let spec = claim.spec.as_ref();
     let mut annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER, NODE: node_name});
     if let Some(policy) = Policy::of(class) {
-        annotations[RECORD] = Record::new(node_name, policy).text().into();
+        annotations[ROLES] = Roles::new(node_name, policy).text().into();
     }
     serde_json::from_value(json!({
         "metadata": {

@@ -11,7 +11,7 @@ use crate::common::{annotation, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::{OPERATION, is_built_in};
-use rkube_api::standby::Record;
+use rkube_api::standby::Roles;
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Reconcile for Reconciler {
 
 /// The other nodes that may have a copy of the volume.
 fn copy_holders(volume: &PersistentVolume) -> Vec<String> {
-    Record::of(volume).iter().flat_map(|record| record.holders().skip(1).cloned()).collect()
+    Roles::of(volume).iter().flat_map(|roles| roles.holders().skip(1).cloned()).collect()
 }
 
 /// The volume's other finalizers.

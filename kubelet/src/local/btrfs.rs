@@ -12,7 +12,7 @@ use super::image;
 use super::record::{BackendKind, Record};
 use super::tools::{run, unmount};
 use super::{Backend, CreateError, Volumes, check_name, data};
-use crate::files::names;
+use crate::files::{names, try_names};
 use crate::rooted::{Handle, if_exists};
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
@@ -266,9 +266,14 @@ impl Subvolumes {
 
     /// Sets the data aside, or deletes it if it equals the snapshot that the new primary has.
     pub fn demote(&self, copied: Option<&str>) -> Result<()> {
-        match copied.map_or(Ok(true), |id| self.has_changed_since(id))? {
-            true => fs::rename(self.data(), self.dir(DIVERGED)?.join(Self::new_id()))?,
-            false => delete(&self.data())?,
+        let has_uncopied_writes = match copied {
+            Some(id) => self.has_changed_since(id)?,
+            None => true,
+        };
+        if has_uncopied_writes {
+            fs::rename(self.data(), self.dir(DIVERGED)?.join(Self::new_id()))?;
+        } else {
+            delete(&self.data())?;
         }
         self.sync()
     }
@@ -281,8 +286,8 @@ impl Subvolumes {
     }
 
     /// When data was set aside.
-    pub fn diverged(&self) -> Vec<Timestamp> {
-        names(&self.0.join(DIVERGED)).filter_map(|name| time_of(&name)).collect()
+    pub fn diverged(&self) -> std::io::Result<Vec<Timestamp>> {
+        Ok(try_names(&self.0.join(DIVERGED))?.iter().filter_map(|name| time_of(name)).collect())
     }
 
     pub fn diverged_path(&self, time: Timestamp) -> PathBuf {

@@ -122,7 +122,10 @@ fn remove(shared: &Shared, name: &str) -> Response<Body> {
         let why = format!("volume {name} is in use by pod {pod}; delete the pod first\n");
         return text(StatusCode::CONFLICT, why);
     }
-    match context.replicas.while_replacing(name, || Ok(context.volumes.remove(name)?)) {
+    match context
+        .replicas
+        .while_replacing(&[name.to_owned()], || Ok(context.volumes.remove(name)?))
+    {
         Ok(()) => text(StatusCode::OK, ""),
         Err(error) => error_response(
             &error.downcast().unwrap_or_else(|error| VolumeError::Failed(format!("{error:#}"))),

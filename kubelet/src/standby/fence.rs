@@ -21,16 +21,21 @@ pub fn users(context: &Context, volume: &str) -> Vec<String> {
 
 /// Returns the UIDs of the pods that still had processes.
 pub fn kill_users(context: &Context, volume: &str) -> Vec<String> {
-    let mut pods = users(context, volume);
-    pods.retain(|uid| {
+    let mut killed = Vec::new();
+    for uid in users(context, volume) {
+        let mut had_processes = false;
         // A process in another PID namespace is listed as 0.
-        let processes = context.processes_of(uid).into_iter().filter(|pid| *pid > 0);
-        processes.filter(|pid| kill(Pid::from_raw(*pid), Signal::SIGKILL).is_ok()).count() > 0
-    });
-    pods
+        for pid in context.processes_of(&uid).into_iter().filter(|pid| *pid > 0) {
+            had_processes |= kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok();
+        }
+        if had_processes {
+            killed.push(uid);
+        }
+    }
+    killed
 }
 
-fn select(context: &Context, selects: impl Fn(&Entry) -> bool) -> Vec<String> {
+fn volumes_where(context: &Context, selects: impl Fn(&Entry) -> bool) -> Vec<String> {
     let entries = context.replicas.entries();
     entries.iter().filter(|(_, entry)| selects(entry)).map(|(name, _)| name.clone()).collect()
 }
@@ -38,38 +43,39 @@ fn select(context: &Context, selects: impl Fn(&Entry) -> bool) -> Vec<String> {
 /// Kills the pods of the volumes whose standby may have been promoted.
 pub async fn enforce(context: &Arc<Context>) {
     let node = &context.replicas.node;
-    let fenced = select(context, |Entry { replica, is_settled, .. }| {
-        !replica.may_run(node, now()) && (replica.record().primary == *node || !is_settled)
+    let fenced = volumes_where(context, |entry| {
+        // Any other role is settled only after the pods have been killed.
+        let may_have_pods = entry.replica.is_primary(node) || !entry.is_settled;
+        may_have_pods && !entry.replica.may_run(node, now())
     });
     if fenced.is_empty() {
         return;
     }
     let context = context.clone();
     let work = move || {
-        for volume in fenced.iter().filter(|volume| !kill_users(&context, volume).is_empty()) {
-            let message = format!(
-                "Killed the pods of volume {volume}, because another node may be its primary"
-            );
-            tracing::warn!(
-                volume,
-                "killed the pods of a volume whose standby may have been promoted"
-            );
-            context.recorder.node(
-                &context.replicas.node,
-                EventType::Warning,
-                "VolumeFenced",
-                message,
-            );
+        for volume in &fenced {
+            let killed = kill_users(&context, volume);
+            if !killed.is_empty() {
+                report_kill(&context, volume);
+            }
         }
     };
     // The next call tries again.
     let _ = tokio::task::spawn_blocking(work).await;
 }
 
+fn report_kill(context: &Context, volume: &str) {
+    tracing::warn!(volume, "killed the pods of a volume whose standby may have been promoted");
+    let message =
+        format!("Killed the pods of volume {volume}, because another node may be its primary");
+    context.recorder.node(&context.replicas.node, EventType::Warning, "VolumeFenced", message);
+}
+
 /// Waits until all volumes that a pod has mounted allow it to start a process.
 pub async fn until_allowed(context: &Context, uid: &str) {
     let is_fenced = |entry: &Entry| !entry.replica.may_start(&context.replicas.node, now());
-    while select(context, is_fenced).iter().any(|name| context.volumes.is_used_by(name, uid, &[])) {
+    let is_mounted = |volume: &String| context.volumes.is_used_by(volume, uid, &[]);
+    while volumes_where(context, is_fenced).iter().any(is_mounted) {
         tokio::time::sleep(RECHECK_INTERVAL).await;
     }
 }

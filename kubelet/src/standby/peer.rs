@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
@@ -45,7 +46,7 @@ pub struct Peer {
 impl Peer {
     /// The standby of an assignment.
     pub fn of(assignment: &Assignment) -> Option<Self> {
-        Some(Peer { node: assignment.record.standby.clone()?, address: assignment.address? })
+        Some(Peer { node: assignment.roles.standby.clone()?, address: assignment.address? })
     }
 
     /// The connection fails once `interrupted` is cancelled.
@@ -54,27 +55,37 @@ impl Peer {
         config: &KubeletConfig,
         interrupted: &CancellationToken,
     ) -> Result<(Sender, Receiver)> {
-        // The files change with each renewal.
-        let read = |path: &Option<PathBuf>| {
-            anyhow::Ok(std::fs::read(path.as_ref().context("the kubelet has no certificate")?)?)
-        };
-        let connect = async {
-            let own =
-                tls::identity(&read(&config.tls_cert_file)?, &read(&config.tls_private_key_file)?)?;
-            let client = tls::client(Verifier::from_pem(&read(&config.client_ca_file)?)?);
-            let connector = TlsConnector::from(Arc::new(client.with_client_cert_resolver(own)));
-            let stream = TcpStream::connect(self.address).await?;
-            stream.set_nodelay(true)?;
-            let stream = connector.connect(self.node.clone().try_into()?, stream).await?;
-            let is_same = Caller::of(stream.get_ref().1).node() == Some(&self.node);
-            ensure!(is_same, "the server's certificate does not belong to this node");
-            upgrade(handshake(stream).await?.0, (&self.address.to_string(), PATH), PROTOCOL).await
-        };
-        let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect).await;
-        let stream = stream.map_err(anyhow::Error::from).flatten();
+        let attempt = tokio::time::timeout(CONNECT_TIMEOUT, self.upgrade(config)).await;
+        let stream = attempt.map_err(anyhow::Error::from).flatten();
         let stream = stream.with_context(|| format!("failed to connect to {}", self.address))?;
         Ok(link::open(Revocable::new(stream, interrupted)))
     }
+
+    async fn upgrade(
+        &self,
+        config: &KubeletConfig,
+    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>> {
+        let connector = connector(config)?;
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        let stream = connector.connect(self.node.clone().try_into()?, stream).await?;
+        let (_, session) = stream.get_ref();
+        let is_this_node = Caller::of(session).node() == Some(&self.node);
+        ensure!(is_this_node, "the server's certificate does not belong to this node");
+        let (sender, _) = handshake(stream).await?;
+        upgrade(sender, (&self.address.to_string(), PATH), PROTOCOL).await
+    }
+}
+
+/// Reads the node's certificate, which changes with each renewal.
+fn connector(config: &KubeletConfig) -> Result<TlsConnector> {
+    let read = |path: &Option<PathBuf>| {
+        anyhow::Ok(std::fs::read(path.as_ref().context("the kubelet has no certificate")?)?)
+    };
+    let identity =
+        tls::identity(&read(&config.tls_cert_file)?, &read(&config.tls_private_key_file)?)?;
+    let client = tls::client(Verifier::from_pem(&read(&config.client_ca_file)?)?);
+    Ok(TlsConnector::from(Arc::new(client.with_client_cert_resolver(identity))))
 }
 
 /// The content of a frame, which must be a message.

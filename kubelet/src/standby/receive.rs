@@ -3,7 +3,7 @@
 
 use super::peer::{Message, decode};
 use super::roles;
-use super::state::{Claim, Entry, now};
+use super::state::{Entry, VolumeLock, now};
 use crate::context::Context;
 use crate::local::Subvolumes;
 use crate::transfers::program::Program;
@@ -14,6 +14,7 @@ use rkube_report::volumes::standby::Checkpoint;
 use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Receiver, Sender};
 use std::io::{self, BufReader};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,18 +30,10 @@ pub async fn serve(
 ) -> Result<()> {
     let revoked = CancellationToken::new();
     let (to, mut from) = link::open(Revocable::new(stream, &revoked));
-    let accepts = |entry: &mut Entry| entry.replica.accept(&primary, &context.replicas.node, now());
     let volumes = loop {
         match decode(from.next().await?)? {
             Message::Heartbeat => {
-                let accepted = Vec::from_iter(
-                    context
-                        .replicas
-                        .entries()
-                        .iter_mut()
-                        .filter_map(|(name, entry)| accepts(entry).then(|| name.clone())),
-                );
-                to.send(Frame::message(&accepted)).await?;
+                to.send(Frame::message(&accept_heartbeat(&context, &primary))).await?
             }
             Message::Begin(volumes) => break volumes,
             _ => bail!("expected the start of a transfer"),
@@ -50,25 +43,35 @@ pub async fn serve(
     std::thread::spawn(move || {
         let transfer =
             Transfer { context: &context, primary: &primary, volumes: &volumes, to: &to };
-        let result = transfer.claim().and_then(|claim| {
-            let interrupted = claim.interrupted.clone();
-            let _relay = AbortOnDropHandle::new(runtime.spawn(async move {
+        let result = transfer.lock().and_then(|lock| {
+            let interrupted = lock.interrupted.clone();
+            let _close_if_interrupted = AbortOnDropHandle::new(runtime.spawn(async move {
                 interrupted.cancelled().await;
                 revoked.cancel();
             }));
-            let result = transfer.run(&claim, &mut from);
-            let error = result.as_ref().err().map(|error| format!("{error:#}"));
-            for volume in volumes.iter().filter(|_| !claim.interrupted.is_cancelled()) {
-                context.replicas.with(volume, |entry| entry.error.clone_from(&error));
-            }
+            let result = transfer.run(&lock, &mut from);
+            lock.record_outcome(&result);
             result
         });
-        let last = result
-            .map_or_else(|error| Frame::Failed(format!("{error:#}")), |()| Frame::message(&()));
+        let response = match result {
+            Ok(()) => Frame::message(&()),
+            Err(error) => Frame::Failed(format!("{error:#}")),
+        };
         // The primary may have failed.
-        let _ = to.blocking_send(last);
+        let _ = to.blocking_send(response);
     });
     Ok(())
+}
+
+/// Returns the volumes that accept this primary.
+fn accept_heartbeat(context: &Context, primary: &str) -> Vec<String> {
+    let mut accepted = Vec::new();
+    for (name, entry) in context.replicas.entries().iter_mut() {
+        if entry.replica.accept(primary, &context.replicas.node, now()) {
+            accepted.push(name.clone());
+        }
+    }
+    accepted
 }
 
 struct Transfer<'a> {
@@ -81,69 +84,93 @@ struct Transfer<'a> {
 impl Transfer<'_> {
     /// Changes the entries of all volumes at one moment, provided that they accept the primary.
     fn update(&self, mut change: impl FnMut(usize, &mut Entry)) -> Result<()> {
-        let (mut entries, node) = (self.context.replicas.entries(), &self.context.replicas.node);
+        let node = &self.context.replicas.node;
+        let mut entries = self.context.replicas.entries();
         for name in self.volumes {
-            let entry = entries.get_mut(name);
-            let is_accepted = entry.is_some_and(|e| e.replica.accept(self.primary, node, now()));
+            let is_accepted = entries
+                .get_mut(name)
+                .is_some_and(|entry| entry.replica.accept(self.primary, node, now()));
             ensure!(is_accepted, "node {node} does not accept volume {name} from this node");
         }
         for (index, name) in self.volumes.iter().enumerate() {
-            entries.get_mut(name).into_iter().for_each(|entry| change(index, entry));
+            if let Some(entry) = entries.get_mut(name) {
+                change(index, entry);
+            }
         }
         Ok(())
     }
 
-    fn claim(&self) -> Result<Claim> {
-        let check = || {
-            ensure!(!self.to.closed.is_cancelled(), "the connection was lost");
-            self.update(|_, _| ())
-        };
-        check()?;
-        let claim = self.context.replicas.claim(self.volumes, check)?;
-        check().map(|()| claim)
+    fn check(&self) -> Result<()> {
+        ensure!(!self.to.closed.is_cancelled(), "the connection was lost");
+        self.update(|_, _| ())
     }
 
-    fn run(&self, claim: &Claim, from: &mut Receiver) -> Result<()> {
-        let (context, replicas) = (self.context, &self.context.replicas);
-        roles::settle(context, claim)?;
-        let (mut copies, mut bases) = (Vec::new(), Vec::new());
+    /// The first check keeps other nodes from locking the volumes. The last one covers a change of roles before the lock.
+    fn lock(&self) -> Result<VolumeLock> {
+        self.check()?;
+        let lock = self.context.replicas.lock(self.volumes, || self.check())?;
+        self.check()?;
+        Ok(lock)
+    }
+
+    fn run(&self, lock: &VolumeLock, from: &mut Receiver) -> Result<()> {
+        roles::settle(self.context, lock)?;
+        let mut copies = Vec::new();
+        let mut bases = Vec::new();
         for name in self.volumes {
-            let replica = replicas.get(name)?;
-            let own = context.volumes.put_copy(name, replica.assignment.bytes)?;
-            let base = replica.copy.map(|copy| copy.snapshot);
-            own.prune(base.as_deref().as_slice())?;
-            copies.push(own);
-            bases.push(base);
+            let replica = self.context.replicas.get(name)?;
+            let subvolumes = self.context.volumes.put_copy(name, replica.assignment.bytes)?;
+            let committed = replica.copy.map(|copy| copy.snapshot);
+            subvolumes.prune(committed.as_deref().as_slice())?;
+            copies.push(subvolumes);
+            bases.push(committed);
         }
         self.to.blocking_send(Frame::message(&bases))?;
-        let (snapshots, age) = loop {
+        loop {
             match decode(from.blocking_next()?)? {
                 Message::Stream(index) => {
-                    self.receive(copies.get(index).context("there is no such volume")?, from)?;
+                    let subvolumes = copies.get(index).context("there is no such volume")?;
+                    self.receive(subvolumes, from)?;
                     self.to.blocking_send(Frame::message(&()))?;
                 }
-                Message::Commit { snapshots, age } => break (snapshots, age),
+                Message::Commit { snapshots, age } => return self.commit(&copies, &snapshots, age),
                 _ => bail!("expected a stream or its end"),
             }
-        };
-        let time = Timestamp::now().checked_sub(age)?;
-        ensure!(snapshots.len() == copies.len(), "the primary did not name every snapshot");
-        for (own, (id, _)) in copies.iter().zip(&snapshots) {
-            ensure!(own.is_complete(id)?, "snapshot {id:?} is incomplete");
-            own.sync()?;
         }
-        self.update(|index, entry| {
-            let ((snapshot, epoch), standby) = (snapshots[index].clone(), replicas.node.clone());
-            entry.replica.copy = Some(Checkpoint { snapshot, time, epoch, standby });
-        })?;
-        replicas.save()?;
-        copies.iter().zip(&snapshots).try_for_each(|(own, (id, _))| own.prune(&[id]))
     }
 
-    fn receive(&self, own: &Subvolumes, from: &mut Receiver) -> Result<()> {
+    fn receive(&self, subvolumes: &Subvolumes, from: &mut Receiver) -> Result<()> {
         let mut btrfs = Program::new("btrfs", &RESTRICTIONS)?;
-        btrfs.command.args(["--quiet", "receive", "--chroot"]).arg(own.snapshots()?);
+        btrfs.command.args(["--quiet", "receive", "--chroot"]).arg(subvolumes.snapshots()?);
         let mut stream = BufReader::with_capacity(CHUNK_BYTES, from.data());
-        btrfs.run(self.to, |mut input, _| io::copy(&mut stream, &mut input).map(drop))?.check()
+        let exit =
+            btrfs.run(self.to, |mut input, _| io::copy(&mut stream, &mut input).map(drop))?;
+        exit.check()
+    }
+
+    /// Makes the snapshots durable, then records them with one write, and only then deletes the earlier ones.
+    fn commit(
+        &self,
+        copies: &[Subvolumes],
+        snapshots: &[(String, u64)],
+        age: Duration,
+    ) -> Result<()> {
+        let replicas = &self.context.replicas;
+        let time = Timestamp::now().checked_sub(age)?;
+        ensure!(snapshots.len() == copies.len(), "the primary did not name every snapshot");
+        for (subvolumes, (id, _)) in copies.iter().zip(snapshots) {
+            ensure!(subvolumes.is_complete(id)?, "snapshot {id:?} is incomplete");
+            subvolumes.sync()?;
+        }
+        self.update(|index, entry| {
+            let (snapshot, epoch) = snapshots[index].clone();
+            entry.replica.copy =
+                Some(Checkpoint { snapshot, time, epoch, standby: replicas.node.clone() });
+        })?;
+        replicas.save()?;
+        for (subvolumes, (id, _)) in copies.iter().zip(snapshots) {
+            subvolumes.prune(&[id])?;
+        }
+        Ok(())
     }
 }

@@ -4,22 +4,23 @@
 //! Heartbeats and fencing read only memory, and never wait for a disk.
 
 use crate::config::KubeletConfig;
+use crate::rooted::if_exists;
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::{Mutex, MutexGuard};
 use rkube_process::file;
-use rkube_report::volumes::replica::Replica;
 use rkube_report::volumes::standby::{Assignment, Report};
+use rkube_standby::replica::Replica;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 const FILE: &str = "standby-1.json";
-const CLAIM_RETRY_DELAY: Duration = Duration::from_millis(20);
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Unlike `Instant`, this clock continues while the machine is suspended.
 pub fn now() -> Duration {
@@ -34,35 +35,36 @@ pub struct Entry {
     pub is_lost: bool,
     /// When [`super::upkeep`] next works on the volume.
     pub due: Duration,
+    /// Interrupts the holder of the [`VolumeLock`].
+    lock: Option<CancellationToken>,
+    /// Why the last attempt to copy or to change the role failed.
     pub error: Option<String>,
+    /// When data was set aside.
     pub diverged: Vec<Timestamp>,
-    /// Interrupts the holder of the [`Claim`].
-    claim: Option<CancellationToken>,
 }
 
 impl Entry {
     fn new(replica: Replica) -> Self {
-        let (due, diverged) = (Duration::ZERO, Vec::new());
         Entry {
             replica,
             is_settled: false,
             is_lost: false,
-            due,
+            due: Duration::ZERO,
+            lock: None,
             error: None,
-            diverged,
-            claim: None,
+            diverged: Vec::new(),
         }
-    }
-
-    pub fn is_claimed(&self) -> bool {
-        self.claim.is_some()
     }
 
     /// Ends the present work, and has the subvolumes examined again.
     fn unsettle(&mut self) {
-        self.claim.iter().for_each(CancellationToken::cancel);
-        (self.is_settled, self.is_lost, self.due, self.error) =
-            (false, false, Duration::ZERO, None);
+        if let Some(lock) = &self.lock {
+            lock.cancel();
+        }
+        self.is_settled = false;
+        self.is_lost = false;
+        self.due = Duration::ZERO;
+        self.error = None;
     }
 }
 
@@ -72,44 +74,49 @@ pub struct Replicas {
     /// Signals new assignments.
     pub assigned: Notify,
     file: PathBuf,
-    volumes: PathBuf,
+    volumes_dir: PathBuf,
     entries: Mutex<BTreeMap<String, Entry>>,
     /// The file's content.
     saved: Mutex<String>,
 }
 
 /// Exclusive use of the subvolumes of some volumes.
-pub struct Claim {
+pub struct VolumeLock {
     replicas: Arc<Replicas>,
     pub volumes: Vec<String>,
     /// Cancelled when a role has changed, or a volume is about to be replaced or removed.
     pub interrupted: CancellationToken,
 }
 
+fn read(file: &Path) -> Result<BTreeMap<String, Replica>> {
+    match if_exists(std::fs::read(file))? {
+        Some(content) => Ok(serde_json::from_slice(&content)?),
+        None => Ok(BTreeMap::new()),
+    }
+}
+
 impl Replicas {
     /// Without a readable file no pod can start with these volumes, until the leader assigns the roles again.
     pub fn load(config: &KubeletConfig) -> Self {
         let file = config.data_dir.join(FILE);
-        let read = || anyhow::Ok(serde_json::from_slice(&std::fs::read(&file)?)?);
-        let stored: BTreeMap<String, Replica> = read().unwrap_or_else(|error| {
-            if file.exists() {
-                tracing::error!(%error, file = %file.display(), "failed to read the roles of volumes");
-            }
+        let stored = read(&file).unwrap_or_else(|error| {
+            tracing::error!(%error, file = %file.display(), "failed to read the roles of volumes");
             BTreeMap::new()
         });
-        let saved = Mutex::new(serde_json::json!(stored).to_string());
-        let entries = stored.into_iter().map(|(name, mut replica)| {
+        let saved = serde_json::json!(stored).to_string();
+        let mut entries = BTreeMap::new();
+        for (name, mut replica) in stored {
             replica.restart(now());
-            (name, Entry::new(replica))
-        });
+            entries.insert(name, Entry::new(replica));
+        }
         Replicas {
             node: config.node_name.clone(),
             started: Timestamp::now(),
             assigned: Notify::new(),
-            volumes: config.data_dir.join("volumes"),
-            entries: Mutex::new(entries.collect()),
             file,
-            saved,
+            volumes_dir: config.data_dir.join("volumes"),
+            entries: Mutex::new(entries),
+            saved: Mutex::new(saved),
         }
     }
 
@@ -117,6 +124,7 @@ impl Replicas {
         self.entries.lock()
     }
 
+    /// `None` if the node has no role for the volume.
     pub fn with<T>(&self, volume: &str, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         self.entries().get_mut(volume).map(change)
     }
@@ -131,8 +139,8 @@ impl Replicas {
         let mut saved = self.saved.lock();
         let text = {
             let entries = self.entries();
-            let all = entries.iter().map(|(name, entry)| (name, &entry.replica));
-            serde_json::json!(BTreeMap::from_iter(all)).to_string()
+            let replicas = entries.iter().map(|(name, entry)| (name, &entry.replica));
+            serde_json::json!(BTreeMap::from_iter(replicas)).to_string()
         };
         if *saved != text {
             file::write(&self.file, text.as_bytes(), file::PUBLIC)
@@ -142,50 +150,64 @@ impl Replicas {
         Ok(())
     }
 
+    /// A directory that cannot be examined may exist.
+    fn may_have(&self, volume: &str) -> bool {
+        self.volumes_dir.join(volume).try_exists().unwrap_or(true)
+    }
+
     /// Takes effect before it is persisted, so that a primary with a full disk can be disarmed.
     pub fn assign(&self, new: Assignment) {
-        let (mut entries, name) = (self.entries(), new.volume.clone());
-        let Some(entry) = entries.get_mut(&name) else {
-            if !new.record.former.contains(&self.node) || self.volumes.join(&name).exists() {
-                entries.insert(name, Entry::new(Replica::new(new, now())));
+        let mut entries = self.entries();
+        let Some(entry) = entries.get_mut(&new.volume) else {
+            // A former holder without data gets no entry, so its empty report lets the leader forget it.
+            let is_former = new.roles.former.contains(&self.node);
+            if !is_former || self.may_have(&new.volume) {
+                entries.insert(new.volume.clone(), Entry::new(Replica::new(new, now())));
+                self.assigned.notify_waiters();
             }
-            return self.assigned.notify_waiters();
+            return;
         };
-        let old = entry.replica.assignment.clone();
+        let old = entry.replica.clone();
         if entry.replica.assign(new, &self.node, now()) {
             entry.unsettle();
         }
         // The next transfer tells the standby that the primary knows the new epoch.
-        let current = &entry.replica.assignment;
-        let is_released = current.release && current.record.former.contains(&self.node);
-        if old.record != current.record || is_released && !old.release {
+        let has_new_roles = entry.replica.roles() != old.roles();
+        let is_newly_released =
+            entry.replica.is_released(&self.node) && !old.is_released(&self.node);
+        if has_new_roles || is_newly_released {
             entry.due = Duration::ZERO;
             self.assigned.notify_waiters();
         }
     }
 
+    /// The report has no roles if the node has nothing of the volume.
     pub fn report(&self, volume: &str) -> Report {
-        let report = |Entry { replica, is_lost, error, diverged, .. }: &mut Entry| Report {
-            record: Some(replica.record().clone()),
-            path: crate::local::data(&self.volumes.join(volume)).display().to_string(),
+        let entries = self.entries();
+        let Some(entry) = entries.get(volume) else { return Report::default() };
+        let replica = &entry.replica;
+        // If the clock was set back, the age is uncertain by at least that much.
+        let age = replica
+            .copy
+            .as_ref()
+            .map(|copy| Timestamp::now().duration_since(copy.time).unsigned_abs());
+        Report {
+            roles: Some(replica.roles().clone()),
+            path: crate::local::data(&self.volumes_dir.join(volume)).display().to_string(),
             silence: replica.silence(now()),
             sealed: replica.sealed,
-            lost: *is_lost,
+            lost: entry.is_lost,
             copy: replica.copy.clone(),
-            // If the clock was set back, the age is uncertain by at least that much.
-            age: replica.copy.as_ref().map_or(Duration::ZERO, |copy| {
-                Timestamp::now().duration_since(copy.time).unsigned_abs()
-            }),
-            error: error.clone(),
-            diverged: diverged.clone(),
-        };
-        self.with(volume, report).unwrap_or_default()
+            age: age.unwrap_or(Duration::ZERO),
+            error: entry.error.clone(),
+            diverged: entry.diverged.clone(),
+        }
     }
 
     /// Checks that a pod may mount a volume.
     pub fn check_mount(&self, volume: &str) -> Result<()> {
         let entries = self.entries();
-        let entry = entries.get(volume).filter(|entry| entry.replica.record().primary == self.node);
+        let entry = entries.get(volume).filter(|entry| entry.replica.is_primary(&self.node));
         let entry = entry.context("this node has not been made its primary yet")?;
         if !entry.is_settled {
             bail!("{}", entry.error.as_deref().unwrap_or("it is being opened"));
@@ -194,60 +216,95 @@ impl Replicas {
         Ok(())
     }
 
-    pub fn try_claim(self: &Arc<Self>, volumes: &[String]) -> Option<Claim> {
-        let (mut entries, interrupted) = (self.entries(), CancellationToken::new());
-        if volumes.iter().any(|name| entries.get(name).is_some_and(Entry::is_claimed)) {
+    /// Locks all of the volumes, or none. A volume without a role is not locked, because no work uses it.
+    pub fn try_lock(self: &Arc<Self>, volumes: &[String]) -> Option<VolumeLock> {
+        let mut entries = self.entries();
+        let is_locked = |name| entries.get(name).is_some_and(|entry| entry.lock.is_some());
+        if volumes.iter().any(is_locked) {
             return None;
         }
-        for (_, entry) in entries.iter_mut().filter(|(name, _)| volumes.contains(name)) {
-            entry.claim = Some(interrupted.clone());
+        let interrupted = CancellationToken::new();
+        for name in volumes {
+            if let Some(entry) = entries.get_mut(name) {
+                entry.lock = Some(interrupted.clone());
+            }
         }
-        Some(Claim { replicas: self.clone(), volumes: volumes.to_vec(), interrupted })
+        Some(VolumeLock { replicas: self.clone(), volumes: volumes.to_vec(), interrupted })
     }
 
-    /// Waits for the volumes until `check` fails.
-    pub fn claim(
+    /// Waits for the volumes. `while_waiting` runs after each attempt, and ends the wait if it fails.
+    pub fn lock(
         self: &Arc<Self>,
         volumes: &[String],
-        mut check: impl FnMut() -> Result<()>,
-    ) -> Result<Claim> {
+        mut while_waiting: impl FnMut() -> Result<()>,
+    ) -> Result<VolumeLock> {
         loop {
-            match self.try_claim(volumes) {
-                Some(claim) => return Ok(claim),
-                None => check()?,
+            if let Some(lock) = self.try_lock(volumes) {
+                return Ok(lock);
             }
-            std::thread::sleep(CLAIM_RETRY_DELAY);
+            while_waiting()?;
+            std::thread::sleep(LOCK_RETRY_DELAY);
         }
     }
 
-    /// Interrupts all work on a volume, while `change` replaces or removes its directory. A primary keeps its role if
-    /// the volume still exists. Any other role would set the new data aside.
+    /// Interrupts all work on volumes, while `change` replaces or removes their directories.
     pub fn while_replacing<T>(
         self: &Arc<Self>,
-        volume: &str,
+        volumes: &[String],
         change: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        let _claim = self.claim(&[volume.to_owned()], || {
-            self.with(volume, Entry::unsettle);
-            Ok(())
-        })?;
-        let result = change()?;
-        let exists = self.volumes.join(volume).exists();
-        self.entries().retain(|name, entry| {
-            if name == volume {
-                entry.unsettle();
-                entry.replica.copy = None;
+        let interrupt = || {
+            for volume in volumes {
+                self.with(volume, Entry::unsettle);
             }
-            name != volume || exists && entry.replica.record().primary == self.node
-        });
-        self.save().map(|()| result)
+            Ok(())
+        };
+        let _lock = self.lock(volumes, interrupt)?;
+        let result = change()?;
+        for volume in volumes {
+            self.forget_data(volume);
+        }
+        self.save()?;
+        Ok(result)
+    }
+
+    /// A primary keeps its role if the volume still exists. Any other role would set the new data aside.
+    fn forget_data(&self, volume: &str) {
+        let exists = self.may_have(volume);
+        let mut entries = self.entries();
+        let Some(entry) = entries.get_mut(volume) else { return };
+        entry.unsettle();
+        entry.replica.copy = None;
+        let keeps_role = exists && entry.replica.is_primary(&self.node);
+        if !keeps_role {
+            entries.remove(volume);
+        }
     }
 }
 
-impl Drop for Claim {
+impl VolumeLock {
+    /// Records the outcome of a transfer, unless the roles for which it ran are outdated. Returns whether that differs
+    /// from the previous outcome.
+    pub fn record_outcome(&self, result: &Result<()>) -> bool {
+        if self.interrupted.is_cancelled() {
+            return false;
+        }
+        let error = result.as_ref().err().map(|error| format!("{error:#}"));
+        let mut has_changed = false;
+        for volume in &self.volumes {
+            self.replicas.with(volume, |entry| {
+                has_changed |= entry.error != error;
+                entry.error.clone_from(&error);
+            });
+        }
+        has_changed
+    }
+}
+
+impl Drop for VolumeLock {
     fn drop(&mut self) {
         for volume in &self.volumes {
-            self.replicas.with(volume, |entry| entry.claim = None);
+            self.replicas.with(volume, |entry| entry.lock = None);
         }
     }
 }

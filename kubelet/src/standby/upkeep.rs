@@ -1,12 +1,12 @@
 //! Starts the work that is due: heartbeats, fencing, changes of roles, and transfers.
 
 use super::peer::{Message, Peer, decode};
-use super::state::{Claim, now};
+use super::state::{VolumeLock, now};
 use super::{fence, roles, send};
 use crate::context::Context;
 use anyhow::Result;
 use futures::future::join_all;
-use rkube_report::volumes::replica::HEARTBEAT_INTERVAL;
+use rkube_standby::replica::HEARTBEAT_INTERVAL;
 use rkube_streaming::link::Frame;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -24,8 +24,12 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(4);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// Volumes that are worked on together. They are sent if they have a peer.
-type Batches = BTreeMap<(String, Option<Peer>), Vec<String>>;
+/// Volumes that are worked on together.
+struct Batch {
+    volumes: Vec<String>,
+    /// The standby to which this node sends them.
+    peer: Option<Peer>,
+}
 
 /// Runs until dropped. A node without such volumes does nothing.
 pub async fn run(context: Arc<Context>) {
@@ -34,33 +38,30 @@ pub async fn run(context: Arc<Context>) {
         let assigned = context.replicas.assigned.notified();
         fence::enforce(&context).await;
         let batches = batches(&context);
-        heartbeats.retain(|peer, _| batches.keys().any(|(_, used)| used.as_ref() == Some(peer)));
-        for ((_, peer), volumes) in &batches {
-            if let Some(peer) = peer {
-                heartbeats.entry(peer.clone()).or_insert_with(|| {
-                    AbortOnDropHandle::new(tokio::spawn(beat(context.clone(), peer.clone())))
-                });
-            }
-            let is_due =
-                |name: &String| context.replicas.with(name, |e| e.due <= now()) == Some(true);
-            if volumes.iter().any(is_due)
-                && let Some(claim) = context.replicas.try_claim(volumes)
-            {
-                drop(start(&context, claim, peer.is_some()));
+        let peers = Vec::from_iter(batches.iter().filter_map(|batch| batch.peer.as_ref()));
+        heartbeats.retain(|peer, _| peers.contains(&peer));
+        for peer in peers {
+            let start_heartbeats =
+                || AbortOnDropHandle::new(tokio::spawn(beat(context.clone(), peer.clone())));
+            heartbeats.entry(peer.clone()).or_insert_with(start_heartbeats);
+        }
+        for batch in batches.iter().filter(|batch| is_due(&context, batch)) {
+            if let Some(lock) = context.replicas.try_lock(&batch.volumes) {
+                drop(start(&context, batch, lock));
             }
         }
-        let _ =
-            timeout(if batches.is_empty() { Duration::MAX } else { TICK_INTERVAL }, assigned).await;
+        let max_sleep = if batches.is_empty() { Duration::MAX } else { TICK_INTERVAL };
+        let _ = timeout(max_sleep, assigned).await;
     }
 }
 
 /// Sends the last changes of all volumes, before the machine shuts down.
 pub async fn flush(context: &Arc<Context>) {
-    let sent = batches(context).into_iter().filter(|((_, peer), _)| peer.is_some());
-    join_all(sent.map(async |(_, volumes)| {
+    let sent = batches(context).into_iter().filter(|batch| batch.peer.is_some());
+    join_all(sent.map(async |batch| {
         loop {
-            match context.replicas.try_claim(&volumes) {
-                Some(claim) => return start(context, claim, true).await,
+            match context.replicas.try_lock(&batch.volumes) {
+                Some(lock) => return start(context, &batch, lock).await,
                 None => sleep(TICK_INTERVAL).await,
             }
         }
@@ -68,38 +69,58 @@ pub async fn flush(context: &Arc<Context>) {
     .await;
 }
 
-fn batches(context: &Context) -> Batches {
-    let mut batches = Batches::new();
+/// The volumes of a group that go to the same standby form one batch. Any other volume has its own.
+fn batches(context: &Context) -> Vec<Batch> {
+    let mut batches = Vec::new();
+    let mut sent = BTreeMap::<(String, Peer), Vec<String>>::new();
     for (name, entry) in context.replicas.entries().iter() {
         let assignment = &entry.replica.assignment;
-        let peer =
-            Peer::of(assignment).filter(|_| assignment.record.primary == context.replicas.node);
-        let key = if peer.is_some() { &assignment.group } else { name };
-        batches.entry((key.clone(), peer)).or_default().push(name.clone());
+        if entry.replica.is_primary(&context.replicas.node)
+            && let Some(peer) = Peer::of(assignment)
+        {
+            sent.entry((assignment.group.clone(), peer)).or_default().push(name.clone());
+        } else {
+            batches.push(Batch { volumes: vec![name.clone()], peer: None });
+        }
     }
+    batches
+        .extend(sent.into_iter().map(|((_, peer), volumes)| Batch { volumes, peer: Some(peer) }));
     batches
 }
 
-/// The receiver completes with the work.
-fn start(context: &Arc<Context>, claim: Claim, sends: bool) -> oneshot::Receiver<()> {
-    let (context, runtime) = (context.clone(), tokio::runtime::Handle::current());
-    for volume in &claim.volumes {
+fn is_due(context: &Context, batch: &Batch) -> bool {
+    let entries = context.replicas.entries();
+    batch.volumes.iter().filter_map(|name| entries.get(name)).any(|entry| entry.due <= now())
+}
+
+/// Works on a batch in a new thread. The receiver completes with the work.
+fn start(context: &Arc<Context>, batch: &Batch, lock: VolumeLock) -> oneshot::Receiver<()> {
+    let sends = batch.peer.is_some();
+    for volume in &lock.volumes {
         context.replicas.with(volume, |entry| {
-            let interval = entry.replica.record().policy.interval();
-            entry.due = now().saturating_add(if sends { interval } else { IDLE_INTERVAL });
+            let interval =
+                if sends { entry.replica.roles().policy.interval() } else { IDLE_INTERVAL };
+            entry.due = now().saturating_add(interval);
         });
     }
+    let context = context.clone();
+    let runtime = tokio::runtime::Handle::current();
     let (done, finished) = oneshot::channel();
     std::thread::spawn(move || {
-        let (_done, start) = (done, now());
-        let result = match sends {
-            true => send::replicate(&context, &claim, &runtime),
-            false => roles::settle(&context, &claim),
+        let _done = done;
+        let start = now();
+        let result = if sends {
+            send::replicate(&context, &lock, &runtime)
+        } else {
+            roles::settle(&context, &lock)
         };
-        // A transfer that fails late would otherwise keep the disk and the network busy.
-        let retry = now() + RETRY_DELAY.max((now() - start) * 2);
-        for volume in claim.volumes.iter().filter(|_| result.is_err()) {
-            context.replicas.with(volume, |entry| entry.due = entry.due.min(retry));
+        if result.is_err() {
+            // A transfer that fails late would otherwise keep the disk and the network busy.
+            let duration = now() - start;
+            let retry = now() + RETRY_DELAY.max(duration * 2);
+            for volume in &lock.volumes {
+                context.replicas.with(volume, |entry| entry.due = entry.due.min(retry));
+            }
         }
     });
     finished
@@ -115,10 +136,13 @@ async fn beat(context: Arc<Context>, peer: Peer) {
 
 async fn exchange_heartbeats(context: &Context, peer: &Peer) -> Result<Infallible> {
     let (to, mut from) = peer.connect(&context.config, &CancellationToken::new()).await?;
+    let replicas = &context.replicas;
     loop {
-        let (sent, replicas) = (now(), &context.replicas);
+        // The standby has accepted the heartbeat at this time or later.
+        let sent = now();
         to.send(Frame::message(&Message::Heartbeat)).await?;
-        for volume in decode::<Vec<String>>(timeout(HEARTBEAT_TIMEOUT, from.next()).await??)? {
+        let response = timeout(HEARTBEAT_TIMEOUT, from.next()).await??;
+        for volume in decode::<Vec<String>>(response)? {
             replicas.with(&volume, |entry| entry.replica.confirm(&replicas.node, &peer.node, sent));
         }
         sleep(HEARTBEAT_INTERVAL).await;

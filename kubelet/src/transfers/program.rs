@@ -96,35 +96,33 @@ impl Program {
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
         observe: Observer,
     ) -> Result<Exit> {
-        let (start, mut child) =
-            (Instant::now(), self.command.spawn().context("failed to run setpriv")?);
-        let pipes = child.stdin.take().zip(child.stdout.take()).zip(child.stderr.take());
-        let ((input, output), errors) = pipes.context("the child has no pipes")?;
+        let start = Instant::now();
+        let mut child = self.command.spawn().context("failed to run setpriv")?;
+        let input = child.stdin.take().context("the child has no input")?;
+        let output = child.stdout.take().context("the child has no output")?;
+        let errors = child.stderr.take().context("the child has no standard error")?;
         thread::scope(|scope| {
             let exchanged = scope.spawn(|| exchange(input, output));
             let errors = scope.spawn(|| last_lines(BufReader::new(errors), observe));
+            let mut has_timed_out = false;
             while child.try_wait()?.is_none() {
-                if link.closed.is_cancelled() || start.elapsed() > self.timeout {
+                has_timed_out = start.elapsed() > self.timeout;
+                if has_timed_out || link.closed.is_cancelled() {
                     child.kill()?;
                 }
                 thread::sleep(POLL_INTERVAL);
             }
             let status = child.wait()?;
-            // If the program has failed, its own message explains the broken pipe.
-            if let Err(error) = joined(exchanged)?
-                && (status.success() || error.kind() != io::ErrorKind::BrokenPipe)
-            {
-                return Err(error.into());
+            if let Err(error) = joined(exchanged)? {
+                let is_explained_by_exit =
+                    !status.success() && error.kind() == io::ErrorKind::BrokenPipe;
+                if !is_explained_by_exit {
+                    return Err(error.into());
+                }
             }
-            let end = if start.elapsed() > self.timeout {
-                "timed out".into()
-            } else {
-                status.to_string()
-            };
-            Ok(Exit {
-                code: status.code(),
-                message: format!("{} ({end}) {}", self.name, joined(errors)?),
-            })
+            let end = if has_timed_out { "timed out".into() } else { status.to_string() };
+            let message = format!("{} ({end}) {}", self.name, joined(errors)?);
+            Ok(Exit { code: status.code(), message })
         })
     }
 }
@@ -133,17 +131,27 @@ fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> Result<T> {
     thread.join().map_err(|_| anyhow!("a thread panicked"))
 }
 
+/// restic reports some errors in this form.
+#[derive(serde::Deserialize)]
+struct JsonError {
+    message: String,
+}
+
 fn last_lines(from: impl BufRead, observe: Observer) -> String {
     let mut lines = VecDeque::new();
     for line in from.split(b'\n').map_while(Result::ok) {
         let line = String::from_utf8_lossy(&line).into_owned();
         observe(&line);
-        // restic reports some errors as JSON, and appends Go's stack trace to others.
-        let json: serde_json::Value = serde_json::from_str(&line).unwrap_or_default();
-        let line = json["message"].as_str().map_or(line, |message| message.replace('\n', " "));
+        let line = match serde_json::from_str(&line) {
+            Ok(JsonError { message }) => message.replace('\n', " "),
+            Err(_) => line,
+        };
+        // restic appends Go's stack trace to some errors. Its lines have no spaces.
         if line.contains(' ') {
             lines.push_back(line);
-            lines.drain(..lines.len().saturating_sub(MAX_ERROR_LINES));
+        }
+        if lines.len() > MAX_ERROR_LINES {
+            lines.pop_front();
         }
     }
     Vec::from(lines).join(" ")

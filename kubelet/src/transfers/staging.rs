@@ -5,7 +5,7 @@ use super::program::View;
 use super::session::Session;
 use crate::cgroup::Freezer;
 use crate::context::Context;
-use crate::local::{Reading, Scratch};
+use crate::local::{Reading, Scratch, Subvolumes};
 use crate::pause::Pause;
 use crate::rooted::Handle;
 use crate::standby::fence;
@@ -44,28 +44,37 @@ impl<'a> Stage<'a> {
 
     fn new(session: &'a Session, subject: &'a Subject, snapshot: Option<Reading>) -> Result<Self> {
         let volumes = &session.context.volumes;
-        let (data, dir) = (volumes.open(&subject.volume)?, volumes.scratch()?);
-        let source = snapshot.as_ref().map_or(data, |snapshot| snapshot.0.clone());
+        let source = match &snapshot {
+            Some(Reading(path)) => path.clone(),
+            None => volumes.open(&subject.volume)?,
+        };
+        let dir = volumes.scratch()?;
         std::fs::create_dir(dir.path.join(DATA))?;
-        let (root, mut walker) = (Handle::open(&source)?, Walker::default());
+        let root = Handle::open(&source)?;
+        let mut walker = Walker::default();
         walker.sync(&root)?;
-        let pass = walker.clone().pass(&root, &mut |_, _| session.check())?;
+        let pass = examine(session, &walker, &root)?;
         Ok(Stage { subject, source, root, walker, dir, pass, snapshot })
     }
 
+    /// Otherwise programs read a live volume or a snapshot, through [`Self::view`].
     fn is_copied(&self) -> bool {
         !self.subject.live && self.snapshot.is_none()
     }
 
     /// How a program sees a live volume or a snapshot in place of the copy.
     pub fn view(&self) -> Option<View> {
-        (!self.is_copied()).then(|| View {
+        if self.is_copied() {
+            return None;
+        }
+        Some(View {
             source: self.source.clone(),
             target: self.dir.path.join(DATA),
             writable: false,
         })
     }
 
+    /// Copies what has changed since the previous update. `check` can end that.
     fn update(&mut self, mut check: impl FnMut(&Change) -> io::Result<()>) -> Result<()> {
         let mut mirror = Mirror::new(Handle::open(&self.dir.path.join(DATA))?);
         let pass = self.walker.pass(&self.root, &mut |change, content| {
@@ -78,17 +87,25 @@ impl<'a> Stage<'a> {
     }
 }
 
+/// What a walker's next pass would find. The walker itself does not advance.
+fn examine(session: &Session, walker: &Walker, root: &Handle) -> Result<Pass> {
+    Ok(walker.clone().pass(root, &mut |_, _| session.check())?)
+}
+
 /// A snapshot of each volume, or none unless all of them allow that.
 fn snapshots(context: &Context, names: &[String]) -> Result<Vec<Reading>> {
-    let mut all = Vec::new();
+    let mut volumes = Vec::new();
     for name in names {
-        match context.volumes.subvolumes(name)? {
-            Some(own) if own.has_data() && own.nested()?.is_none() => all.push(own),
-            _ => return Ok(Vec::new()),
+        let Some(subvolumes) = context.volumes.subvolumes(name)? else { return Ok(Vec::new()) };
+        let is_complete_in_snapshot = subvolumes.has_data() && subvolumes.nested()?.is_none();
+        if !is_complete_in_snapshot {
+            return Ok(Vec::new());
         }
+        volumes.push(subvolumes);
     }
-    all.iter().try_for_each(|own| own.sync())?;
-    at_one_moment(context, names, || all.iter().map(|own| own.read()).collect())
+    // This shortens the pause.
+    volumes.iter().try_for_each(Subvolumes::sync)?;
+    at_one_moment(context, names, || volumes.iter().map(Subvolumes::read).collect())
 }
 
 /// Lets `take` take a snapshot of each volume. The pods are frozen meanwhile if there are several.
@@ -100,7 +117,8 @@ pub fn at_one_moment<T>(
     if volumes.len() == 1 {
         return take();
     }
-    while_paused(context, volumes, |_| take()).map(|(taken, _)| taken)
+    let (taken, _) = while_paused(context, volumes, |_| take())?;
+    Ok(taken)
 }
 
 /// Returns the result of `work`, and how long pods were frozen for it, if there were any.
@@ -111,10 +129,12 @@ fn while_paused<T>(
 ) -> Result<(T, Option<Duration>)> {
     let pods = users(context, volumes)?;
     let mut pause = context.pauses.begin(&pods)?;
-    let (start, result) = (pause.start, work(&mut pause)?);
+    let start = pause.start;
+    let result = work(&mut pause)?;
     ensure!(users(context, volumes)? == pods, "a pod started or stopped during the copy");
     pause.end()?;
-    Ok((result, (!pods.is_empty()).then(|| start.elapsed())))
+    let duration = if pods.is_empty() { None } else { Some(start.elapsed()) };
+    Ok((result, duration))
 }
 
 /// Copies the volumes that need it, and returns the moment of the copies, if there are any.
@@ -123,25 +143,19 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
     if stages.is_empty() {
         return Ok(None);
     }
-    let needed: u64 = stages.iter().map(|stage| stage.pass.bytes).sum();
-    let spare = session.context.volumes.spare_bytes();
-    ensure!(
-        needed <= spare,
-        "a consistent copy needs {} on the disk, which has {} to spare; free some space, or set the annotation \
-         rkube.dev/backup=live if files are written only once",
-        size_text(needed),
-        size_text(spare)
-    );
+    check_space(session, stages.iter().map(|stage| stage.pass.bytes).sum())?;
     let mut meter = session.meter("copying");
-    stages.iter_mut().try_for_each(|stage| stage.update(|change| meter.count(change)))?;
-    // If nothing has changed, the copies are exact without a pause.
-    let (between, mut has_changed) = (Timestamp::now(), false);
+    for stage in &mut stages {
+        stage.update(|change| meter.count(change))?;
+    }
+    // If nothing has changed since it was copied, all volumes had the copies' content at this moment.
+    let end_of_copies = Timestamp::now();
+    let mut has_changed = false;
     for stage in &stages {
-        has_changed |=
-            stage.walker.clone().pass(&stage.root, &mut |_, _| session.check())?.has_changed;
+        has_changed |= examine(session, &stage.walker, &stage.root)?.has_changed;
     }
     if !has_changed {
-        return Ok(Some(between));
+        return Ok(Some(end_of_copies));
     }
     // The second pass shortens the pause.
     for stage in &mut stages {
@@ -151,7 +165,10 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
     let volumes = Vec::from_iter(stages.iter().map(|stage| stage.subject.volume.clone()));
     let (moment, paused) = while_paused(&session.context, &volumes, |pause| {
         let moment = Timestamp::now();
-        stages.iter_mut().try_for_each(|stage| stage.update(|_| pause.check())).map(|()| moment)
+        for stage in &mut stages {
+            stage.update(|_| pause.check())?;
+        }
+        Ok(moment)
     })?;
     if let Some(time) = paused {
         session.progress(format!("paused the pods for {:.2} s", time.as_secs_f64()))?;
@@ -159,18 +176,32 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
     Ok(Some(moment))
 }
 
+fn check_space(session: &Session, needed: u64) -> Result<()> {
+    let spare = session.context.volumes.spare_bytes();
+    ensure!(
+        needed <= spare,
+        "a consistent copy needs {} on the disk, which has {} to spare; free some space, or set the annotation \
+         rkube.dev/backup=live if files are written only once",
+        size_text(needed),
+        size_text(spare)
+    );
+    Ok(())
+}
+
 /// The pods that can write to these volumes, by UID.
 fn users(context: &Context, volumes: &[String]) -> Result<BTreeMap<String, Freezer>> {
     let mut pods = BTreeMap::new();
     for uid in volumes.iter().flat_map(|volume| fence::users(context, volume)) {
         let cgroup = context.config.cgroup_of(&uid);
-        match context.cgroups.freezer(&cgroup) {
-            Some(freezer) => drop(pods.insert(uid, freezer)),
-            None => ensure!(
-                !cgroup.is_empty() && context.cgroups.processes(&cgroup).is_empty(),
-                "the pods cannot be paused, because they have no cgroup with a freezer"
-            ),
+        if let Some(freezer) = context.cgroups.freezer(&cgroup) {
+            pods.insert(uid, freezer);
+            continue;
         }
+        let has_no_processes = !cgroup.is_empty() && context.cgroups.processes(&cgroup).is_empty();
+        ensure!(
+            has_no_processes,
+            "the pods cannot be paused, because they have no cgroup with a freezer"
+        );
     }
     Ok(pods)
 }

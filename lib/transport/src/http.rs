@@ -81,10 +81,25 @@ where
     Ok(Response::from_parts(head, body.map_err(anyhow::Error::from_boxed)?.to_bytes()))
 }
 
+/// A server's response that declines an upgrade. It is displayed as its body.
+#[derive(Debug)]
+pub struct Declined {
+    pub status: StatusCode,
+    body: String,
+}
+
+impl std::fmt::Display for Declined {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.body)
+    }
+}
+
+impl std::error::Error for Declined {}
+
 /// Switches a connection to another protocol.
 ///
 /// # Errors
-/// The body of the response, if the server declines.
+/// [`Declined`], if the server responds with another status.
 pub async fn upgrade(
     mut sender: SendRequest<Empty<Bytes>>,
     (host, path): (&str, &str),
@@ -93,9 +108,10 @@ pub async fn upgrade(
     let request = Request::get(path).header(HOST, host).header(CONNECTION, "Upgrade");
     let request = request.header(UPGRADE, protocol).body(Empty::new())?;
     let response = sender.send_request(request).await?;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    let status = response.status();
+    if status != StatusCode::SWITCHING_PROTOCOLS {
         let body = response.into_body().collect().await?.to_bytes();
-        bail!("{}", String::from_utf8_lossy(&body).trim());
+        bail!(Declined { status, body: String::from_utf8_lossy(&body).trim().into() });
     }
     Ok(TokioIo::new(hyper::upgrade::on(response).await?))
 }

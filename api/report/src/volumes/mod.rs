@@ -3,7 +3,7 @@
 //! A client upgrades `POST /rkube/v1/volumes?request=JSON` to [`PROTOCOL`], and receives progress and then the result.
 //! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
 
-pub mod replica;
+pub mod settings;
 pub mod standby;
 pub mod tasks;
 

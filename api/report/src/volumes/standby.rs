@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::object::{text, uid};
-use rkube_api::standby::Record;
+use rkube_api::standby::Roles;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -18,7 +18,8 @@ pub const DIVERGED_TTL: SignedDuration = SignedDuration::from_hours(7 * 24);
 #[serde(rename_all = "camelCase")]
 pub struct Assignment {
     pub volume: String,
-    pub record: Record,
+    #[serde(rename = "record")]
+    pub roles: Roles,
     pub bytes: u64,
     /// The standby's kubelet.
     pub address: Option<SocketAddr>,
@@ -46,7 +47,8 @@ pub struct Checkpoint {
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {
     /// `None` if the node has nothing of the volume.
-    pub record: Option<Record>,
+    #[serde(rename = "record")]
+    pub roles: Option<Roles>,
     /// Where pods would find the data.
     pub path: String,
     /// For how long the primary and the standby have had no contact.

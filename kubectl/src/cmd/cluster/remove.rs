@@ -8,7 +8,7 @@ use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::kinds::{CLAIM, NODE, VOLUME};
 use rkube_api::object::{is_node_ready, name, namespace, text};
-use rkube_api::standby::{RECORD, Record};
+use rkube_api::standby::{ROLES, Roles};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::volumes::Row;
@@ -74,7 +74,7 @@ fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
             Data::Claim {
                 namespace,
                 name,
-                has_standby: volume["metadata"]["annotations"][RECORD].is_string(),
+                has_standby: volume["metadata"]["annotations"][ROLES].is_string(),
             }
         }
         false => Data::Fixed(format!(
@@ -99,8 +99,8 @@ fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
 fn copies_on<'a>(node: &str, volumes: &'a [Value]) -> Vec<&'a Value> {
     let has_copy = |volume: &&Value| {
         let annotations = &volume["metadata"]["annotations"];
-        let Some(record) = annotations[RECORD].as_str() else { return false };
-        let is_holder = match serde_json::from_str::<Record>(record) {
+        let Some(record) = annotations[ROLES].as_str() else { return false };
+        let is_holder = match serde_json::from_str::<Roles>(record) {
             Ok(record) => record.holders().any(|holder| holder == node),
             Err(_) => true,
         };
@@ -332,7 +332,7 @@ mod tests {
     fn replicated(phase: &str) -> Value {
         let policy = json!({"intervalSeconds": 60, "automatic": false, "maxDataLossSeconds": 300});
         let record = json!({"epoch": 2, "primary": "a", "standby": "b", "armed": false, "former": ["c"], "policy": policy});
-        json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: "a", RECORD: record.to_string()}},
+        json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: "a", ROLES: record.to_string()}},
             "spec": {"claimRef": {"namespace": "shop", "name": "data"}}, "status": {"phase": phase}})
     }
 
@@ -342,7 +342,7 @@ mod tests {
         let holders =
             |volumes: &[Value]| ["a", "b", "c", "d"].map(|node| copies_on(node, volumes).len());
         assert_eq!(holders(&volumes), [0, 1, 1, 0]);
-        volumes[0]["metadata"]["annotations"][RECORD] = "damaged".into();
+        volumes[0]["metadata"]["annotations"][ROLES] = "damaged".into();
         assert_eq!(holders(&volumes), [0, 1, 1, 1]);
     }
 

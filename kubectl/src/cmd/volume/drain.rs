@@ -3,7 +3,7 @@
 use super::call::perform;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::object::{list, text};
-use rkube_api::standby::RECORD;
+use rkube_api::standby::ROLES;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource::Info;
@@ -30,7 +30,7 @@ async fn claims_on(ctx: &Context, node: &str, pods: &[Info]) -> Result<BTreeMap<
     let there = list(&volumes["items"]).iter().filter_map(|volume| {
         let (marks, claim) = (&volume["metadata"]["annotations"], &volume["spec"]["claimRef"]);
         let claim: Claim = ["namespace", "name"].map(|key| text(&claim[key]).to_owned()).into();
-        (marks[LOCAL_NODE] == node).then_some((claim, marks[RECORD].is_string()))
+        (marks[LOCAL_NODE] == node).then_some((claim, marks[ROLES].is_string()))
     });
     let there = BTreeMap::from_iter(there);
     for pod in pods {

@@ -87,7 +87,7 @@ impl Bound {
             if is_block {
                 return Ok(Source::LocalDevice(name));
             }
-            if !annotation(standby::RECORD).is_empty() {
+            if !annotation(standby::ROLES).is_empty() {
                 await_role(sources, &name)
                     .await
                     .with_context(|| format!("cannot use volume {name}"))?;

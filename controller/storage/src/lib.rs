@@ -1,0 +1,47 @@
+//! The control plane's part of backups, restores, imports, exports and moves of built-in volumes.
+//!
+//! The member that receives a request executes it ([`serve`]), by sending tasks to nodes. The leader starts scheduled
+//! backups, manages standby copies, and cleans up after members that died in an operation ([`lead`]).
+
+mod backup;
+mod cluster;
+mod generation;
+mod inventory;
+mod janitor;
+mod list;
+mod member;
+mod metrics;
+mod node;
+mod operation;
+mod placement;
+mod replace;
+mod schedule;
+mod sessions;
+mod settings;
+mod standby;
+mod switch;
+
+pub use cluster::Cluster;
+pub use member::{ConnectError, Member, Session};
+pub use metrics::ClaimMetrics;
+pub use sessions::serve;
+pub use settings::publish;
+
+use futures::future::BoxFuture;
+use rkube_runtime::{Caches, Metrics};
+
+/// Runs the leader's controllers until the future is dropped.
+pub fn lead<'a>(
+    cluster: Cluster,
+    caches: &'a Caches,
+    metrics: &'a Metrics,
+    claim_metrics: &'a ClaimMetrics,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        tokio::join!(
+            schedule::run(cluster.clone(), caches, metrics, claim_metrics),
+            standby::poll::run(&cluster, caches),
+            janitor::run(cluster.clone(), caches, metrics)
+        );
+    })
+}

@@ -1,0 +1,65 @@
+//! Whether a failover would help a group's pods, and which node should have the copies.
+
+use super::group::Group;
+use crate::inventory::Inventory;
+use crate::placement::{self, free_bytes};
+use anyhow::{Context, Result};
+use rkube_api::standby::image_size;
+use rkube_report::volumes::size_text;
+use rkube_standby::decide::Observed;
+use std::collections::BTreeSet;
+
+/// Why a failover would not help these claims' pods on any node.
+pub fn why_pinned(inventory: &Inventory, claims: &BTreeSet<String>) -> Option<String> {
+    for local in claims.iter().filter_map(|name| inventory.local(name).ok()) {
+        let name = local.name();
+        if local.roles().is_none() {
+            return Some(format!("its pods also use claim {name}, which has no standby copy"));
+        }
+        if local.claim.metadata.deletion_timestamp.is_some() {
+            return Some(format!("claim {name} is being deleted"));
+        }
+    }
+    None
+}
+
+/// Earlier fields have precedence.
+#[derive(Eq, Ord, PartialEq, PartialOrd)]
+struct Candidate<'a> {
+    has_earlier_copy: bool,
+    free_bytes: u64,
+    name: &'a String,
+}
+
+/// A node with an earlier copy, or else the one with the most free space.
+pub fn new_standby(
+    inventory: &Inventory,
+    group: &Group,
+    claims: &BTreeSet<String>,
+    volumes: &[Observed],
+) -> Result<String> {
+    let roles = &group.first().roles;
+    let needed =
+        group.volumes.iter().map(|volume| image_size(volume.bytes())).fold(0, u64::saturating_add);
+    let mut candidates = Vec::new();
+    let mut obstacles = Vec::new();
+    for (name, node) in &inventory.nodes {
+        if *name == roles.primary || Some(name) == roles.standby.as_ref() {
+            continue;
+        }
+        let free_bytes = free_bytes(node);
+        let has_earlier_copy = roles.former.contains(name) && volumes[0].reports.contains_key(name);
+        if let Some(obstacle) = placement::obstacle(inventory, claims, name) {
+            obstacles.push(obstacle);
+        } else if free_bytes < needed && !has_earlier_copy {
+            obstacles
+                .push(format!("node {name} lacks {} for the copy", size_text(needed - free_bytes)));
+        } else {
+            candidates.push(Candidate { has_earlier_copy, free_bytes, name });
+        }
+    }
+    let best = candidates.into_iter().max();
+    let best =
+        best.with_context(|| placement::explain("no other node can take a copy", &obstacles))?;
+    Ok(best.name.clone())
+}

@@ -1,0 +1,115 @@
+//! Records the state of standby copies on their claims, where users without access to volumes and nodes find it.
+
+use crate::cluster::{ClaimId, Cluster};
+use crate::inventory::{Inventory, standby_status};
+use anyhow::Result;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, STATUS, State, Status};
+use rkube_runtime::EventType;
+use rkube_standby::decide::{Observed, View, assess};
+use serde_json::json;
+
+/// The status that a claim has, or with which it starts.
+fn current(claim: &PersistentVolumeClaim) -> Status {
+    standby_status(claim)
+        .unwrap_or_else(|| Status { uid: ClaimId::of(claim).uid.into(), ..Status::default() })
+}
+
+fn changed(claim: &PersistentVolumeClaim, change: &impl Fn(&mut Status)) -> Status {
+    let mut status = current(claim);
+    change(&mut status);
+    status
+}
+
+pub async fn update(
+    cluster: &Cluster,
+    claim: &PersistentVolumeClaim,
+    change: impl Fn(&mut Status),
+) -> Result<()> {
+    let is_up_to_date = standby_status(claim) == Some(changed(claim, &change));
+    if is_up_to_date {
+        return Ok(());
+    }
+    cluster
+        .annotate(ClaimId::of(claim), STATUS, |latest| json!(changed(latest, &change)).to_string())
+        .await
+}
+
+/// What a node reported earlier stays while that node exists and does not respond.
+fn apply(status: &mut Status, inventory: &Inventory, view: &View, volume: &Observed) {
+    let Observed { roles, reports, .. } = volume;
+    let is_unreachable = |node: &str| inventory.has_node(node) && !reports.contains_key(node);
+    let has_same_standby = status.node == roles.standby;
+    let keeps_time = has_same_standby && roles.standby.as_deref().is_some_and(is_unreachable);
+    if !keeps_time {
+        let copy = volume.standby().and_then(|standby| standby.copy.as_ref());
+        status.copied_at = copy.map(|copy| copy.time);
+    }
+    status.primary = roles.primary.clone();
+    status.node = roles.standby.clone();
+    (status.state, status.message) = assess(view, volume);
+
+    let expired = Timestamp::now() - DIVERGED_TTL;
+    status.diverged.retain(|old| is_unreachable(&old.node) && old.time > expired);
+    for (node, report) in reports {
+        status.diverged.extend(
+            report.diverged.iter().map(|time| Diverged { time: *time, node: node.clone() }),
+        );
+    }
+    status.diverged.sort();
+}
+
+/// Updates a claim's status, and records an event for each change that a user should know of.
+pub async fn record(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    claim: &PersistentVolumeClaim,
+    view: &View,
+    volume: &Observed,
+) -> Result<()> {
+    let change = |status: &mut Status| apply(status, inventory, view, volume);
+    let old = current(claim);
+    let new = changed(claim, &change);
+    let warn = |reason, message: &str| cluster.event(claim, EventType::Warning, reason, message);
+    if new.state != old.state {
+        match new.state {
+            State::Starting => {}
+            State::Protected => {
+                let message =
+                    format!("Node {} has a standby copy", new.node.as_deref().unwrap_or_default());
+                cluster.event(claim, EventType::Normal, "Protected", &message);
+            }
+            State::Unprotected => warn("Unprotected", &new.message),
+            State::Stranded => warn("PromotionRequired", &new.message),
+        }
+    }
+    for Diverged { node, .. } in
+        new.diverged.iter().filter(|diverged| !old.diverged.contains(diverged))
+    {
+        warn(
+            "Diverged",
+            &format!(
+                "Node {node} keeps its former data, with writes that were not copied, for 7 days"
+            ),
+        );
+    }
+    update(cluster, claim, change).await
+}
+
+/// Reports the claims whose class has standby copies, but whose volume has none. A member from before that feature
+/// ignores the class's parameters, and provisions a plain volume.
+pub async fn record_plain_volumes(cluster: &Cluster, inventory: &Inventory) -> Result<()> {
+    const MESSAGE: &str = "its volume was created without standby copies; export the data, create the claim again, and import it";
+    for local in inventory.locals() {
+        if inventory.policy(local.claim).is_some() && local.roles().is_none() {
+            let change = |status: &mut Status| {
+                status.state = State::Unprotected;
+                status.message = MESSAGE.into();
+                status.primary = local.node().into();
+            };
+            update(cluster, local.claim, change).await?;
+        }
+    }
+    Ok(())
+}

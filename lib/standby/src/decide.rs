@@ -1,0 +1,329 @@
+//! The leader's part of the rules: decides on the roles of the volumes that a pod uses together, and describes their
+//! state.
+//!
+//! A decision may rest on outdated reports. It takes effect only if the roles are unchanged, and a promotion only after
+//! the standby is sealed.
+
+use crate::replica::PROMOTION_TIMEOUT;
+use rkube_api::registry::human_duration;
+use rkube_api::standby::{Policy, Roles};
+use rkube_report::volumes::standby::{Checkpoint, Report, State};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A primary that has missed its standby for this long is disarmed, so that it need not stop its pods.
+const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Replaces [`PROMOTION_TIMEOUT`] if the primary's machine may be up. Its agent may only be restarting.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// A volume's roles, and the reports of the nodes that responded.
+#[derive(Clone, Debug)]
+pub struct Observed {
+    pub roles: Roles,
+    /// That of its class.
+    pub policy: Policy,
+    pub reports: BTreeMap<String, Report>,
+}
+
+/// Volumes of one primary.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    pub volumes: Vec<Observed>,
+    /// The node that all should have as their standby. Without one, each keeps its own.
+    pub wanted: Option<String>,
+    /// Whether the primary's node is marked as unreachable, and fails the standby's probes.
+    pub is_machine_down: bool,
+    /// Why the pods could not run on the standby, or why there is none.
+    pub obstacle: Option<String>,
+    /// Whether the pods could not run on any other node, so that stopping them in a partition would gain nothing.
+    pub is_pinned: bool,
+}
+
+#[derive(Debug, PartialEq)]
+pub enum Action {
+    /// Replace the roles of the volume with this index.
+    Update(usize, Roles),
+    /// Seal this node if the primary has been silent for that long, and make it the primary of all volumes.
+    Promote(String, Duration),
+}
+
+impl Observed {
+    pub fn primary(&self) -> Option<&Report> {
+        self.reports.get(&self.roles.primary)
+    }
+
+    pub fn standby(&self) -> Option<&Report> {
+        self.reports.get(self.roles.standby.as_ref()?)
+    }
+
+    /// A copy on another node than the primary.
+    pub fn copy_on(&self, node: &str) -> Option<&Checkpoint> {
+        if node == self.roles.primary {
+            return None;
+        }
+        self.reports.get(node)?.copy.as_ref()
+    }
+
+    /// Whether the standby has received a copy in this epoch, which also shows that the primary knows the epoch.
+    pub fn is_confirmed(&self) -> bool {
+        let copy = self.standby().and_then(|standby| standby.copy.as_ref());
+        copy.is_some_and(|copy| copy.epoch == self.roles.epoch)
+    }
+
+    /// What keeps the standby from receiving copies.
+    pub fn trouble(&self) -> Option<String> {
+        let node = self.roles.standby.as_ref()?;
+        match (self.primary(), self.standby()) {
+            (_, None) => Some(format!("its standby, node {node}, does not respond")),
+            (Some(primary), _) if primary.silence >= DISARM_TIMEOUT => Some(format!(
+                "node {} cannot reach the kubelet's port on its standby, node {node}",
+                self.roles.primary
+            )),
+            (_, Some(standby)) => standby.error.as_ref().map(|why| format!("node {node}: {why}")),
+        }
+    }
+
+    /// The roles of a node that knows a later epoch than the cluster. That happens if the cluster was restored from a
+    /// backup, and has not replaced the volume's data since then.
+    fn later_roles(&self) -> Option<Roles> {
+        let known = self.reports.values().filter_map(|report| report.roles.as_ref());
+        let latest = known.max_by_key(|roles| roles.epoch)?;
+        if latest.epoch <= self.roles.epoch {
+            return None;
+        }
+        let mut later = latest.clone();
+        for node in self.roles.holders() {
+            if latest.holders().all(|holder| holder != node) {
+                later.former.insert(node.clone());
+            }
+        }
+        Some(later)
+    }
+
+    /// The roles that suit a primary which works.
+    fn next_roles(&self, primary: &Report, view: &View) -> Roles {
+        let roles = &self.roles;
+        let wanted = view.wanted.as_deref().or(roles.standby.as_deref());
+        let keeps_standby = wanted == roles.standby.as_deref();
+        // Only a new epoch opens a standby that an aborted promotion has sealed.
+        let is_sealed = self.standby().is_some_and(|standby| standby.sealed);
+        let can_fail_over = self.policy.automatic && !view.is_pinned;
+        let reaches_standby = primary.silence < DISARM_TIMEOUT;
+        let has_copy = roles.armed || self.is_confirmed();
+        let armed = can_fail_over && reaches_standby && has_copy;
+
+        let mut next = if !keeps_standby || is_sealed {
+            roles.with_roles(&roles.primary, wanted)
+        } else if armed != roles.armed {
+            Roles { armed, ..roles.with_roles(&roles.primary, wanted) }
+        } else {
+            roles.clone()
+        };
+        next.policy = self.policy;
+        for node in &roles.former {
+            let has_deleted_copy =
+                self.reports.get(node).is_some_and(|report| report.roles.is_none());
+            if has_deleted_copy {
+                next.former.remove(node);
+            }
+        }
+        next
+    }
+
+    /// The roles that should replace the present ones.
+    fn changed_roles(&self, view: &View) -> Option<Roles> {
+        if let Some(later) = self.later_roles() {
+            return Some(later);
+        }
+        let working_primary = self.primary().filter(|primary| !primary.lost)?;
+        let next = self.next_roles(working_primary, view);
+        (next != self.roles).then_some(next)
+    }
+
+    /// Whether the primary does not respond to the leader, and has had no contact with its standby for that long.
+    fn is_primary_silent_for(&self, time: Duration) -> bool {
+        self.primary().is_none() && self.standby().is_some_and(|standby| standby.silence >= time)
+    }
+
+    /// Why this volume would not be promoted to `node` without the user.
+    fn blocker(&self, node: Option<&String>) -> Option<&'static str> {
+        let has_same_standby = self.roles.standby.as_ref() == node;
+        let Some(standby) =
+            self.standby().filter(|standby| has_same_standby && standby.copy.is_some())
+        else {
+            return Some("no standby with a copy responds");
+        };
+        if !self.policy.automatic {
+            return Some("its class has failover: manual");
+        }
+        if standby.age > self.policy.max_data_loss() {
+            return Some("the copy is older than maxDataLoss");
+        }
+        if !self.roles.armed || !self.is_confirmed() {
+            return Some("it was unprotected at that time, so its pods may still be running");
+        }
+        None
+    }
+}
+
+impl View {
+    /// The standby of the first volume, to which all would be promoted.
+    fn standby(&self) -> Option<&String> {
+        self.volumes.first()?.roles.standby.as_ref()
+    }
+
+    /// Why the standby would not be promoted without the user.
+    fn blocker(&self) -> Option<String> {
+        let of_volume = self.volumes.iter().find_map(|volume| volume.blocker(self.standby()));
+        of_volume.map(String::from).or_else(|| self.obstacle.clone())
+    }
+
+    fn promotion(&self) -> Option<Action> {
+        let standby = self.standby()?;
+        let min_silence = if self.is_machine_down { PROMOTION_TIMEOUT } else { AGENT_TIMEOUT };
+        let has_failed =
+            self.volumes.iter().all(|volume| volume.is_primary_silent_for(min_silence));
+        let is_allowed = self.blocker().is_none();
+        (has_failed && is_allowed).then(|| Action::Promote(standby.clone(), min_silence))
+    }
+}
+
+/// Changes of roles come first, because a promotion relies on the present ones.
+pub fn decide(view: &View) -> Vec<Action> {
+    let mut actions = Vec::new();
+    for (index, volume) in view.volumes.iter().enumerate() {
+        if let Some(roles) = volume.changed_roles(view) {
+            actions.push(Action::Update(index, roles));
+        }
+    }
+    if actions.is_empty() {
+        actions.extend(view.promotion());
+    }
+    actions
+}
+
+/// The state of one of the volumes, with its reason.
+pub fn assess(view: &View, volume: &Observed) -> (State, String) {
+    assess_failed_primary(view, volume).unwrap_or_else(|| assess_copy(view, volume))
+}
+
+/// `None` if the primary works.
+fn assess_failed_primary(view: &View, volume: &Observed) -> Option<(State, String)> {
+    let node = &volume.roles.primary;
+    let has_copy = volume.roles.holders().any(|holder| volume.copy_on(holder).is_some());
+    let awaiting_user = if has_copy { State::Stranded } else { State::Unprotected };
+    if let Some(primary) = volume.primary() {
+        let error = primary.error.as_deref().unwrap_or("the data cannot be opened");
+        return primary.lost.then(|| (awaiting_user, format!("node {node}: {error}")));
+    }
+    let silence = volume.standby().map_or(Duration::MAX, |standby| standby.silence);
+    if silence < DISARM_TIMEOUT {
+        return None;
+    }
+    if silence >= PROMOTION_TIMEOUT
+        && let Some(blocker) = view.blocker()
+    {
+        return Some((awaiting_user, format!("node {node} does not respond, and {blocker}")));
+    }
+    Some((State::Unprotected, format!("node {node} does not respond")))
+}
+
+fn assess_copy(view: &View, volume: &Observed) -> (State, String) {
+    if let Some(reason) = volume.trouble().or_else(|| view.obstacle.clone()) {
+        return (State::Unprotected, reason);
+    }
+    if let Some(error) = volume.primary().and_then(|primary| primary.error.as_ref()) {
+        return (State::Unprotected, format!("node {}: {error}", volume.roles.primary));
+    }
+    let standby = volume.standby();
+    let limit = volume.policy.max_data_loss();
+    if standby.is_some_and(|standby| standby.age > limit) {
+        let limit = human_duration(limit.as_secs().try_into().unwrap_or(i64::MAX));
+        return (
+            State::Unprotected,
+            format!("the copy is older than maxDataLoss, which is {limit}"),
+        );
+    }
+    if standby.is_none_or(|standby| standby.copy.is_none()) {
+        return (State::Starting, "the first copy is not complete".into());
+    }
+    let follows_policy = volume.roles.armed == volume.policy.automatic;
+    if !volume.is_confirmed() || !follows_policy {
+        return (State::Starting, "the copy is being updated".into());
+    }
+    (State::Protected, String::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Node a has failed 31 seconds ago, and b has a recent copy.
+    fn failed() -> View {
+        let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
+        let roles = Roles { armed: true, ..Roles::new("a", policy).with_roles("a", Some("b")) };
+        let (snapshot, standby) = ("1".into(), "b".into());
+        let report = Report {
+            roles: Some(roles.clone()),
+            silence: Duration::from_secs(31),
+            copy: Some(Checkpoint {
+                snapshot,
+                time: jiff::Timestamp::UNIX_EPOCH,
+                epoch: 2,
+                standby,
+            }),
+            ..Report::default()
+        };
+        let volume = Observed { roles, policy, reports: [("b".into(), report)].into() };
+        View { volumes: vec![volume.clone(), volume], is_machine_down: true, ..View::default() }
+    }
+
+    fn standby(view: &mut View) -> &mut Report {
+        view.volumes[1].reports.get_mut("b").unwrap()
+    }
+
+    #[test]
+    fn promotion_needs_every_condition_on_every_volume() {
+        assert_eq!(decide(&failed()), [Action::Promote("b".into(), PROMOTION_TIMEOUT)]);
+        type Case = (fn(&mut View), State, &'static str);
+        let cases: [Case; 8] = [
+            (|view| standby(view).silence = Duration::from_secs(29), State::Unprotected, "respond"),
+            (|view| view.is_machine_down = false, State::Unprotected, "respond"),
+            (|view| standby(view).age = Duration::from_secs(301), State::Stranded, "maxDataLoss"),
+            (|view| view.volumes[1].policy.automatic = false, State::Stranded, "manual"),
+            (|view| view.volumes[1].roles.armed = false, State::Stranded, "running"),
+            (|view| view.volumes[1].roles.epoch += 1, State::Stranded, "running"),
+            (|view| view.obstacle = Some("a taint".into()), State::Stranded, "a taint"),
+            (|view| standby(view).copy = None, State::Unprotected, "a copy responds"),
+        ];
+        for (change, state, reason) in cases {
+            let mut view = failed();
+            change(&mut view);
+            let (actual, message) = assess(&view, &view.volumes[1]);
+            assert!(
+                decide(&view).is_empty() && actual == state && message.ends_with(reason),
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn primary_is_disarmed_if_its_pods_cannot_fail_over() {
+        let mut view = failed();
+        view.volumes.truncate(1);
+        view.volumes[0].reports.insert("a".into(), Report::default());
+        assert_eq!(decide(&view), []);
+        view.is_pinned = true;
+        let old = &view.volumes[0].roles;
+        let disarmed = Roles { armed: false, epoch: old.epoch + 1, ..old.clone() };
+        assert_eq!(decide(&view), [Action::Update(0, disarmed)]);
+    }
+
+    #[test]
+    fn restored_cluster_takes_over_the_later_roles_of_a_node() {
+        let mut view = failed();
+        let later = view.volumes[1].roles.switched_to("b");
+        standby(&mut view).roles = Some(later.clone());
+        assert_eq!(decide(&view), [Action::Update(1, later)]);
+    }
+}

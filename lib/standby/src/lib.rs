@@ -1,0 +1,30 @@
+//! The rules with which a volume's primary and its standby exclude each other. They are pure, so that a simulation can
+//! run them. The nodes follow [`replica`], and the leader follows [`decide`].
+//!
+//! # Guarantees
+//!
+//! - An epoch has one primary.
+//! - When a standby is promoted automatically, a running agent on the former primary has killed the volume's pods.
+//! - An automatic promotion loses at most the writes of the class's `maxDataLoss`, and of the time that it takes.
+//! - The failure of a standby does not stop the primary's pods, provided that a leader reaches the primary in time.
+//!
+//! # The argument
+//!
+//! 1. While the roles are armed, the primary runs pods only within [`replica::FENCE_TIMEOUT`] of sending a heartbeat
+//!    that the standby accepted.
+//! 2. The leader promotes a standby automatically only if that has received a copy in the armed epoch. So the primary
+//!    has persisted the armed roles, and follows rule 1.
+//! 3. A promotion first seals the standby, which then accepts no heartbeat of that epoch. It commits only when the
+//!    standby has accepted none for the longer [`replica::PROMOTION_TIMEOUT`].
+//! 4. Disarming and promoting both compare the roles on the PersistentVolume, so only one of them takes effect.
+//!
+//! # Assumptions
+//!
+//! - The clocks of two nodes run at rates within 5 % of real time. Their values do not matter, nor which member leads.
+//! - The primary's agent runs. Containers outlive a stopped agent, so they may continue after a promotion. They then
+//!   write to a copy that is set aside later.
+
+pub mod decide;
+pub mod replica;
+#[cfg(test)]
+mod sim;

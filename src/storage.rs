@@ -1,0 +1,70 @@
+//! Connects the operations on volumes to the API server of this process.
+
+use async_trait::async_trait;
+use futures::{Stream, StreamExt};
+use http::StatusCode;
+use hyper_util::rt::TokioIo;
+use rkube_apiserver::{ApiServer, HexId, VolumeSession};
+use rkube_report::volumes::{PROTOCOL, tasks};
+use rkube_storage::{Cluster, ConnectError, Member, Session};
+use rkube_streaming::link::{self, Receiver, Sender};
+use rkube_transport::http::Declined;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// An upgrade completes when its response has been sent.
+const MAX_PENDING_UPGRADES: usize = 64;
+
+struct ThisMember(Arc<ApiServer>);
+
+#[async_trait]
+impl Member for ThisMember {
+    fn cluster_id(&self) -> String {
+        HexId(self.0.store().identity().cluster_id).to_string()
+    }
+
+    async fn connect(&self, node: &str) -> Result<(Sender, Receiver), ConnectError> {
+        let error = match self.0.kubelets().upgrade(node, tasks::PATH, PROTOCOL).await {
+            Ok(connection) => return Ok(link::open(connection)),
+            Err(error) => error,
+        };
+        match error.downcast_ref() {
+            Some(Declined { status: StatusCode::NOT_FOUND, .. }) => {
+                Err(ConnectError::Unsupported(node.into()))
+            }
+            _ => Err(ConnectError::Failed(error)),
+        }
+    }
+
+    fn kubelet_address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.0.kubelets().find(node).ok()?.address)
+    }
+
+    async fn list(
+        &self,
+        location: &str,
+        credentials: &BTreeMap<String, String>,
+    ) -> anyhow::Result<Vec<String>> {
+        rkube_admin::backup::volumes::list(location, credentials).await
+    }
+}
+
+pub fn cluster(server: &Arc<ApiServer>, client: kube::Client) -> Cluster {
+    Cluster::new(client, Arc::new(ThisMember(server.clone())))
+}
+
+/// The requests that the server has authorized, except those whose client has already disconnected.
+pub fn sessions(server: &ApiServer) -> impl Stream<Item = Session> + use<> {
+    let mut authorized = server.volume_sessions();
+    futures::stream::poll_fn(move |context| authorized.poll_recv(context))
+        .map(upgrade)
+        .buffer_unordered(MAX_PENDING_UPGRADES)
+        .filter_map(std::future::ready)
+}
+
+async fn upgrade(session: VolumeSession) -> Option<Session> {
+    let VolumeSession { request, user, is_administrator, connection } = session;
+    let link = link::open(TokioIo::new(connection.await.ok()?));
+    Some(Session { request, user, is_administrator, link })
+}
