@@ -3,7 +3,7 @@
 use super::archive::{self, DecryptedBackup, Passphrase};
 use super::location::Location;
 use crate::snapshot;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use http_body_util::BodyExt;
 use jiff::Timestamp;
@@ -41,6 +41,13 @@ pub async fn backup(
         .put(name, spawn_blocking(move || archive::seal(&keys, snapshot, &sealing)).await??)
         .await?;
     let check = async {
+        // A restore and the schedule need the listing. With the bucket's name in the host, all other requests work.
+        let remedy = "a bucket's URL must have the form https://HOST/BUCKET/PREFIX, and its credentials must permit listing";
+        let names = location.list().await.context(remedy)?;
+        ensure!(
+            names.iter().any(|listed| listed == name),
+            "the listing does not include it; {remedy}"
+        );
         let sealed = location.get(name).await?;
         spawn_blocking(move || {
             DecryptedBackup::new(sealed, &passphrase)?.extract(&mut std::io::sink())

@@ -65,17 +65,32 @@ impl Scheduled {
                 if let Err(error) = self.next(&server, &client, &statuses).await {
                     let failure = rkube_client::chain(&*error);
                     tracing::error!("scheduled backup failed, will retry: {failure}");
-                    statuses
-                        .publish(Some(Status {
-                            due: Timestamp::now() + MINUTE,
-                            failure: Some(failure),
-                        }))
-                        .await;
+                    statuses.publish_failure(Timestamp::now() + MINUTE, failure).await;
                     tokio::time::sleep(MINUTE).await;
                 }
             }
         };
         server.diagnostics().tasks().supervise("backups", work).await;
+    }
+
+    fn directory(&self) -> Option<String> {
+        let Location::Dir(dir) = &self.location else { return None };
+        Some(dir.display().to_string())
+    }
+
+    /// A directory that had backups and is now without any is not mounted. A backup would go to this machine's disk.
+    async fn check_mounted(&self, names: &[String], statuses: &Statuses) -> Result<()> {
+        let Some(directory) = self.directory() else { return Ok(()) };
+        if names.iter().any(|name| create::parse_name(name).is_some()) {
+            return Ok(());
+        }
+        let last_directory = statuses.read().await?.and_then(|status| status.directory);
+        ensure!(
+            last_directory.as_ref() != Some(&directory),
+            "{directory} has none of the earlier backups; mount it. If it has lost its content, start again with `rkube \
+             backup create {directory}`"
+        );
+        Ok(())
     }
 
     /// Waits until a backup is due, creates it, and deletes the oldest ones. Only this member's backups count, so that
@@ -87,12 +102,14 @@ impl Scheduled {
         statuses: &Statuses,
     ) -> Result<()> {
         let creator = HexId(server.store().identity().member_id).to_string();
-        if let Some(&last) =
-            creation_times(&self.location.list().await?, &creator, Timestamp::now()).last()
-        {
+        let names = self.location.list().await?;
+        self.check_mounted(&names, statuses).await?;
+        if let Some(&last) = creation_times(&names, &creator, Timestamp::now()).last() {
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
-            statuses.publish(Some(Status { due, failure: None })).await;
+            statuses
+                .publish(Some(Status { due, failure: None, directory: self.directory() }))
+                .await;
             while let now = Timestamp::now()
                 && (last..due).contains(&now)
             {
@@ -100,15 +117,12 @@ impl Scheduled {
             }
         }
         let now = Timestamp::now();
+        // The directory may have been unmounted during the wait.
+        self.check_mounted(&self.location.list().await?, statuses).await?;
         let (name, keys) = (create::name(now, &creator), server.pki().shared_keys());
         create::backup(client, keys, Arc::clone(&self.passphrase), &self.location, &name).await?;
         tracing::info!("backed up to {}/{name}", self.location);
         let all = creation_times(&self.location.list().await?, &creator, now);
-        ensure!(
-            all.last().is_some_and(|last| last.as_second() == now.as_second()),
-            "the listing of {} does not include the new backup {name}",
-            self.location
-        );
         for made in all.iter().rev().skip(self.keep) {
             self.location.delete(&create::name(*made, &creator)).await?;
         }

@@ -1,5 +1,7 @@
 //! Publishes the state of a member's backups, for `why` and for notifications.
 
+use anyhow::Result;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use rkube_report::backups::{CONFIG_MAP, Status};
@@ -14,10 +16,37 @@ pub struct Statuses {
 }
 
 impl Statuses {
+    fn maps(&self) -> Api<ConfigMap> {
+        Api::namespaced(self.client.clone(), CONFIG_MAP.0)
+    }
+
+    /// The status that this member has published last.
+    pub async fn read(&self) -> Result<Option<Status>> {
+        let map = self.maps().get_opt(CONFIG_MAP.1).await?;
+        let json = map.and_then(|map| map.data?.remove(&self.member));
+        // An invalid status must not prevent backups, the next of which replaces it.
+        Ok(json.and_then(|json| serde_json::from_str(&json).ok()))
+    }
+
+    /// Keeps the directory of the last backup.
+    pub async fn publish_failure(&self, due: Timestamp, failure: String) {
+        let last = loop {
+            match self.read().await {
+                Ok(last) => break last,
+                Err(error) => {
+                    tracing::debug!(%error, "failed to read the status of backups, will retry")
+                }
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        };
+        let directory = last.and_then(|status| status.directory);
+        self.publish(Some(Status { due, failure: Some(failure), directory })).await;
+    }
+
     /// `None` means that the member has no scheduled backups.
     pub async fn publish(&self, status: Option<Status>) {
-        let (namespace, name) = CONFIG_MAP;
-        let maps = Api::<ConfigMap>::namespaced(self.client.clone(), namespace);
+        let (_, name) = CONFIG_MAP;
+        let maps = self.maps();
         let data = json!({&self.member: status.as_ref().map(|status| json!(status).to_string())});
         let patch = Patch::Merge(json!({"data": data}));
         loop {

@@ -12,4 +12,7 @@ pub struct Status {
     pub due: Timestamp,
     /// Why the last attempt failed.
     pub failure: Option<String>,
+    /// The directory that has the member's last backup, unless that is in a bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
 }
