@@ -55,11 +55,9 @@ fn permissions(
         _ => claim,
     };
     // The names become parts of API paths and of a repository's location.
+    let needs_names = !matches!(action, Action::List | Action::ListUnclaimed);
     for name in [namespace, claim, source] {
-        if escape(name) != *name
-            || name.starts_with('.')
-            || name.is_empty() && !matches!(action, Action::List)
-        {
+        if escape(name) != *name || name.starts_with('.') || name.is_empty() && needs_names {
             return Err(ApiError::bad_request(format!("invalid name {name:?}")));
         }
     }
@@ -75,8 +73,14 @@ fn permissions(
     let (mount, stop) = (may("create", "pods", ""), may("delete", "pods", ""));
     Ok(match action {
         Action::List => vec![may("list", CLAIMS, ""), may("list", "pods", "")],
-        Action::Backups => vec![may("list", CLAIMS, "")],
+        Action::Backups | Action::ListPrevious | Action::ListUnclaimed => {
+            vec![may("list", CLAIMS, "")]
+        }
         Action::Backup => vec![write, stop],
+        Action::Replace(Source::BackupSet { with, .. } | Source::PreviousSet { with, .. }) => {
+            let others = with.iter().map(|other| may("patch", CLAIMS, other));
+            [read, write, mount, stop].into_iter().chain(others).collect()
+        }
         Action::Export
         | Action::Replace(_)
         | Action::ExportDiverged(_)

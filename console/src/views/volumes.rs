@@ -81,6 +81,7 @@ fn row(route: &Route, row: &Row) -> Markup {
             td { (used.as_deref().unwrap_or("–")) @if let Some(size) = &row.size { span.muted { " of " (size) } } }
             td.message {
                 @if let Some(failure) = &row.failure { (ui::badge(Tone::Error, "Failed")) " " (failure) " " }
+                @if let Some(problem) = &row.problem { (ui::badge(Tone::Warning, "Problem")) " " (problem) " " }
                 @if let Some(time) = row.last_backup { (ui::age(time)) " ago " }
                 @if let Some(why) = &row.not_covered { span.muted { "Not covered: " (why) } }
                 @else if row.last_backup.is_none() { span.muted { "None yet" } }
@@ -104,8 +105,13 @@ mod tests {
     #[test]
     fn names_and_failures_stay_text() {
         let standby = Some(Status { message: MARKUP.into(), ..Status::default() });
-        let row =
-            Row { name: MARKUP.into(), failure: Some(MARKUP.into()), standby, ..Row::default() };
+        let row = Row {
+            name: MARKUP.into(),
+            failure: Some(MARKUP.into()),
+            problem: Some(MARKUP.into()),
+            standby,
+            ..Row::default()
+        };
         let html = table(&Route::default(), &[row]).into_string();
         assert!(
             html.contains("Failed") && html.contains("Copying") && !html.contains("<img"),

@@ -107,6 +107,10 @@ impl Cluster {
         self.report(Frame::Progress(step.into())).await
     }
 
+    pub(crate) async fn warn(&self, text: String) -> Result<()> {
+        self.report(Frame::Warning(text)).await
+    }
+
     pub(crate) fn event(
         &self,
         claim: &PersistentVolumeClaim,

@@ -286,6 +286,20 @@ impl Inventory {
         }
     }
 
+    /// The claims that are backed up and restored with this one, and itself. These are its [`Self::group`]. While none of
+    /// them has pods, they are the claims of its last backup, because a stopped application still needs all of them.
+    pub fn set_of(&self, local: LocalClaim) -> Vec<LocalClaim<'_>> {
+        let mut names = BTreeSet::from_iter(backup_status(local.claim).companions);
+        names.insert(local.name().into());
+        let is_stopped = self.users(&names).is_empty();
+        if !is_stopped {
+            return self.group(local);
+        }
+        self.locals()
+            .filter(|other| names.contains(other.name()) && other.node() == local.node())
+            .collect()
+    }
+
     /// The claims of [`Self::tied`] that are on this one's node, sorted by name.
     pub fn group(&self, local: LocalClaim) -> Vec<LocalClaim<'_>> {
         let tied = self.tied(local.name()).into_iter().filter_map(|name| self.local(&name).ok());

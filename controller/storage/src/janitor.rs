@@ -132,7 +132,7 @@ impl Janitor {
     }
 }
 
-/// Turns a node's stale copies into previous data. `volumes` must be all volumes of the operation.
+/// Turns a node's stale copies of the operation's volumes into previous data.
 pub async fn retire(
     operation: &Operation<'_>,
     node: &mut Node<'_>,
@@ -140,7 +140,7 @@ pub async fn retire(
 ) -> Result<()> {
     for volume in volumes {
         let has_current_data = node.name == annotation(&volume.metadata, LOCAL_NODE);
-        if !has_current_data {
+        if !has_current_data && stale_copies(volume).contains(&*node.name) {
             node.run::<()>(Task::Retire { volume: volume.name_any() }).await?;
         }
     }

@@ -4,6 +4,7 @@
 //! backups, manages standby copies, and cleans up after members that died in an operation ([`lead`]).
 
 mod backup;
+mod catalog;
 mod cluster;
 mod generation;
 mod inventory;
@@ -14,8 +15,12 @@ mod metrics;
 mod node;
 mod operation;
 mod placement;
-mod replace;
+mod previous;
+mod relocate;
+mod replacement;
+mod restore;
 mod schedule;
+mod selection;
 mod sessions;
 mod settings;
 mod standby;

@@ -1,15 +1,16 @@
 //! Lists persistent data, with its use and its backups.
 
-use crate::backup::INHERITED;
-use crate::cluster::Cluster;
-use crate::inventory::{Inventory, backup_status, mode, node_of, standby_status};
+use crate::backup::{INHERITED, status_at};
+use crate::cluster::{ClaimId, Cluster};
+use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of, standby_status};
 use crate::node::Node;
 use crate::settings;
 use anyhow::Result;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use rkube_api::claims::{capacity, is_unlimited, volume_name};
+use rkube_api::claims::{capacity, is_unlimited};
+use rkube_report::volumes::settings::Settings;
 use rkube_report::volumes::tasks::Task;
 use rkube_report::volumes::{Mode, Row, unclaimed_data};
 use std::collections::BTreeMap;
@@ -20,60 +21,79 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn rows(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Row>> {
     let settings = settings::read(cluster).await?;
-    let why_disabled = match settings.filter(|settings| settings.schedule.is_some()) {
-        None => Some("--backup-volumes is not set"),
+    let why_disabled = match &settings {
+        None | Some(Settings { schedule: None, .. }) => Some("--backup-volumes is not set"),
         Some(settings) if settings.is_inherited_by(&cluster.id()) => Some(INHERITED),
         Some(_) => None,
     };
-    let claims = Vec::from_iter(
-        inventory.claims.iter().map(|claim| of_claim(cluster, inventory, claim, why_disabled)),
-    );
-    let claims: Vec<Row> = futures::stream::iter(claims).buffered(MAX_MEASUREMENTS).collect().await;
-    let others = inventory
-        .pods
-        .iter()
-        .flat_map(of_pod)
-        .map(|row| ((row.namespace.clone(), row.name.clone(), row.node.clone()), row));
-    Ok(claims.into_iter().chain(BTreeMap::from_iter(others).into_values()).collect())
+    let destination = settings.as_ref().map(Settings::destination);
+    let mut measurements = Vec::new();
+    for claim in &inventory.claims {
+        let row = of_claim(inventory, claim, destination.as_deref(), why_disabled);
+        measurements.push(measured(cluster, inventory, claim, row));
+    }
+    let mut rows: Vec<Row> =
+        futures::stream::iter(measurements).buffered(MAX_MEASUREMENTS).collect().await;
+    let mut unclaimed = BTreeMap::new();
+    for row in inventory.pods.iter().flat_map(of_pod) {
+        unclaimed.insert((row.namespace.clone(), row.name.clone(), row.node.clone()), row);
+    }
+    rows.extend(unclaimed.into_values());
+    Ok(rows)
 }
 
-async fn of_claim(
-    cluster: &Cluster,
+/// Only backups at the present `destination` count, because no others can be restored.
+fn of_claim(
     inventory: &Inventory,
     claim: &PersistentVolumeClaim,
-    why_disabled: Option<&'static str>,
+    destination: Option<&str>,
+    why_disabled: Option<&str>,
 ) -> Row {
-    let (status, local) = (backup_status(claim), inventory.classify(claim));
-    let size = inventory
-        .volumes
-        .get(volume_name(claim))
-        .and_then(|volume| capacity(volume))
-        .map(|size| size.to_string());
-    let not_covered = match local {
-        Err(kind) => Some(kind.to_string()),
-        Ok(_) if why_disabled.is_some() => why_disabled.map(String::from),
-        Ok(_) => (mode(claim) == Mode::None).then(|| "rkube.dev/backup is none".into()),
+    let status = match destination {
+        Some(destination) => status_at(claim, destination),
+        None => backup_status(claim),
     };
-    let mut row = Row {
-        namespace: claim.namespace().unwrap_or_default(),
+    let local = inventory.classify(claim);
+    let not_covered = match (local, why_disabled) {
+        (Err(kind), _) => Some(kind.to_string()),
+        (Ok(_), Some(reason)) => Some(reason.into()),
+        (Ok(_), None) if mode(claim) == Mode::None => Some("rkube.dev/backup is none".into()),
+        (Ok(_), None) => None,
+    };
+    let has_limit = !inventory.class(claim).is_ok_and(is_unlimited);
+    let size = if has_limit { inventory.volume_of(claim).and_then(capacity) } else { None };
+    let node = local.ok().map(LocalClaim::node);
+    Row {
+        namespace: ClaimId::of(claim).namespace.into(),
         name: claim.name_any(),
-        size: size.filter(|_| !inventory.class(claim).is_ok_and(is_unlimited)),
+        node: node.map(String::from),
+        size: size.map(|size| size.to_string()),
+        used_bytes: None,
+        lost: node.is_some_and(|node| !inventory.has_node(node)),
         last_backup: status.last_time(),
+        problem: status.problem().map(String::from),
         failure: status.failure.map(|failure| failure.message),
         not_covered,
         standby: standby_status(claim),
-        ..Row::default()
-    };
-    let Ok(local) = local else { return row };
-    (row.node, row.lost) = (Some(local.node().into()), !inventory.nodes.contains_key(local.node()));
+    }
+}
+
+/// Adds what the claim's node reports. If that fails, the row shows the use as unknown.
+async fn measured(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    claim: &PersistentVolumeClaim,
+    mut row: Row,
+) -> Row {
+    let Ok(local) = inventory.classify(claim) else { return row };
     if inventory.is_ready(local.node()) {
         let measure = async {
             let mut node = Node::connect(cluster, local.node()).await?;
-            row.lost = !node.run::<bool>(Task::Find { volume: local.volume.name_any() }).await?;
-            row.used_bytes = node.run(Task::Measure { volume: local.volume.name_any() }).await?;
+            let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
+            row.lost = !exists;
+            row.used_bytes = node.run(Task::Measure { volume: local.volume_name() }).await?;
             anyhow::Ok(())
         };
-        // The row then shows the use as unknown.
         let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;
     }
     row
@@ -81,12 +101,20 @@ async fn of_claim(
 
 fn of_pod(pod: &Pod) -> Vec<Row> {
     let row = |name: String| {
-        let (node, what) = match name.starts_with('/') {
-            true => (node_of(pod), "a hostPath; for Compose, set RKUBE_COMPOSE_BINDS=upload"),
-            false => (None, "an NFS volume"),
+        let is_host_path = name.starts_with('/');
+        let node = if is_host_path { node_of(pod) } else { None };
+        let reason = if is_host_path {
+            "a hostPath; for Compose, set RKUBE_COMPOSE_BINDS=upload"
+        } else {
+            "an NFS volume"
         };
-        let (namespace, node) = (pod.namespace().unwrap_or_default(), node.map(String::from));
-        Row { namespace, name, node, not_covered: Some(what.into()), ..Row::default() }
+        Row {
+            namespace: pod.namespace().unwrap_or_default(),
+            name,
+            node: node.map(String::from),
+            not_covered: Some(reason.into()),
+            ..Row::default()
+        }
     };
     unclaimed_data(&serde_json::json!(pod.spec)).map(row).collect()
 }

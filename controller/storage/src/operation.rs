@@ -30,6 +30,7 @@ use rkube_api::standby::{ROLES, Roles};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -80,6 +81,8 @@ pub struct Operation<'a> {
     id: String,
     /// By name, as the operation's plan assumes them.
     volumes: BTreeMap<String, &'a PersistentVolume>,
+    /// What may have happened despite a failure. Set by [`Self::pass_point_of_no_return`].
+    possible_effect: OnceLock<String>,
 }
 
 pub fn leases(cluster: &Cluster) -> Api<Lease> {
@@ -125,7 +128,7 @@ impl<'a> Operation<'a> {
     ) -> Self {
         let volumes = volumes.into_iter().map(|volume| (volume.name_any(), volume)).collect();
         let id = format!("{}{:016x}", id_prefix(kind), rand::random::<u64>());
-        Operation { cluster, id, volumes }
+        Operation { cluster, id, volumes, possible_effect: OnceLock::new() }
     }
 
     /// Acquires the volumes, runs `work` unless the user cancels it, and settles the operation.
@@ -138,12 +141,32 @@ impl<'a> Operation<'a> {
         let result = tokio::select! {
             result = exclusive_work => result,
             () = self.renew_until_aborted() => Err(anyhow!(ABORTED)),
-            () = self.cluster.cancelled() => Err(anyhow!("the operation was cancelled")),
+            () = self.cancelled() => Err(anyhow!("the operation was cancelled")),
         };
         let settled = settle(self.cluster, &self.id, self.volumes.keys().cloned().collect()).await;
-        let value = result?;
+        let value = result.map_err(|error| match self.possible_effect() {
+            Some(effect) => error.context(effect.to_owned()),
+            None => error,
+        })?;
         settled.context("the operation succeeded, but the leader has yet to update the volume")?;
         Ok(value)
+    }
+
+    /// Precedes a request that may take effect even if it fails. From here on the user cannot cancel the operation, and
+    /// any error starts with the first `effect` that was passed.
+    pub fn pass_point_of_no_return(&self, effect: String) {
+        self.possible_effect.get_or_init(|| effect);
+    }
+
+    pub fn possible_effect(&self) -> Option<&str> {
+        self.possible_effect.get().map(String::as_str)
+    }
+
+    async fn cancelled(&self) {
+        self.cluster.cancelled().await;
+        if self.possible_effect().is_some() {
+            std::future::pending().await
+        }
     }
 
     async fn create_lease(&self) -> Result<()> {

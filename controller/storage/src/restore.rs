@@ -1,209 +1,321 @@
-//! Restores, imports and moves: each fills replacements on one node, stops the pods, and switches the volumes.
+//! Restores and imports: fills replacements on one node, stops the pods, and switches all volumes at once.
 
-use crate::cluster::{ClaimId, Cluster, wait_while};
-use crate::inventory::{Inventory, LocalClaim, standby_status};
+use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
+use crate::inventory::{Inventory, LocalClaim, mode, standby_status};
 use crate::node::Node;
-use crate::operation::{Outcome, PREVIOUS_NODE};
-use crate::standby::group::Group;
+use crate::operation::Outcome;
+use crate::selection::{Content, Selection, select};
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT};
-use crate::{backup, janitor, placement, settings};
+use crate::{janitor, placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
-use rkube_api::standby::Roles;
-use rkube_report::volumes::Source;
-use rkube_report::volumes::tasks::Task;
-use rkube_streaming::link::{Frame, Receiver};
-use std::collections::BTreeMap;
-use std::time::Duration;
+use rkube_api::quantity::Quantity;
+use rkube_report::volumes::tasks::{Snapshot, Task};
+use rkube_report::volumes::{Mode, Source};
+use rkube_runtime::EventType;
+use rkube_streaming::link::Receiver;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The kind of operation.
-pub const MOVE: &str = "move";
-/// A copy that took longer is updated once more before the pods stop.
-const MAX_SHORT_COPY: Duration = Duration::from_secs(5);
+/// What has become of a volume's present data.
+#[derive(Clone, Copy, PartialEq)]
+enum Condition {
+    /// Its node was deleted, or does not have the volume.
+    Lost,
+    /// Its node has the volume, and cannot open it.
+    Damaged,
+    /// It may be in use.
+    Present { has_small_blocks: bool },
+}
 
-/// Replaces the data of one claim.
+/// One claim's part of a restore.
+struct Item<'a> {
+    local: LocalClaim<'a>,
+    content: &'a Content,
+    /// Whether its volume was created for this restore.
+    is_new: bool,
+}
+
+/// Replaces the data of a claim, and that of the other claims in its set.
 pub async fn replace(
     cluster: &Cluster,
     inventory: &Inventory,
     name: &str,
     source: Source,
-    user: &mut Receiver,
+    from_user: &mut Receiver,
 ) -> Result<Vec<String>> {
-    let backup = match &source {
-        Source::Backup { claim, id } => {
-            let backups =
-                backup::list(cluster, inventory, claim, cluster.is_administrator()).await?;
-            let found = backups.into_iter().find(|backup| backup.id == *id);
-            let found = found.with_context(|| format!("claim {claim} has no backup {id}"))?;
-            if let Some(caveat) = found.caveat() {
-                cluster.report(Frame::Warning(format!("backup {id} {caveat}"))).await?;
-            }
-            Some((&**claim, found))
-        }
-        Source::BackupIfLost => Some((name, backup::newest(cluster, inventory, name).await?)),
-        Source::Previous | Source::Archive => None,
-    };
-    provision(cluster, inventory, inventory.claim(name)?).await?;
+    let only_if_lost = matches!(source, Source::BackupIfLost);
+    if only_if_lost && !is_lost(cluster, inventory, inventory.local(name)?).await? {
+        // A client restores the lost claims one by one, and an earlier one may have been in the same set.
+        return Ok(vec![format!("persistentvolumeclaim/{name} has its data")]);
+    }
+    let selection = select(cluster, inventory, name, &source).await?;
+    let provisioned = provision(cluster, inventory, &selection).await?;
+
     let inventory = &Inventory::read(cluster, &inventory.namespace).await?;
-    let local = inventory.local(name)?;
-    let (volume, bytes) = (|| local.volume.name_any(), size(inventory, local)?);
-    let node = match local.volume.annotations().get(PREVIOUS_NODE) {
-        Some(previous) if matches!(source, Source::Previous) => previous,
-        _ if inventory.nodes.contains_key(local.node()) => local.node(),
-        _ => placement::choose_node(inventory, local.claim, None)?,
+    let mut items = Vec::new();
+    for (claim, content) in &selection.contents {
+        items.push(Item {
+            local: inventory.local(claim)?,
+            content,
+            is_new: provisioned.contains(claim),
+        });
+    }
+    let requested = inventory.local(name)?;
+    let node = match &selection.node {
+        Some(node) => node,
+        None if inventory.has_node(requested.node()) => requested.node(),
+        None => placement::choose_node(inventory, requested.claim, None)?,
     };
-    let standby = standby_status(local.claim).unwrap_or_default();
-    ensure!(
-        standby.copied_at.is_none() || !matches!(source, Source::BackupIfLost),
-        "the claim has a standby copy, which may be newer than its backup; run `rkubectl volume promote {name}`, or \
-         choose the backup with `rkubectl volume restore {name}`"
-    );
-    ensure!(
-        standby.diverged.iter().all(|diverged| diverged.node != node),
-        "the claim's diverged data on node {node} would be replaced too; save it with `rkubectl volume export {name} \
-         --diverged`, and run `rkubectl volume discard-diverged {name}`"
-    );
-    let switch = Switch::new(cluster, inventory, "restore", vec![local]);
+    for item in &items {
+        item.check(requested, node)?;
+    }
+    if !matches!(source, Source::Archive) {
+        warn_of_other_claims(cluster, inventory, requested, &selection).await?;
+    }
+
+    let switch =
+        Switch::new(cluster, inventory, "restore", items.iter().map(|item| item.local).collect());
+    let restore = Restore { cluster, inventory, switch: &switch, items: &items, only_if_lost };
     let mut target = switch.connect(node).await?;
-    let work = async {
-        let has_data = match node == local.node() {
-            true => target.run(Task::Find { volume: volume() }).await?,
-            false => inventory.nodes.contains_key(local.node()),
-        };
-        ensure!(!has_data || !matches!(source, Source::BackupIfLost), "the claim has its data");
-        if has_data {
-            switch.pods(inventory)?;
-        }
-        let done = if let Source::Previous = source {
-            janitor::retire(&switch.operation, &mut target, &[local.volume]).await?;
-            target.run::<()>(Task::Recall { volume: volume(), bytes }).await?;
-            "restored from its previous data".into()
-        } else if let Some((claim, backup)) = backup {
-            let repository = settings::require(cluster).await?.repository(
-                &inventory.namespace,
-                claim,
-                &backup.claim_uid,
-            );
-            target.run::<()>(prepare(inventory, local)?).await?;
-            target
-                .run::<()>(Task::Restore { volume: volume(), repository, id: backup.id.clone() })
-                .await?;
-            format!("restored from backup {} of {:.0}", backup.id, backup.time)
-        } else {
-            target.run::<()>(prepare(inventory, local)?).await?;
-            target.feed(Task::Import { volume: volume() }, user).await?;
-            "imported".into()
-        };
-        switch.hold().await?;
-        // Pods that wait for lost data start by themselves.
-        if has_data {
-            switch.stop_pods(Budgets::Ignore).await?;
-        }
-        let outcome = if has_data { Outcome::Replaced } else { Outcome::Recovered };
-        switch.commit(&mut target, BTreeMap::new(), outcome, &done).await
-    };
-    switch.run(node, work).await
+    let lines = switch.run(node, restore.execute(&mut target, from_user)).await?;
+    for item in &items {
+        item.raise_request(cluster).await?;
+    }
+    Ok(lines)
 }
 
-/// Moves a claim together with the other volumes of its pods.
-pub async fn relocate(
+async fn is_lost(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>) -> Result<bool> {
+    if !inventory.has_node(local.node()) {
+        return Ok(true);
+    }
+    let mut node = Node::connect(cluster, local.node()).await?;
+    let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
+    Ok(!exists)
+}
+
+async fn warn_of_other_claims(
     cluster: &Cluster,
     inventory: &Inventory,
-    name: &str,
-    to: Option<String>,
-) -> Result<Vec<String>> {
-    let (own, tied) = (inventory.local(name)?, inventory.tied(name));
-    let mut replicated = Group::of(inventory, own);
-    let standby = replicated.standby().map(String::from);
-    let to = to.or(standby.filter(|node| placement::obstacle(inventory, &tied, node).is_none()));
-    let to = to
-        .as_deref()
-        .map_or_else(|| placement::choose_node(inventory, own.claim, Some(own.node())), Ok)?;
-    if to == own.node() {
-        return Ok(vec![format!("persistentvolumeclaim/{name} is already on node {to}")]);
-    }
-    if let Some(obstacle) = placement::obstacle(inventory, &tied, to) {
-        bail!(obstacle);
-    }
-    let switch = Switch::new(cluster, inventory, MOVE, inventory.group(own));
-    switch.pods(inventory)?;
-    let (mut source, mut target) = (switch.connect(own.node()).await?, switch.connect(to).await?);
-    let plain = Vec::from_iter(switch.group.iter().filter(|own| Roles::of(own.volume).is_none()));
-    let (files, snapshots) =
-        (Vec::from_iter(plain.iter().map(|local| local.volume.name_any())), replicated.names());
-    let work = async {
-        for local in &plain {
-            target.run::<()>(prepare(inventory, **local)?).await?;
-        }
-        replicated.make_standby(cluster, inventory, to).await?;
-        let start = tokio::time::Instant::now();
-        copy(&mut source, &mut target, (&files, &snapshots), false).await?;
-        if start.elapsed() > MAX_SHORT_COPY {
-            copy(&mut source, &mut target, (&files, &snapshots), false).await?;
-        }
-        switch.hold().await?;
-        switch.stop_pods(Budgets::Obey).await?;
-        copy(&mut source, &mut target, (&files, &snapshots), true).await?;
-        let paths = replicated.confirm(cluster, inventory, to).await?;
-        switch.commit(&mut target, paths, Outcome::Moved, &format!("moved to node {to}")).await
-    };
-    switch.run(to, work).await
-}
-
-/// Updates the target: its replacements of the first volumes, and its standby copies of the second.
-async fn copy(
-    source: &mut Node<'_>,
-    target: &mut Node<'_>,
-    (files, snapshots): (&[String], &[String]),
-    last: bool,
+    requested: LocalClaim<'_>,
+    selection: &Selection,
 ) -> Result<()> {
-    for volume in files {
-        target.copy_from(source, volume, last).await?;
-    }
-    if !snapshots.is_empty() {
-        source.run::<()>(Task::Replicate { volumes: snapshots.to_vec(), last }).await?;
+    for other in inventory.set_of(requested) {
+        let is_restored = selection.contents.contains_key(other.name());
+        if !is_restored && mode(other.claim) != Mode::None {
+            let warning = format!(
+                "claim {} belongs to the same pods and is not part of this restore, so its data is from another moment",
+                other.name()
+            );
+            cluster.warn(warning).await?;
+        }
     }
     Ok(())
 }
 
-/// The task that creates an empty replacement.
-fn prepare(inventory: &Inventory, local: LocalClaim) -> Result<Task> {
-    let volume = local.volume.name_any();
-    Ok(match (size(inventory, local)?, Roles::of(local.volume)) {
-        (Some(bytes), Some(_)) => Task::PrepareReplicated { volume, bytes },
-        (bytes, _) => Task::Prepare { volume, bytes },
-    })
-}
-
-/// The size of a replacement; `None` if it is unlimited.
-fn size(inventory: &Inventory, LocalClaim { claim, volume }: LocalClaim) -> Result<Option<u64>> {
-    let bytes = claims::capacity(volume)
-        .max(claims::requested(claim))
-        .context("the volume has no capacity")?;
-    Ok((!claims::is_unlimited(inventory.class(claim)?)).then(|| bytes.value().unsigned_abs()))
-}
-
-/// Gives a volume to a claim that waits for its first pod.
+/// Gives volumes to the claims that wait for their first pod, on the node of the others. Returns these claims.
 async fn provision(
     cluster: &Cluster,
     inventory: &Inventory,
-    claim: &PersistentVolumeClaim,
-) -> Result<()> {
-    if !claims::volume_name(claim).is_empty()
-        || inventory.class(claim)?.provisioner != LOCAL_PROVISIONER
-    {
-        return Ok(());
+    selection: &Selection,
+) -> Result<BTreeSet<String>> {
+    let bound = selection.contents.keys().find_map(|name| inventory.local(name).ok());
+    let mut common_node = bound.map(LocalClaim::node).filter(|node| inventory.has_node(node));
+    let mut provisioned = BTreeSet::new();
+    for name in selection.contents.keys() {
+        let claim = inventory.claim(name)?;
+        let is_waiting = claims::volume_name(claim).is_empty();
+        if !is_waiting || inventory.class(claim)?.provisioner != LOCAL_PROVISIONER {
+            continue;
+        }
+        let node = match common_node {
+            Some(node) => node,
+            None => *common_node.insert(placement::choose_node(inventory, claim, None)?),
+        };
+        cluster.progress("creating the volume").await?;
+        // The scheduler may have selected a node meanwhile.
+        let selected = |latest: &PersistentVolumeClaim| {
+            latest.annotations().get(SELECTED_NODE).map_or(node, String::as_str).to_owned()
+        };
+        cluster.annotate(ClaimId::of(claim), SELECTED_NODE, selected).await?;
+        let is_unbound = |latest: &PersistentVolumeClaim| claims::volume_name(latest).is_empty();
+        wait_while(cluster.claims(&inventory.namespace), name, WAIT_TIMEOUT, is_unbound)
+            .await
+            .with_context(|| format!("the claim got no volume; see `rkubectl why pvc/{name}`"))?;
+        provisioned.insert(name.clone());
     }
-    let (node, name) = (placement::choose_node(inventory, claim, None)?, claim.name_any());
-    cluster.report(Frame::Progress("creating the volume".into())).await?;
-    let selected = |claim: &PersistentVolumeClaim| {
-        claim.annotations().get(SELECTED_NODE).map_or(node, String::as_str).to_owned()
-    };
-    cluster.annotate(ClaimId::of(claim), SELECTED_NODE, selected).await?;
-    let bound = wait_while(cluster.claims(&inventory.namespace), &name, WAIT_TIMEOUT, |claim| {
-        claims::volume_name(claim).is_empty()
-    });
-    bound.await.with_context(|| format!("the claim got no volume; see `rkubectl why pvc/{name}`"))
+    Ok(provisioned)
+}
+
+impl Item<'_> {
+    fn check(&self, requested: LocalClaim, target: &str) -> Result<()> {
+        let name = self.local.name();
+        ensure!(
+            self.local.node() == requested.node(),
+            "claims {} and {name} belong together, but are on different nodes; move one of them, or restore each with \
+             --only",
+            requested.name()
+        );
+        let diverged =
+            standby_status(self.local.claim).map_or_else(Vec::new, |status| status.diverged);
+        ensure!(
+            diverged.iter().all(|diverged| diverged.node != target),
+            "the diverged data of claim {name} on node {target} would be replaced too; save it with `rkubectl volume \
+             export {name} --diverged`, and run `rkubectl volume discard-diverged {name}`"
+        );
+        Ok(())
+    }
+
+    /// The size that this very claim had at its backup, if that is larger. A claim never shrinks, so the cluster was
+    /// then restored from objects that are older than the backup.
+    fn forgotten_size(&self) -> Option<Quantity> {
+        let Content::Backup { part, .. } = self.content else { return None };
+        let is_same_claim = part.backup.claim_uid == ClaimId::of(self.local.claim).uid;
+        let then = Quantity::parse(&part.backup.template.as_ref()?.size).ok()?;
+        let has_shrunk = claims::requested(self.local.claim).is_some_and(|now| now < then);
+        (is_same_claim && has_shrunk).then_some(then)
+    }
+
+    /// The restore has succeeded, so a failure is only a warning.
+    async fn raise_request(&self, cluster: &Cluster) -> Result<()> {
+        let Some(size) = self.forgotten_size() else { return Ok(()) };
+        let ClaimId { namespace, name, .. } = ClaimId::of(self.local.claim);
+        let patch = json!({"spec": {"resources": {"requests": {"storage": size.to_string()}}}});
+        let outcome =
+            match update(&cluster.claims(namespace), name, |_| Ok(Some(patch.clone()))).await {
+                Ok(_) => "so its request was raised".into(),
+                Err(error) => format!("but raising its request failed: {}", describe(&error)),
+            };
+        cluster.warn(format!("claim {name} had {size} at the time of its backup, {outcome}")).await
+    }
+
+    fn describe(&self) -> String {
+        match self.content {
+            Content::Backup { part, .. } => {
+                format!("restored from backup {} of {:.0}", part.backup.id, part.backup.time)
+            }
+            Content::Previous(_) => "restored from its previous data".into(),
+            Content::Archive => "imported".into(),
+        }
+    }
+}
+
+/// The steps that need exclusive use of the volumes.
+struct Restore<'a> {
+    cluster: &'a Cluster,
+    inventory: &'a Inventory,
+    switch: &'a Switch<'a>,
+    items: &'a [Item<'a>],
+    only_if_lost: bool,
+}
+
+impl Restore<'_> {
+    async fn execute(
+        &self,
+        target: &mut Node<'_>,
+        from_user: &mut Receiver,
+    ) -> Result<Vec<String>> {
+        let mut conditions = Vec::new();
+        for Item { local, .. } in self.items {
+            let condition = self.condition(*local, target).await?;
+            if self.only_if_lost && condition != Condition::Lost {
+                bail!(
+                    "claim {0} is part of the same backup, and still has data; `rkubectl volume restore {0}` replaces \
+                     all of them, and --only restores one claim alone",
+                    local.name()
+                );
+            }
+            conditions.push(condition);
+        }
+        // Pods that wait for lost data start by themselves.
+        let stops_pods = conditions.iter().any(|condition| *condition != Condition::Lost);
+        if stops_pods {
+            // This fails before the download, if the pods cannot be stopped.
+            self.switch.pods(self.inventory)?;
+        }
+        if self.items.iter().any(|item| matches!(item.content, Content::Previous(_))) {
+            let volumes = Vec::from_iter(self.items.iter().map(|item| item.local.volume));
+            janitor::retire(&self.switch.operation, target, &volumes).await?;
+        }
+        for (item, condition) in self.items.iter().zip(&conditions) {
+            self.fill(item, *condition, target, from_user).await?;
+        }
+
+        self.switch.hold().await?;
+        let stopped_pods =
+            if stops_pods { self.switch.stop_pods(Budgets::Ignore).await? } else { 0 };
+        // If data is missing, a standby copy may be the newest that exists, and must be set aside.
+        let had_all_data =
+            conditions.iter().all(|condition| matches!(condition, Condition::Present { .. }));
+        let outcome = if had_all_data { Outcome::Replaced } else { Outcome::Recovered };
+        let remarks = self.switch.commit(target, BTreeMap::new(), outcome).await?;
+
+        let mut lines = Vec::new();
+        for (item, remark) in self.items.iter().zip(&remarks) {
+            let done = item.describe();
+            self.cluster.event(item.local.claim, EventType::Normal, "Restored", &done);
+            let was_empty = item.is_new && stopped_pods == 0;
+            let remark = if was_empty { "" } else { remark };
+            lines.push(format!("persistentvolumeclaim/{} {done}{remark}", item.local.name()));
+        }
+        Ok(lines)
+    }
+
+    async fn condition(&self, local: LocalClaim<'_>, target: &mut Node<'_>) -> Result<Condition> {
+        if !self.inventory.has_node(local.node()) {
+            return Ok(Condition::Lost);
+        }
+        if local.node() != target.name {
+            // Previous data on another node can be restored while the volume's own node is down.
+            return Ok(Condition::Present { has_small_blocks: false });
+        }
+        if !target.run::<bool>(Task::Find { volume: local.volume_name() }).await? {
+            return Ok(Condition::Lost);
+        }
+        Ok(match replacement::inspect(self.cluster, local).await? {
+            Some(inspection) => {
+                Condition::Present { has_small_blocks: inspection.has_small_blocks }
+            }
+            None => Condition::Damaged,
+        })
+    }
+
+    async fn fill(
+        &self,
+        item: &Item<'_>,
+        condition: Condition,
+        target: &mut Node<'_>,
+        from_user: &mut Receiver,
+    ) -> Result<()> {
+        let local = item.local;
+        let volume = local.volume_name();
+        let present_size = replacement::size(local)?;
+        let size = item.forgotten_size().map_or(present_size, |size| size.max(present_size));
+        let limit = replacement::limit(self.inventory, local, size)?;
+        let has_small_blocks = condition == Condition::Present { has_small_blocks: true };
+        match item.content {
+            Content::Previous(time) => {
+                target.run(Task::Recall { volume, bytes: limit, time: *time }).await
+            }
+            Content::Backup { part, repository } => {
+                // The snapshots of earlier versions have no such tag.
+                let had_small_blocks =
+                    part.snapshot.has_tag(Snapshot::SMALL_BLOCKS) || has_small_blocks;
+                target.run::<()>(replacement::prepare(local, limit, had_small_blocks)).await?;
+                target
+                    .run(Task::Restore {
+                        volume,
+                        repository: repository.clone(),
+                        id: part.backup.id.clone(),
+                    })
+                    .await
+            }
+            Content::Archive => {
+                target.run::<()>(replacement::prepare(local, limit, has_small_blocks)).await?;
+                target.feed(Task::Import { volume }, from_user).await
+            }
+        }
+    }
 }

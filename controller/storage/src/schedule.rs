@@ -23,8 +23,8 @@ use std::time::Duration;
 const WORKERS: usize = 8;
 /// A new claim has no data yet.
 const FIRST_DELAY: SignedDuration = SignedDuration::from_mins(10);
-/// A time that is further in the future was recorded by a clock that was ahead, and must not delay backups.
-const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
+/// A time that is further in the future was recorded by a clock that was ahead.
+pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
 /// The wall clock may jump, and timers stop while a laptop sleeps.
 const MAX_SLEEP: Duration = Duration::from_secs(600);
 

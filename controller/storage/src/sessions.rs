@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, User, describe};
 use crate::inventory::Inventory;
 use crate::member::Session;
 use crate::standby::{diverged, promote};
-use crate::{backup, list, replace};
+use crate::{backup, catalog, list, previous, relocate, restore};
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -66,15 +66,15 @@ async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) 
     let claim = &request.claim;
     Ok(match request.action {
         Action::List => json!(list::rows(cluster, inventory).await?),
-        Action::Backups => {
-            json!(backup::list(cluster, inventory, claim, cluster.is_administrator()).await?)
-        }
+        Action::Backups => json!(catalog::list(cluster, inventory, claim).await?),
+        Action::ListPrevious => json!(previous::list(cluster, inventory, claim).await?),
+        Action::ListUnclaimed => json!(catalog::unclaimed(cluster, inventory).await?),
         Action::Backup => json!(backup::create(cluster, inventory, claim).await?),
         Action::Export => json!(backup::export(cluster, inventory, claim).await?),
         Action::Replace(source) => {
-            json!(replace::replace(cluster, inventory, claim, source, from_user).await?)
+            json!(restore::replace(cluster, inventory, claim, source, from_user).await?)
         }
-        Action::Move(node) => json!(replace::relocate(cluster, inventory, claim, node).await?),
+        Action::Move(node) => json!(relocate::relocate(cluster, inventory, claim, node).await?),
         Action::PlanPromotion => json!(promote::plan(cluster, inventory, claim).await?),
         Action::Promote(plan) => json!(promote::by_user(cluster, inventory, claim, plan).await?),
         Action::ExportDiverged(time) => {

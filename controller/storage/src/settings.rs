@@ -134,7 +134,11 @@ async fn enable(cluster: &Cluster, mut settings: Settings) -> Result<()> {
     }
     settings.cluster = Some(cluster.id());
     settings.lineage = stored.next_lineage();
-    if settings.is_directory() {
+    // If the known marker is missing, the directory is not mounted. A new one would direct backups to this machine's disk.
+    let known_marker = old.filter(|old| old.root == settings.root).and_then(|old| old.marker);
+    if known_marker.is_some() {
+        settings.marker = known_marker;
+    } else if settings.is_directory() {
         settings.marker = Some(find_or_create_marker(cluster, &settings).await?);
     }
     write(cluster, &settings).await

@@ -1,43 +1,62 @@
 //! The steps with which volumes switch to other data or to another node.
+//!
+//! A switch prepares the new data, calls [`Switch::hold`], stops or abandons the pods, and commits.
+//!
+//! # Guarantees
+//!
+//! - No pod mounts one of the volumes between the hold and the end of the operation.
+//! - All volumes switch, or none. On their own node, the commit is that node's activation; otherwise it is the decision.
+//! - Data that is replaced stays on its node as previous data, or as diverged data.
+//! - An error says so if the switch may have taken effect.
+//!
+//! # Assumptions
+//!
+//! - All volumes are on one node.
+//! - A node reads the PersistentVolume before each mount, and activates a replacement only while nothing has the volume
+//!   mounted. So a pod that this code misses delays or fails the switch, and cannot see a mixture.
 
-use crate::cluster::{Cluster, wait_while};
+use crate::cluster::{Cluster, describe, unless_outdated, wait_while};
 use crate::inventory::{Inventory, LocalClaim, node_of};
 use crate::node::Node;
-use crate::operation::{Decision, Operation, Outcome, STALE_COPIES, with_copies};
+use crate::operation::{Decision, Operation, Outcome, PREVIOUS_NODE, STALE_COPIES, with_copies};
 use anyhow::{Context, Result, bail, ensure};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, EvictParams, PatchParams, Preconditions};
-use rkube_api::claims::{self, LOCAL_NODE, SWITCHING, annotation};
+use rkube_api::claims::{self, SWITCHING};
 use rkube_api::object::typed::{controller_of, is_finished};
 use rkube_api::standby::Roles;
 use rkube_report::volumes::tasks::{Activated, Task};
 use rkube_runtime::{Caches, EventType, ObjectKey};
-use rkube_streaming::link::Frame;
 use serde_json::json;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long provisioning may take, and the termination of a pod beyond its grace period.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Whether a PodDisruptionBudget can prevent the operation.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 pub enum Budgets {
     Obey,
     Ignore,
 }
 
-/// The steps that all replacements share.
 pub struct Switch<'a> {
     cluster: &'a Cluster,
     inventory: &'a Inventory,
-    /// Volumes of one node.
-    pub group: Vec<LocalClaim<'a>>,
+    /// Not empty.
+    group: Vec<LocalClaim<'a>>,
     claims: BTreeSet<String>,
     pub operation: Operation<'a>,
+}
+
+/// Deletes only this pod, and no successor of the same name.
+fn only(pod: &Pod) -> DeleteParams {
+    DeleteParams::default().preconditions(Preconditions { uid: pod.uid(), resource_version: None })
 }
 
 impl<'a> Switch<'a> {
@@ -48,45 +67,71 @@ impl<'a> Switch<'a> {
         group: Vec<LocalClaim<'a>>,
     ) -> Self {
         let operation = Operation::new(cluster, kind, group.iter().map(|local| local.volume));
-        Switch {
-            cluster,
-            inventory,
-            claims: group.iter().map(|local| local.claim.name_any()).collect(),
-            group,
-            operation,
-        }
+        let claims = group.iter().map(|local| local.name().to_owned()).collect();
+        Switch { cluster, inventory, group, claims, operation }
     }
 
     pub async fn connect(&self, node: &str) -> Result<Node<'a>> {
-        let advice = match self.group.iter().any(|local| Roles::of(local.volume).is_some()) {
-            true => "`rkubectl volume promote` continues with the standby copy",
-            false => {
-                "if it is permanently lost, delete it and run `rkubectl volume restore --lost`"
-            }
+        let has_standby = self.group.iter().any(|local| local.roles().is_some());
+        let advice = if has_standby {
+            "`rkubectl volume promote` continues with the standby copy"
+        } else {
+            "if it is permanently lost, delete it and run `rkubectl volume restore --lost`, which loses the changes since \
+             the last backup"
         };
         ensure!(self.inventory.is_ready(node), "node {node} is not ready; {advice}");
         Ok(Node::connect(self.cluster, node).await?)
     }
 
+    /// Runs the steps of a switch to `node` as an operation.
     pub async fn run<T>(&self, node: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let lines = self.operation.run(work).await?;
-        // These pods were bound before the scheduler saw the hold, or belong to a deleted node.
-        let now = Inventory::read(self.cluster, &self.inventory.namespace).await?;
-        for pod in now.users(&self.claims) {
-            if let Some(other) = node_of(pod)
-                .filter(|other| *other != node && controller_of(&pod.metadata).is_some())
-            {
-                let warning = format!(
-                    "replacing pod {}, which is bound to node {other}; remove any nodeName from its template",
-                    pod.name_any()
+        let result = self.operation.run(work).await;
+        // The user may have disconnected.
+        if let Err(error) = &result
+            && self.operation.possible_effect().is_some()
+        {
+            for local in &self.group {
+                self.cluster.event(
+                    local.claim,
+                    EventType::Warning,
+                    "SwitchInterrupted",
+                    &describe(error),
                 );
-                self.evict(pod, Budgets::Ignore).await?;
-                if now.nodes.contains_key(other) {
-                    self.cluster.report(Frame::Warning(warning)).await?;
-                }
             }
         }
-        Ok(lines)
+        let value = result?;
+        self.evict_misplaced_pods(node)
+            .await
+            .context("the switch is complete, but replacing its pods failed")?;
+        Ok(value)
+    }
+
+    /// These pods were bound before the scheduler saw the hold, or belong to a deleted node.
+    async fn evict_misplaced_pods(&self, node: &str) -> Result<()> {
+        let latest = self.latest_inventory().await?;
+        let mut warnings = Vec::new();
+        for pod in latest.users(&self.claims) {
+            let Some(bound_to) = node_of(pod) else { continue };
+            let is_replaced = controller_of(&pod.metadata).is_some();
+            if bound_to == node || !is_replaced {
+                continue;
+            }
+            self.evict(pod, Budgets::Ignore).await?;
+            if latest.has_node(bound_to) {
+                warnings.push(format!(
+                    "replacing pod {}, which is bound to node {bound_to}; remove any nodeName from its template",
+                    pod.name_any()
+                ));
+            }
+        }
+        for warning in warnings {
+            self.cluster.warn(warning).await?;
+        }
+        Ok(())
+    }
+
+    async fn latest_inventory(&self) -> Result<Inventory> {
+        Inventory::read(self.cluster, &self.inventory.namespace).await
     }
 
     pub fn check_claims(&self, inventory: &Inventory) -> Result<()> {
@@ -105,162 +150,183 @@ impl<'a> Switch<'a> {
         self.check_claims(inventory)?;
         let mut pods = inventory.users(&self.claims);
         pods.retain(|pod| node_of(pod).is_some());
-        let is_bare = |pod: &&&Pod| {
-            controller_of(&pod.metadata).is_none() && pod.metadata.deletion_timestamp.is_none()
-        };
-        if let Some(pod) = pods.iter().find(is_bare) {
-            bail!(
-                "pod {} uses the volume, and no controller would create it again; delete it first",
-                pod.name_any()
-            );
+        for pod in &pods {
+            let is_replaced = controller_of(&pod.metadata).is_some();
+            let is_deleted = pod.metadata.deletion_timestamp.is_some();
+            if !is_replaced && !is_deleted {
+                bail!(
+                    "pod {} uses the volume, and no controller would create it again; delete it first",
+                    pod.name_any()
+                );
+            }
         }
         Ok(pods)
     }
 
-    /// Keeps further pods from starting. A node reads the volume before each mount, so it cannot miss this.
+    /// Keeps further pods from starting.
     pub async fn hold(&self) -> Result<()> {
         self.operation.annotate(|_| json!({SWITCHING: "true"})).await
     }
 
-    pub async fn stop_pods(&self, budgets: Budgets) -> Result<()> {
-        let now = Inventory::read(self.cluster, &self.inventory.namespace).await?;
-        let pods = self.pods(&now)?;
+    /// Returns the number of pods, once they have terminated.
+    pub async fn stop_pods(&self, budgets: Budgets) -> Result<usize> {
+        let latest = self.latest_inventory().await?;
+        let pods = self.pods(&latest)?;
         for pod in &pods {
-            self.cluster
-                .report(Frame::Progress(format!("stopping pod {}", pod.name_any())))
-                .await?;
-            self.evict(pod, budgets)
-                .await
-                .with_context(|| format!("failed to stop pod {}", pod.name_any()))?;
-        }
-        for pod in pods {
-            let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
-            let limit =
-                WAIT_TIMEOUT + Duration::from_secs(grace.unwrap_or(0).unsigned_abs().min(3600));
-            let runs = |now: &Pod| now.uid() == pod.uid() && !is_finished(now.status.as_ref());
             let name = pod.name_any();
-            wait_while(self.api(), &name, limit, runs)
-                .await
-                .with_context(|| format!("pod {name} does not terminate"))?;
+            self.cluster.progress(format!("stopping pod {name}")).await?;
+            self.evict(pod, budgets).await.with_context(|| format!("failed to stop pod {name}"))?;
         }
-        Ok(())
+        for pod in &pods {
+            self.await_termination(pod).await?;
+        }
+        Ok(pods.len())
+    }
+
+    async fn await_termination(&self, pod: &Pod) -> Result<()> {
+        let name = pod.name_any();
+        let grace_seconds =
+            pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+        let grace_period = Duration::from_secs(grace_seconds.unwrap_or(0).unsigned_abs());
+        let limit = WAIT_TIMEOUT + grace_period.min(MAX_GRACE_PERIOD);
+        let runs = |latest: &Pod| latest.uid() == pod.uid() && !is_finished(latest.status.as_ref());
+        wait_while(self.api(), &name, limit, runs)
+            .await
+            .with_context(|| format!("pod {name} does not terminate"))
     }
 
     /// Deletes the pods on all other nodes, without waiting for a confirmation that a failed node cannot give.
     pub async fn abandon_pods(&self, except: &str) -> Result<()> {
-        let now = Inventory::read(self.cluster, &self.inventory.namespace).await?;
-        self.check_claims(&now)?;
-        let mut pods = now.users(&self.claims);
+        let latest = self.latest_inventory().await?;
+        self.check_claims(&latest)?;
+        let mut pods = latest.users(&self.claims);
         pods.retain(|pod| node_of(pod).is_some_and(|node| node != except));
         for pod in pods {
-            let (api, name, uid) = (self.api(), pod.name_any(), pod.uid());
-            let reason = ("VolumeFailedOver", "a volume continues on another node");
-            let failed = rkube_runtime::disrupted(
-                uid.as_deref(),
-                reason,
-                Some("Failed"),
-                jiff::Timestamp::now(),
-            );
-            let same = DeleteParams::default()
-                .preconditions(Preconditions { uid, resource_version: None });
-            let delete = async {
-                api.patch_status(&name, &PatchParams::default(), &failed).await?;
-                api.delete(&name, &same.grace_period(0)).await
-            };
-            match delete.await {
-                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
-                result => drop(result?),
+            unless_outdated(self.abandon(pod).await)?;
+        }
+        Ok(())
+    }
+
+    async fn abandon(&self, pod: &Pod) -> kube::Result<()> {
+        let name = pod.name_any();
+        let reason = ("VolumeFailedOver", "a volume continues on another node");
+        let failed = rkube_runtime::disrupted(
+            pod.uid().as_deref(),
+            reason,
+            Some("Failed"),
+            Timestamp::now(),
+        );
+        self.api().patch_status(&name, &PatchParams::default(), &failed).await?;
+        self.api().delete(&name, &only(pod).grace_period(0)).await?;
+        Ok(())
+    }
+
+    fn api(&self) -> Api<Pod> {
+        self.cluster.pods(&self.inventory.namespace)
+    }
+
+    /// Both ways mark the pod as disrupted, so that a Job need not count it as failed.
+    async fn evict(&self, pod: &Pod, budgets: Budgets) -> Result<()> {
+        match budgets {
+            Budgets::Obey => {
+                let params =
+                    EvictParams { delete_options: Some(only(pod)), ..EvictParams::default() };
+                match self.api().evict(&pod.name_any(), &params).await {
+                    Err(kube::Error::Api(status)) if status.code == 404 => {}
+                    result => _ = result?,
+                }
+            }
+            Budgets::Ignore => {
+                let client = rkube_runtime::Client::new(
+                    self.cluster.client.clone(),
+                    Caches::offline(),
+                    "rkube-volumes",
+                );
+                let key = ObjectKey::of(&pod.metadata);
+                let uid = pod.uid().context("the pod has no UID")?;
+                let reason = ("VolumeReplaced", "the data of a volume is being replaced");
+                rkube_runtime::evict(&client, (&key, &uid), reason, Timestamp::now()).await?;
             }
         }
         Ok(())
     }
 
-    fn api(&self) -> Api<Pod> {
-        Api::namespaced(self.cluster.client.clone(), &self.inventory.namespace)
+    /// The node that has the volumes before the switch. It may have been deleted.
+    fn origin(&self) -> &str {
+        self.group[0].node()
     }
 
-    /// Both ways mark the pod as disrupted, so that a Job need not count it as failed.
-    async fn evict(&self, pod: &Pod, budgets: Budgets) -> Result<()> {
-        let uid = pod.uid().unwrap_or_default();
-        if budgets == Budgets::Ignore {
-            let client = rkube_runtime::Client::new(
-                self.cluster.client.clone(),
-                Caches::offline(),
-                "rkube-volumes",
-            );
-            let reason = ("VolumeReplaced", "the data of a volume is being replaced");
-            return Ok(rkube_runtime::evict(
-                &client,
-                (&ObjectKey::of(&pod.metadata), &uid),
-                reason,
-                jiff::Timestamp::now(),
-            )
-            .await?);
-        }
-        let same = DeleteParams::default()
-            .preconditions(Preconditions { uid: Some(uid), resource_version: None });
-        match self
-            .api()
-            .evict(
-                &pod.name_any(),
-                &EvictParams { delete_options: Some(same), ..EvictParams::default() },
-            )
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            result => Ok(result.map(drop)?),
-        }
-    }
-
-    /// The volumes' present node, unless it was deleted.
-    fn former(&self) -> Option<&str> {
-        self.group
-            .first()
-            .map(|local| local.node())
-            .filter(|node| self.inventory.nodes.contains_key(*node))
-    }
-
-    /// Activates the replacements of the volumes that have no path on the target yet. On the volume's own node that
-    /// takes effect at once, elsewhere with the decision.
+    /// Activates the replacements on the target, and commits. `paths` has the volumes that need no replacement, because
+    /// the target has their standby copy. Returns a remark on the previous data of each claim, which may be empty.
     pub async fn commit(
         &self,
         target: &mut Node<'_>,
         mut paths: BTreeMap<String, String>,
         outcome: Outcome,
-        done: &str,
     ) -> Result<Vec<String>> {
         let node = target.name.clone();
-        // If the operation is aborted from here on, the leader retires the target's copy.
-        let copies = |volume: &PersistentVolume| {
-            let added = Some(&*node).filter(|_| Roles::of(volume).is_none());
-            json!({STALE_COPIES: with_copies(volume, added, annotation(&volume.metadata, LOCAL_NODE))})
+        let mut volumes = Vec::from_iter(self.group.iter().map(|local| local.volume_name()));
+        volumes.retain(|volume| !paths.contains_key(volume));
+        let activated = if node == self.origin() {
+            self.activate_in_place(target, &volumes).await?
+        } else {
+            self.activate_copies(target, &volumes).await?
         };
-        self.operation.annotate(copies).await?;
-        let mut lines = Vec::new();
-        for LocalClaim { claim, volume } in &self.group {
-            let mut keepers = Vec::new();
-            if let Entry::Vacant(unknown) = paths.entry(volume.name_any()) {
-                let Activated { path, replaced } =
-                    target.run(Task::Activate { volume: volume.name_any() }).await?;
-                unknown.insert(path);
-                keepers.extend(self.former().filter(|former| *former != node));
-                keepers.extend(replaced.then_some(&*node));
-            }
-            let kept = keepers
-                .iter()
-                .map(|node| format!("; the previous data stays on node {node} for a day"));
-            lines.push(format!(
-                "persistentvolumeclaim/{} {done}{}",
-                claim.name_any(),
-                String::from_iter(kept)
-            ));
-        }
+        ensure!(activated.len() == volumes.len(), "node {node} did not report every volume");
+        let activated = BTreeMap::from_iter(volumes.into_iter().zip(activated));
+        paths.extend(
+            activated.iter().map(|(volume, activated)| (volume.clone(), activated.path.clone())),
+        );
         self.decide(&node, paths, outcome).await?;
-        let reason = if outcome == Outcome::Moved { "Moved" } else { "Restored" };
-        self.group
-            .iter()
-            .for_each(|local| self.cluster.event(local.claim, EventType::Normal, reason, done));
-        Ok(lines)
+
+        let origin_keeps_data = node != self.origin() && self.inventory.has_node(self.origin());
+        let remark = |local: &LocalClaim| {
+            let Some(activated) = activated.get(&local.volume_name()) else { return String::new() };
+            let keepers =
+                [origin_keeps_data.then(|| self.origin()), activated.replaced.then_some(&*node)];
+            keepers
+                .iter()
+                .flatten()
+                .map(|node| format!("; the previous data stays on node {node} for a day"))
+                .collect()
+        };
+        Ok(self.group.iter().map(remark).collect())
+    }
+
+    /// On the volumes' own node, the activation takes effect whether or not the operation commits.
+    async fn activate_in_place(
+        &self,
+        node: &mut Node<'_>,
+        volumes: &[String],
+    ) -> Result<Vec<Activated>> {
+        self.operation.annotate(|_| json!({PREVIOUS_NODE: node.name})).await?;
+        self.operation.pass_point_of_no_return(format!(
+            "the data may have been replaced, in which case `rkubectl volume backups {}` lists the previous data",
+            self.group[0].name()
+        ));
+        match volumes {
+            [volume] => Ok(vec![node.run(Task::Activate { volume: volume.clone() }).await?]),
+            _ => node.run(Task::ActivateAll { volumes: volumes.to_vec() }).await,
+        }
+    }
+
+    /// On another node, nothing uses the activated copies before the decision.
+    async fn activate_copies(
+        &self,
+        target: &mut Node<'_>,
+        volumes: &[String],
+    ) -> Result<Vec<Activated>> {
+        // If the operation is aborted from here on, the leader retires these copies. Standby copies follow their roles.
+        let stale_copies = |volume: &PersistentVolume| {
+            let added = if Roles::of(volume).is_none() { Some(&*target.name) } else { None };
+            json!({STALE_COPIES: with_copies(volume, added, self.origin())})
+        };
+        self.operation.annotate(stale_copies).await?;
+        let mut activated = Vec::new();
+        for volume in volumes {
+            activated.push(target.run(Task::Activate { volume: volume.clone() }).await?);
+        }
+        Ok(activated)
     }
 
     /// Commits the operation: from now on, this node has the current data of all volumes.
@@ -270,11 +336,17 @@ impl<'a> Switch<'a> {
         paths: BTreeMap<String, String>,
         outcome: Outcome,
     ) -> Result<()> {
-        let unknown = ObjectMeta { name: Some(node.into()), ..ObjectMeta::default() };
-        let affinity = claims::affinity_to(
-            self.inventory.nodes.get(node).map_or(&unknown, |own| &own.metadata),
-        );
-        let retires_former = self.former().is_some();
+        let affinity = match self.inventory.nodes.get(node) {
+            Some(node) => claims::affinity_to(&node.metadata),
+            None => claims::affinity_to(&ObjectMeta {
+                name: Some(node.into()),
+                ..ObjectMeta::default()
+            }),
+        };
+        let retires_former = self.inventory.has_node(self.origin());
+        self.operation.pass_point_of_no_return(format!(
+            "the data may have switched to node {node}, which `rkubectl volume list` would show"
+        ));
         self.operation
             .commit(&Decision { node: node.into(), affinity, paths, retires_former, outcome })
             .await

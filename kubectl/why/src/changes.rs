@@ -42,6 +42,7 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("VolumeLost", &[]),
     ("BackupFailed", &[]),
     ("BackupOverdue", &[]),
+    ("BackupProblem", &[]),
     ("VolumeNodeDeleted", &[]),
     ("VolumeDiverged", &[]),
     ("VolumeNeedsPromotion", &[]),

@@ -18,6 +18,7 @@ use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
 use rkube_api::standby::image_size;
 use rkube_process::programs;
 use std::ffi::OsStr;
@@ -31,6 +32,9 @@ const DIVERGED: &str = "diverged";
 const READING: &str = "reading";
 /// The inode number of every subvolume's root.
 const ROOT_INODE: u64 = 256;
+/// In a smaller volume, data and metadata share their chunks. Otherwise data can take all chunks, so that no file can be
+/// created although most of the space is free.
+const MIXED_BELOW_BYTES: u64 = 512 << 20;
 /// Reading must not count as a change, and a received stream must not write to the node's devices.
 const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nodiscard";
 
@@ -59,8 +63,14 @@ impl Backend for Btrfs {
             check_btrfs()?;
             allocate(home, bytes)?;
             // A second copy of the metadata in the same file would only cost writes.
-            let options = ["--quiet", "--nodiscard", "--metadata=single"].map(OsStr::new);
-            run("mkfs.btrfs", options.into_iter().chain([image::file(home).as_os_str()]))?;
+            let mut options = vec!["--quiet", "--nodiscard", "--metadata=single"];
+            if bytes < MIXED_BELOW_BYTES {
+                options.push("--mixed");
+            }
+            run(
+                "mkfs.btrfs",
+                options.into_iter().map(OsStr::new).chain([image::file(home).as_os_str()]),
+            )?;
             self.open(home)?;
             btrfs(&["subvolume", "create"], &[&data(home)])?;
             fs::set_permissions(data(home), fs::Permissions::from_mode(0o777))?;
@@ -93,8 +103,14 @@ impl Backend for Btrfs {
 }
 
 fn allocate(home: &Path, bytes: u64) -> Result<()> {
-    let (path, size) = (image::file(home), image_size(bytes));
+    let path = image::file(home);
+    let size = image_size(bytes);
     let disk = File::options().write(true).create(true).truncate(false).open(&path)?;
+    // On btrfs, allocated space is certain only for a file that is written in place. Only an empty file can become one.
+    let is_on_btrfs = statfs(&path)?.filesystem_type() == BTRFS_SUPER_MAGIC;
+    if is_on_btrfs && disk.metadata()?.len() == 0 {
+        run("chattr", [OsStr::new("+C"), path.as_os_str()])?;
+    }
     match fallocate(&disk, FallocateFlags::empty(), 0, size.try_into()?) {
         Err(Errno::EOPNOTSUPP) => disk.set_len(size.max(disk.metadata()?.len()))?,
         result => result.with_context(|| format!("failed to allocate {}", path.display()))?,
@@ -139,7 +155,9 @@ impl Volumes {
     /// Mounts a volume. `None` if it does not exist or has another backend.
     pub fn subvolumes(&self, name: &str) -> Result<Option<Subvolumes>> {
         check_name(name)?;
-        let (_changing, home) = (self.changing.lock(), self.dir.join(name));
+        self.complete_activation()?;
+        let _changing = self.changing.lock();
+        let home = self.dir.join(name);
         if Record::read(&home)?.is_none_or(|record| record.kept != BackendKind::Btrfs) {
             return Ok(None);
         }
@@ -150,8 +168,8 @@ impl Volumes {
     /// Creates a copy that has no data yet, or expands an existing one.
     pub fn put_copy(&self, name: &str, bytes: u64) -> Result<Subvolumes> {
         check_name(name)?;
-        let (changing, home) = (self.changing.lock(), self.dir.join(name));
-        match Record::read(&home)? {
+        let changing = self.changing.lock();
+        match Record::read(&self.dir.join(name))? {
             None => {
                 self.capacity().check(name, image_size(bytes))?;
                 self.create_with(name, |dir| {

@@ -6,6 +6,7 @@ use super::tools::{BUSY_RETRY_DELAY, ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir, loop_devices};
 use crate::mounts::is_mount;
 use anyhow::{Context as _, Result, anyhow, ensure};
+use rkube_report::volumes::tasks::SMALL_BLOCKS_BELOW_BYTES;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
@@ -14,6 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
+const BLOCK_BYTES: u64 = 4096;
+pub const SMALL_BLOCK_BYTES: u64 = 1024;
 /// Space for the metadata that does not depend on the size of the file system.
 const FIXED_OVERHEAD: u64 = 2 * MIB;
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,9 +47,11 @@ impl Backend for Image {
         let disk = File::create(&image).map_err(failed)?;
         disk.set_len(size_for(bytes)).map_err(failed)?;
         // Small blocks give a small image full block groups, so that it keeps its inode ratio when it grows.
-        let block = if bytes < 512 * MIB { "-b1024" } else { "-b4096" };
+        let block_bytes =
+            if bytes < SMALL_BLOCKS_BELOW_BYTES { SMALL_BLOCK_BYTES } else { BLOCK_BYTES };
+        let block = format!("-b{block_bytes}");
         let journal = format!("-Jsize={}", journal_size(bytes) / MIB);
-        let layout = [block, &journal, "-i4096", "-I256"];
+        let layout = [&block, &journal, "-i4096", "-I256"];
         // No blocks are reserved for root, and unnecessary writes are skipped.
         let options = ["-q", "-F", "-m0", "-E", "lazy_itable_init=1,nodiscard"];
         let arguments = options.iter().chain(&layout).map(OsStr::new).chain([image.as_os_str()]);

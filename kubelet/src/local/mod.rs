@@ -12,6 +12,7 @@
 //! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
 //! disk each time, so nothing is lost when the agent restarts.
 
+mod activation;
 mod btrfs;
 mod capacity;
 mod device;
@@ -245,6 +246,7 @@ impl Volumes {
     /// Names what is missing. An empty directory is never substituted for lost data.
     pub fn open(&self, name: &str) -> Result<PathBuf> {
         check_name(name)?;
+        self.complete_activation()?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
         let record = Record::read(&home)?.ok_or_else(|| missing(name, &home))?;

@@ -1,18 +1,18 @@
-//! Replaces the data of a volume in one step, and keeps the previous data for a day.
+//! Replacements for the data of volumes, and the previous data, which stays for a day.
 //!
 //! A replacement is filled as the volume `NAME.incoming-TIME`. Replaced data is the volume `NAME.previous-TIME`. Nothing
 //! else is ever deleted without a request: a cluster that is restored from an older backup does not know all volumes.
 
 use super::record::{BackendKind, Record};
-use super::{Volumes, check_name, data, tools, users};
+use super::{Volumes, check_name, tools, users};
 use crate::eviction::thresholds::disk_reserve;
-use crate::files::{names, remove_dir_if_exists};
+use crate::files::{names, remove_dir_if_exists, try_names};
 use crate::node::machine::{disk_usage, storage};
 use crate::rooted::Handle;
 use anyhow::{Context as _, Result, ensure};
 use jiff::{SignedDuration, Timestamp};
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rkube_process::file::sync_directory;
+use rkube_report::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
@@ -26,6 +26,8 @@ const PREVIOUS_TTL: SignedDuration = SignedDuration::from_hours(24);
 pub struct Replacement<'a> {
     volumes: &'a Volumes,
     pub name: String,
+    /// The volume whose place it can take.
+    pub volume: String,
 }
 
 /// A directory on the disk of the volumes that is removed on drop.
@@ -36,6 +38,10 @@ pub struct Scratch<'a> {
 
 pub fn is_previous(name: &str) -> bool {
     time_of(name, PREVIOUS).is_some()
+}
+
+pub(super) fn previous_name(volume: &str, time: Timestamp) -> String {
+    format!("{volume}{PREVIOUS}{}", time.as_nanosecond())
 }
 
 fn stamped(name: &str, infix: &str) -> String {
@@ -49,7 +55,14 @@ fn time_of(name: &str, infix: &str) -> Option<Timestamp> {
 impl Volumes {
     pub fn exists(&self, name: &str) -> Result<bool> {
         check_name(name)?;
+        self.complete_activation()?;
         Ok(self.dir.join(name).try_exists()?)
+    }
+
+    /// Fails if the volume's data is missing or cannot be opened.
+    pub fn inspect(&self, name: &str) -> Result<Inspection> {
+        let block_bytes = nix::sys::statvfs::statvfs(&self.open(name)?)?.fragment_size();
+        Ok(Inspection { has_small_blocks: block_bytes == super::image::SMALL_BLOCK_BYTES })
     }
 
     /// Whether any pod has the volume mounted.
@@ -84,41 +97,76 @@ impl Volumes {
     }
 
     /// Creates an empty replacement, which is unlimited without `bytes`.
-    pub fn prepare(&self, name: &str, bytes: Option<u64>) -> Result<Replacement<'_>> {
-        self.replacement(stamped(name, INCOMING), bytes)
+    pub fn prepare(
+        &self,
+        volume: &str,
+        bytes: Option<u64>,
+        small_blocks: bool,
+    ) -> Result<Replacement<'_>> {
+        let replacement = self.hold(stamped(volume, INCOMING), volume);
+        let Some(bytes) = bytes else {
+            self.put_unlimited(&replacement.name)?;
+            return Ok(replacement);
+        };
+        if small_blocks {
+            // The replacement then has the same history as the volume: it is created small, and expanded.
+            self.put(&replacement.name, bytes.min(SMALL_BLOCKS_BELOW_BYTES - 1))?;
+        }
+        self.put(&replacement.name, bytes)?;
+        Ok(replacement)
     }
 
-    pub fn prepare_replicated(&self, name: &str, bytes: u64) -> Result<Replacement<'_>> {
-        let new = self.hold(stamped(name, INCOMING));
-        self.put_replicated(&new.name, bytes)?;
-        Ok(new)
+    pub fn prepare_replicated(&self, volume: &str, bytes: u64) -> Result<Replacement<'_>> {
+        let replacement = self.hold(stamped(volume, INCOMING), volume);
+        self.put_replicated(&replacement.name, bytes)?;
+        Ok(replacement)
     }
 
-    /// Takes a volume's newest previous data as its replacement.
-    pub fn recall(&self, name: &str, bytes: Option<u64>) -> Result<Replacement<'_>> {
-        let prefix = format!("{name}{PREVIOUS}");
-        let newest = names(&self.dir).filter(|other| other.starts_with(&prefix)).max();
-        let none =
-            "there is no previous data: it stays for a day after a restore, an import or a move";
-        self.replacement(newest.context(none)?, bytes)
+    /// When data of a volume was replaced or retired, the newest last.
+    pub fn previous(&self, volume: &str) -> Result<Vec<Timestamp>> {
+        self.complete_activation()?;
+        let time_of_own = |name: &String| {
+            time_of(name, PREVIOUS).filter(|time| *name == previous_name(volume, *time))
+        };
+        let mut times = Vec::from_iter(try_names(&self.dir)?.iter().filter_map(time_of_own));
+        times.sort();
+        Ok(times)
     }
 
-    fn hold(&self, name: String) -> Replacement<'_> {
+    /// Takes a volume's previous data of that time, or else the newest, as its replacement.
+    pub fn recall(
+        &self,
+        volume: &str,
+        bytes: Option<u64>,
+        time: Option<Timestamp>,
+    ) -> Result<Replacement<'_>> {
+        let selected = self
+            .previous(volume)?
+            .into_iter()
+            .rfind(|other| time.is_none_or(|time| time == *other));
+        let time = selected.context(
+            "there is no previous data: it stays for a day after a restore, an import or a move",
+        )?;
+        let replacement = self.hold(previous_name(volume, time), volume);
+        // Both calls fail if the data has just expired.
+        replacement.open()?;
+        if let Some(bytes) = bytes {
+            self.expand(&replacement.name, bytes)?;
+        }
+        Ok(replacement)
+    }
+
+    /// Keeps [`Self::expire`] from removing a directory.
+    fn hold(&self, name: String, volume: &str) -> Replacement<'_> {
         self.temporary.lock().insert(self.dir.join(&name));
-        Replacement { volumes: self, name }
-    }
-
-    fn replacement(&self, name: String, bytes: Option<u64>) -> Result<Replacement<'_>> {
-        let new = self.hold(name);
-        bytes.map_or_else(|| self.put_unlimited(&new.name), |bytes| self.put(&new.name, bytes))?;
-        Ok(new)
+        Replacement { volumes: self, name, volume: volume.into() }
     }
 
     /// Turns a volume into previous data. A missing volume is not an error.
     pub fn retire(&self, name: &str) -> Result<()> {
-        let _changing = self.changing.lock();
         if self.exists(name)? {
-            fs::rename(self.close(name)?, self.dir.join(stamped(name, PREVIOUS)))?;
+            let _changing = self.changing.lock();
+            fs::rename(self.close(name)?, self.dir.join(previous_name(name, Timestamp::now())))?;
             sync_directory(&self.dir)?;
             self.changed.send_replace(());
         }
@@ -126,7 +174,8 @@ impl Volumes {
     }
 
     /// Unmounts a volume that no pod uses, and returns its directory.
-    fn close(&self, name: &str) -> Result<PathBuf> {
+    pub(super) fn close(&self, name: &str) -> Result<PathBuf> {
+        check_name(name)?;
         ensure!(!self.is_used(name), "a pod still uses volume {name}");
         let home = self.dir.join(name);
         tools::unmount(&home.join("mount"))
@@ -137,20 +186,33 @@ impl Volumes {
     /// Removes expired previous data, and what interrupted operations have left.
     pub fn expire(&self, now: Timestamp) {
         for name in names(&self.dir) {
-            let is_expired = time_of(&name, PREVIOUS)
-                .is_some_and(|time| now.duration_since(time) > PREVIOUS_TTL);
-            let path = self.dir.join(&name);
-            let is_in_use = self.temporary.lock().contains(&path);
-            let removed = match time_of(&name, INCOMING).is_some() || is_expired {
-                _ if is_in_use => Ok(()),
-                true => self.remove(&name).map_err(std::io::Error::other),
-                false if name.starts_with(SCRATCH) => remove_dir_if_exists(&path),
-                false => Ok(()),
-            };
-            if let Err(error) = removed {
-                tracing::warn!(%error, name, "failed to remove obsolete volume data, will retry");
+            if let Err(error) = self.remove_if_obsolete(&name, now) {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    name,
+                    "failed to remove obsolete volume data, will retry"
+                );
             }
         }
+    }
+
+    fn remove_if_obsolete(&self, name: &str, now: Timestamp) -> Result<()> {
+        let path = self.dir.join(name);
+        let is_held = self.temporary.lock().contains(&path);
+        if is_held {
+            return Ok(());
+        }
+        let is_abandoned = time_of(name, INCOMING).is_some();
+        let is_expired =
+            time_of(name, PREVIOUS).is_some_and(|time| now.duration_since(time) > PREVIOUS_TTL);
+        if is_abandoned || is_expired {
+            // A committed activation may still need it.
+            self.complete_activation()?;
+            self.remove(name)?;
+        } else if name.starts_with(SCRATCH) {
+            remove_dir_if_exists(&path)?;
+        }
+        Ok(())
     }
 
     fn release(&self, path: &PathBuf) {
@@ -164,27 +226,10 @@ impl Replacement<'_> {
         self.volumes.open(&self.name)
     }
 
-    /// Takes the place of a volume, durably. Returns the data directory, and whether the volume existed.
-    pub fn activate(self, name: &str) -> Result<(PathBuf, bool)> {
-        let volumes = self.volumes;
+    /// Makes its data durable, which can take seconds.
+    pub fn sync(&self) -> Result<()> {
         Handle::open(&self.open()?)?.sync_file_system()?;
-        Handle::open(&volumes.dir)?.sync_file_system()?;
-        let _changing = volumes.changing.lock();
-        let exists = volumes.exists(name)?;
-        let (new, home) = (volumes.close(&self.name)?, volumes.close(name)?);
-        if exists {
-            // In this order, the old data never has a name that is removed after a crash.
-            let previous = volumes.dir.join(stamped(name, PREVIOUS));
-            fs::rename(&new, &previous)?;
-            renameat2(AT_FDCWD, &previous, AT_FDCWD, &home, RenameFlags::RENAME_EXCHANGE)
-                .inspect_err(|_| drop(fs::rename(&previous, &new)))
-                .context("failed to exchange the directories")?;
-        } else {
-            fs::rename(new, &home)?;
-        }
-        sync_directory(&volumes.dir)?;
-        volumes.changed.send_replace(());
-        Ok((data(&home), exists))
+        Ok(Handle::open(&self.volumes.dir)?.sync_file_system()?)
     }
 }
 

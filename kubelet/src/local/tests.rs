@@ -438,12 +438,15 @@ fn replaced_data_stays_for_a_day_and_abandoned_data_is_removed() {
         let (volumes, now) = (Volumes::new(config), jiff::Timestamp::now());
         let file = volumes.put("pvc-1", 8 * MIB).unwrap().path.join("file");
         fs::write(&file, "old").unwrap();
-        let new = volumes.prepare("pvc-1", Some(8 * MIB)).unwrap();
+        let new = volumes.prepare("pvc-1", Some(8 * MIB), false).unwrap();
         fs::write(new.open().unwrap().join("file"), "new").unwrap();
         volumes.expire(now);
-        new.activate("pvc-1").unwrap();
+        volumes.activate(&[new]).unwrap();
         // Simulates a crash.
-        std::mem::forget((volumes.prepare("pvc-1", None).unwrap(), volumes.scratch().unwrap()));
+        std::mem::forget((
+            volumes.prepare("pvc-1", None, false).unwrap(),
+            volumes.scratch().unwrap(),
+        ));
 
         let volumes = Volumes::new(config);
         let after = |hours| {
@@ -453,7 +456,80 @@ fn replaced_data_stays_for_a_day_and_abandoned_data_is_removed() {
             (count, fs::read_to_string(&file).unwrap())
         };
         assert_eq!(after(23), (2, "new".into()));
-        volumes.recall("pvc-1", Some(8 * MIB)).unwrap().activate("pvc-1").unwrap();
+        volumes.activate(&[volumes.recall("pvc-1", Some(8 * MIB), None).unwrap()]).unwrap();
         assert_eq!([after(23), after(25)], [(2, "old".into()), (1, "old".into())]);
+    });
+}
+
+/// An unlimited replacement with one file.
+fn replacement_with<'a>(volumes: &'a Volumes, volume: &str, text: &str) -> Replacement<'a> {
+    let replacement = volumes.prepare(volume, None, false).unwrap();
+    fs::write(replacement.open().unwrap().join("file"), text).unwrap();
+    replacement
+}
+
+fn text_of(volumes: &Volumes, volume: &str) -> String {
+    fs::read_to_string(volumes.open(volume).unwrap().join("file")).unwrap()
+}
+
+#[test]
+fn committed_activation_is_completed_after_a_crash_at_any_rename() {
+    for completed_renames in 0..=4 {
+        with_own_mounts(move |config| {
+            let volumes = Volumes::new(config);
+            let with =
+                |text| ["data", "log"].map(|volume| replacement_with(&volumes, volume, text));
+            volumes.activate(&with("old")).unwrap();
+            let new = with("new");
+            volumes.commit_activation(&new).unwrap();
+            let journal = fs::read(volumes.dir.join(".activation.json")).unwrap();
+            let journal: serde_json::Value = serde_json::from_slice(&journal).unwrap();
+            let time = journal["time"].as_str().unwrap().parse().unwrap();
+            let renames = new.iter().flat_map(|Replacement { name, volume, .. }| {
+                [
+                    (volume.clone(), replace::previous_name(volume, time)),
+                    (name.clone(), volume.clone()),
+                ]
+            });
+            for (from, to) in renames.take(completed_renames) {
+                fs::rename(volumes.dir.join(from), volumes.dir.join(to)).unwrap();
+            }
+            std::mem::forget(new);
+
+            let volumes = Volumes::new(config);
+            volumes.expire(jiff::Timestamp::now());
+            for volume in ["data", "log"] {
+                assert_eq!(text_of(&volumes, volume), "new");
+                assert_eq!(volumes.previous(volume).unwrap(), [time]);
+                assert_eq!(text_of(&volumes, &replace::previous_name(volume, time)), "old");
+            }
+        });
+    }
+}
+
+#[test]
+fn any_previous_data_can_be_recalled() {
+    with_own_mounts(|config| {
+        let volumes = Volumes::new(config);
+        for text in ["first", "second", "third"] {
+            volumes.activate(&[replacement_with(&volumes, "data", text)]).unwrap();
+        }
+        let oldest = volumes.previous("data").unwrap()[0];
+        volumes.activate(&[volumes.recall("data", None, Some(oldest)).unwrap()]).unwrap();
+        assert_eq!(text_of(&volumes, "data"), "first");
+        assert!(volumes.recall("data", None, Some(oldest)).is_err());
+        assert_eq!(volumes.previous("data").unwrap().len(), 2);
+    });
+}
+
+#[test]
+fn large_replacement_gets_small_blocks_on_request() {
+    with_own_mounts(|config| {
+        let volumes = Volumes::new(config);
+        for small_blocks in [false, true] {
+            let replacement = volumes.prepare("data", Some(600 * MIB), small_blocks).unwrap();
+            assert_eq!(volumes.inspect(&replacement.name).unwrap().has_small_blocks, small_blocks);
+            assert!(storage(&replacement.open().unwrap()).unwrap().1 >= 600 * MIB);
+        }
     });
 }

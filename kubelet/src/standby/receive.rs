@@ -6,7 +6,7 @@ use super::roles;
 use super::state::{Entry, VolumeLock, now};
 use crate::context::Context;
 use crate::local::Subvolumes;
-use crate::transfers::program::Program;
+use crate::transfers::program::{Exit, Program};
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use rkube_process::Revocable;
@@ -123,14 +123,23 @@ impl Transfer<'_> {
             let committed = replica.copy.map(|copy| copy.snapshot);
             subvolumes.prune(committed.as_deref().as_slice())?;
             copies.push(subvolumes);
-            bases.push(committed);
+            let needs_full_copy =
+                self.context.replicas.with(name, |entry| entry.needs_full_copy) == Some(true);
+            bases.push(if needs_full_copy { None } else { committed });
         }
         self.to.blocking_send(Frame::message(&bases))?;
         loop {
             match decode(from.blocking_next()?)? {
                 Message::Stream(index) => {
                     let subvolumes = copies.get(index).context("there is no such volume")?;
-                    self.receive(subvolumes, from)?;
+                    let exit = self.receive(subvolumes, from)?;
+                    let is_incremental = bases[index].is_some();
+                    let needs_full_copy =
+                        is_incremental && !exit.is_success() && !self.to.closed.is_cancelled();
+                    self.context.replicas.with(&self.volumes[index], |entry| {
+                        entry.needs_full_copy = needs_full_copy
+                    });
+                    exit.check()?;
                     self.to.blocking_send(Frame::message(&()))?;
                 }
                 Message::Commit { snapshots, age } => return self.commit(&copies, &snapshots, age),
@@ -139,13 +148,11 @@ impl Transfer<'_> {
         }
     }
 
-    fn receive(&self, subvolumes: &Subvolumes, from: &mut Receiver) -> Result<()> {
+    fn receive(&self, subvolumes: &Subvolumes, from: &mut Receiver) -> Result<Exit> {
         let mut btrfs = Program::new("btrfs", &RESTRICTIONS)?;
         btrfs.command.args(["--quiet", "receive", "--chroot"]).arg(subvolumes.snapshots()?);
         let mut stream = BufReader::with_capacity(CHUNK_BYTES, from.data());
-        let exit =
-            btrfs.run(self.to, |mut input, _| io::copy(&mut stream, &mut input).map(drop))?;
-        exit.check()
+        btrfs.run(&self.to.closed, |mut input, _| io::copy(&mut stream, &mut input).map(drop))
     }
 
     /// Makes the snapshots durable, then records them with one write, and only then deletes the earlier ones.

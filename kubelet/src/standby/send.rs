@@ -181,7 +181,7 @@ impl Standby {
         }
         btrfs.command.arg(snapshot);
         let to = &self.to;
-        let exit = btrfs.run(to, |_, mut output| {
+        let exit = btrfs.run(&to.closed, |_, mut output| {
             let mut chunks = BufWriter::with_capacity(CHUNK_BYTES, to);
             io::copy(&mut output, &mut chunks)?;
             chunks.flush()

@@ -33,6 +33,9 @@ pub struct Entry {
     pub is_settled: bool,
     /// Whether the primary failed to open its data.
     pub is_lost: bool,
+    /// Whether the standby failed to apply an incremental stream. Before version 6.10.1, `btrfs receive` does not find
+    /// the source of a clone in a snapshot that this node took as the primary. The copy stays until the next is complete.
+    pub needs_full_copy: bool,
     /// When [`super::upkeep`] next works on the volume.
     pub due: Duration,
     /// Interrupts the holder of the [`VolumeLock`].
@@ -49,6 +52,7 @@ impl Entry {
             replica,
             is_settled: false,
             is_lost: false,
+            needs_full_copy: false,
             due: Duration::ZERO,
             lock: None,
             error: None,

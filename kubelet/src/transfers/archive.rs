@@ -4,12 +4,13 @@ use super::program::{Program, View};
 use super::session::Session;
 use super::staging::{self, Stage};
 use crate::rooted::Handle;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use flate2::read::MultiGzDecoder;
 use rkube_report::volumes::tasks::Subject;
 use rkube_streaming::link::CHUNK_BYTES;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
+use tokio_util::sync::CancellationToken;
 
 const OPTIONS: [&str; 7] = [
     "--file=-",
@@ -22,8 +23,7 @@ const OPTIONS: [&str; 7] = [
 ];
 /// The exit code of tar if files changed while it read them.
 const FILES_CHANGED: i32 = 1;
-/// An archive ends with at least this many zeros.
-const TRAILER_BYTES: usize = 1024;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 pub fn export(session: &Session, subject: &Subject) -> Result<()> {
     let mut stages = Stage::scan(session, &[subject])?;
@@ -43,7 +43,7 @@ fn create(session: &Session, dir: &Path, view: Option<View>, is_live: bool) -> R
     let mut tar = Program::new("tar", &[])?;
     tar.command.args(OPTIONS).arg(dir).args(["--create", "--sparse", "--sort=name", "."]);
     tar.view = view;
-    let exit = tar.run(&session.to, |_, output| {
+    let exit = tar.run(&session.to.closed, |_, output| {
         io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, output), &mut &session.to).map(drop)
     })?;
     match exit.code {
@@ -53,34 +53,70 @@ fn create(session: &Session, dir: &Path, view: Option<View>, is_live: bool) -> R
 }
 
 /// Extracts an archive, which may be compressed with gzip, into an empty directory.
-pub fn import(session: &Session, data: &Path, mut archive: impl Read + Send) -> Result<()> {
+pub fn import(cancelled: &CancellationToken, data: &Path, archive: impl Read + Send) -> Result<()> {
     let mut tar = Program::new("tar", &["--bounding-set=-mknod,-sys_admin"])?;
-    tar.command.args(OPTIONS).arg(data).args(["--extract", "--ignore-zeros"]);
+    tar.command.args(OPTIONS).arg(data).args(["--extract", "--ignore-zeros", "--block-number"]);
     tar.view = Some(View { source: data.into(), target: data.into(), writable: true });
-    let exit = tar.run(&session.to, |input, _| {
-        let mut magic = Vec::new();
-        archive.by_ref().take(2).read_to_end(&mut magic)?;
-        match magic[..] {
-            [0x1f, 0x8b] => forward(MultiGzDecoder::new(magic.chain(archive)), input),
-            _ => forward(magic.chain(archive), input),
-        }
+    let mut is_complete = false;
+    let exit = tar.run(cancelled, |input, output| {
+        std::thread::scope(|scope| {
+            scope.spawn(|| is_complete = ends_with_trailer(BufReader::new(output)));
+            decompress(archive, input)
+        })
     })?;
     exit.check()?;
+    ensure!(is_complete, "the input is not a complete tar archive, plain or with gzip");
     Ok(Handle::open(data)?.sync_file_system()?)
 }
 
-/// tar itself accepts an archive that ends after any member.
-fn forward(mut archive: impl Read, mut to: impl Write) -> io::Result<()> {
-    let (mut buffer, mut zeros) = (vec![0; CHUNK_BYTES], 0);
-    while let count @ 1.. = archive.read(&mut buffer)? {
-        let chunk = &buffer[..count];
-        zeros = chunk.iter().rev().position(|byte| *byte != 0).unwrap_or(zeros + count);
-        to.write_all(chunk)?;
-    }
-    match zeros >= TRAILER_BYTES {
-        true => Ok(()),
-        false => {
-            Err(io::Error::other("the input is not a complete tar archive, plain or with gzip"))
+fn decompress(mut archive: impl Read, mut to: impl Write) -> io::Result<()> {
+    let mut magic = Vec::new();
+    archive.by_ref().take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
+    let whole = magic.chain(archive);
+    let mut plain: Box<dyn Read> =
+        if magic == GZIP_MAGIC { Box::new(MultiGzDecoder::new(whole)) } else { Box::new(whole) };
+    io::copy(&mut BufReader::with_capacity(CHUNK_BYTES, &mut plain), &mut to)?;
+    Ok(())
+}
+
+/// tar accepts an archive that ends after any member. With `--block-number`, it reports the blocks of zeros that are in
+/// the place of a header, and the end of its input. A complete archive ends with two such blocks.
+fn ends_with_trailer(output: impl BufRead) -> bool {
+    let mut zero_blocks = [None, None];
+    let mut end = None;
+    for line in output.lines().map_while(Result::ok) {
+        let Some((block, event)) =
+            line.strip_prefix("block ").and_then(|rest| rest.split_once(": "))
+        else {
+            continue;
+        };
+        match event {
+            "** Block of NULs **" => zero_blocks = [zero_blocks[1], block.parse::<u64>().ok()],
+            "** End of File **" => end = block.parse::<u64>().ok(),
+            _ => {}
         }
+    }
+    matches!((zero_blocks, end), ([Some(first), Some(_)], Some(end)) if first + 2 == end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn archive_is_rejected_unless_it_ends_with_its_trailer() {
+        const BLOCK: usize = 512;
+        let files = tempfile::tempdir().unwrap();
+        std::fs::write(files.path().join("1-zeros"), [0; 3 * BLOCK]).unwrap();
+        std::fs::write(files.path().join("2-orders"), "text").unwrap();
+        let create = ["--create", "--format=gnu", "--blocking-factor=1", "1-zeros", "2-orders"];
+        let one = Command::new("tar").args(create).current_dir(&files).output().unwrap().stdout;
+        let two = [&one[..], &one[..]].concat();
+        let is_accepted = |blocks: &usize| {
+            let target = tempfile::tempdir().unwrap();
+            import(&CancellationToken::new(), target.path(), &two[..blocks * BLOCK]).is_ok()
+        };
+        assert_eq!(Vec::from_iter((0..=two.len() / BLOCK).filter(is_accepted)), [8, 16]);
     }
 }

@@ -1,33 +1,29 @@
-//! Saves volumes as restic snapshots, and restores them.
+//! Saves volumes as restic snapshots.
+//!
+//! A backup succeeds only if every volume has a complete snapshot of the same moment, in a repository that was intact
+//! or has been repaired. Only then are complete snapshots deleted.
 
 use super::restic::{Created, Restic};
-use super::retention::Retention;
+use super::retention::{self, Retention};
 use super::session::Session;
 use super::staging::{self, Stage};
-use crate::local::Replacement;
-use crate::pod::containers::specs;
-use crate::rooted::{Handle, if_exists};
-use crate::tree::{Mirror, Walker};
+use super::{command, uploads};
 use anyhow::{Context as _, Result, anyhow, ensure};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
-use rkube_api::claims::claim_name;
-use rkube_report::volumes::tasks::{Repository, Saved, Snapshot, Subject, Target};
-use std::fs;
+use jiff::{SignedDuration, Timestamp};
+use rkube_report::volumes::size_text;
+use rkube_report::volumes::tasks::{Saved, Snapshot, Subject, Target};
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
-use std::path::Path;
-use std::time::Duration;
-
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The directory of a snapshot with the journal of [`crate::file_sync`], without which later uploads would conflict.
-const UPLOADS: &str = "uploads";
 
 /// A volume with its repository.
 struct Destination<'a> {
+    session: &'a Session,
     target: &'a Target,
     restic: Restic<'a>,
     /// Those from before this backup, the newest last.
     snapshots: Vec<Snapshot>,
+    /// Whether the repository lacked data that snapshots refer to. Its index has been repaired since.
+    was_damaged: bool,
 }
 
 /// Backs up volumes at one moment.
@@ -40,44 +36,43 @@ pub fn create(
     scheduled: bool,
     keep: usize,
 ) -> Result<Vec<Saved>> {
-    let _lock = session.lock(&targets.first().context("there is no volume")?.subject.namespace)?;
+    let first = targets.first().context("there is no volume")?;
+    let clock_offset = first
+        .requested_at
+        .map_or(SignedDuration::ZERO, |time| time.duration_since(Timestamp::now()));
+    let _lock = session.lock(&first.subject.namespace)?;
     let destinations = targets.iter().map(|target| Destination::open(session, target));
     let destinations = destinations.collect::<Result<Vec<_>>>()?;
-    for Target { subject, command, .. } in targets {
-        command.iter().try_for_each(|command| run_command(session, subject, command))?;
+    for target in targets {
+        if let Some(text) = &target.command {
+            command::run(session, &target.subject, text)?;
+        }
     }
     let scan_time = Timestamp::now();
     let subjects = Vec::from_iter(targets.iter().map(|target| &target.subject));
     let mut stages = Stage::scan(session, &subjects)?;
-    let confirmed = zip(&destinations, &stages)
-        .map(|(destination, stage)| destination.confirm_last(stage, scan_time));
-    if let Some(saved) = confirmed.collect() {
+    if let Some(saved) = confirm_last(&destinations, &stages, scan_time.checked_add(clock_offset)?)
+    {
         session.progress("nothing has changed since the last backup")?;
         return Ok(saved);
     }
-    let time = staging::copy(session, &mut stages)?.unwrap_or(scan_time);
+    let copy_time = staging::copy(session, &mut stages)?;
+    let time = copy_time.unwrap_or(scan_time).checked_add(clock_offset)?;
+    let (mut saved, defects) = upload(&destinations, stages, time, scheduled)?;
 
-    let mut saved = Vec::new();
-    let mut defects = Vec::new();
-    let mut unmarked = Vec::new();
-    for (destination, stage) in zip(&destinations, stages) {
-        let created = destination.upload(session, &stage, time, scheduled)?;
-        defects.extend(defect(session, &destination.target.subject, &created)?);
-        unmarked.push((destination, created.id.clone()));
-        if let Some(defect) = defects.first() {
-            for (destination, id) in unmarked.drain(..) {
-                destination.restic.mark_incomplete(&id).with_context(|| {
-                    format!("{defect}, and marking backup {id} as incomplete failed")
-                })?;
-            }
-        }
-        saved.push(Saved { id: created.id, time, fingerprint: fingerprint(&stage) });
-    }
     let is_complete = defects.is_empty();
-    for destination in &destinations {
+    let set = BTreeMap::from_iter(destinations.iter().map(|destination| {
+        (destination.target.subject.claim.as_str(), &destination.snapshots[..])
+    }));
+    for (destination, saved) in zip(&destinations, &mut saved) {
         let host = &destination.target.repository.host;
         let retention = Retention { host, is_scheduled: scheduled, is_complete, keep };
-        destination.delete_obsolete(session, &retention)?;
+        let earlier = retention::mark_partial_sets(&destination.snapshots, &set);
+        let problem = destination.tidy(&retention.obsolete(&earlier))?;
+        saved.problem = problem.or(saved.problem.take());
+        if let Some(problem) = &saved.problem {
+            session.warn(format!("claim {}: {problem}", destination.target.subject.claim))?;
+        }
     }
     ensure!(
         is_complete,
@@ -85,6 +80,56 @@ pub fn create(
         defects.join("; ")
     );
     Ok(saved)
+}
+
+/// The last backups with a new time, if they form a set that is still current.
+fn confirm_last(
+    destinations: &[Destination],
+    stages: &[Stage],
+    time: Timestamp,
+) -> Option<Vec<Saved>> {
+    let mut saved = Vec::new();
+    let mut moments = BTreeSet::new();
+    for (destination, stage) in zip(destinations, stages) {
+        let last = destination.target.last.clone()?;
+        let newest = destination.newest()?;
+        let is_unchanged = last.fingerprint == Some(fingerprint(stage)?);
+        let is_newest = newest.id.starts_with(&last.id);
+        let has_tags = destination.target.tags.iter().all(|tag| newest.has_tag(tag));
+        let is_healthy = !destination.was_damaged && last.problem.is_none();
+        if !(is_unchanged && is_newest && has_tags && is_healthy) {
+            return None;
+        }
+        moments.insert(newest.time);
+        saved.push(Saved { time, ..last });
+    }
+    (moments.len() == 1).then_some(saved)
+}
+
+/// Returns the new backups, and why they are incomplete.
+fn upload(
+    destinations: &[Destination],
+    stages: Vec<Stage>,
+    time: Timestamp,
+    scheduled: bool,
+) -> Result<(Vec<Saved>, Vec<String>)> {
+    let mut saved = Vec::new();
+    let mut defects = Vec::new();
+    let mut unmarked = Vec::new();
+    for (destination, stage) in zip(destinations, stages) {
+        let created = destination.upload(&stage, time, scheduled)?;
+        defects.extend(defect(destination.session, &destination.target.subject, &created)?);
+        unmarked.push((destination, created.id.clone()));
+        if let Some(defect) = defects.first() {
+            for (destination, id) in unmarked.drain(..) {
+                let failed = || format!("{defect}, and marking backup {id} as incomplete failed");
+                destination.restic.mark_incomplete(&id).with_context(failed)?;
+            }
+        }
+        let problem = destination.why_unrestorable(&stage, &created)?;
+        saved.push(Saved { id: created.id, time, fingerprint: fingerprint(&stage), problem });
+    }
+    Ok((saved, defects))
 }
 
 fn fingerprint(stage: &Stage) -> Option<String> {
@@ -104,15 +149,44 @@ fn defect(session: &Session, subject: &Subject, created: &Created) -> Result<Opt
 }
 
 impl<'a> Destination<'a> {
-    /// Creates the repository if it does not exist.
+    /// Creates the repository if it does not exist, and repairs it if it is damaged.
     fn open(session: &'a Session, target: &'a Target) -> Result<Self> {
         session.context.volumes.open(&target.subject.volume)?;
         let restic = Restic::new(session, &target.repository)?;
-        let snapshots = match restic.snapshots()? {
-            Some(snapshots) => snapshots,
-            None => restic.init().map(|()| Vec::new())?,
+        // restic does not upload data that its index lists, so a new snapshot would also lack what the repository has lost.
+        // The check runs beside the listing, because each of them first derives the key, which takes most of their time.
+        let needless = session.to.closed.child_token();
+        let (snapshots, check) = std::thread::scope(|scope| {
+            let check = scope.spawn(|| restic.check(&needless));
+            let snapshots = restic.snapshots();
+            if !matches!(snapshots, Ok(Some(_))) {
+                needless.cancel();
+            }
+            (snapshots, check.join())
+        });
+        let Some(snapshots) = snapshots? else {
+            restic.init()?;
+            return Ok(Destination {
+                session,
+                target,
+                restic,
+                snapshots: Vec::new(),
+                was_damaged: false,
+            });
         };
-        Ok(Destination { target, restic, snapshots })
+        let check = check.map_err(|_| anyhow!("the check of the repository panicked"))??;
+        let was_damaged = !check.is_success();
+        if was_damaged {
+            let claim = &target.subject.claim;
+            let failed = || {
+                format!(
+                    "the repository of claim {claim} failed its check and its repair: {}",
+                    check.message
+                )
+            };
+            restic.repair_index().with_context(failed)?;
+        }
+        Ok(Destination { session, target, restic, snapshots, was_damaged })
     }
 
     /// The newest snapshot that this cluster has written.
@@ -120,118 +194,56 @@ impl<'a> Destination<'a> {
         self.snapshots.iter().rfind(|snapshot| snapshot.is_by(&self.target.repository.host))
     }
 
-    /// The last backup with a new time, if it is still the newest and the volume has not changed.
-    fn confirm_last(&self, stage: &Stage, time: Timestamp) -> Option<Saved> {
-        let last = self.target.last.clone()?;
-        let is_unchanged = last.fingerprint == Some(fingerprint(stage)?);
-        let is_newest = self.newest()?.id.starts_with(&last.id);
-        (is_unchanged && is_newest).then_some(Saved { time, ..last })
-    }
-
-    fn upload(
-        &self,
-        session: &Session,
-        stage: &Stage,
-        time: Timestamp,
-        scheduled: bool,
-    ) -> Result<Created> {
+    fn upload(&self, stage: &Stage, time: Timestamp, scheduled: bool) -> Result<Created> {
         let subject = &self.target.subject;
-        let uploads = session.context.volumes.uploads_dir(&subject.volume)?;
-        copy_uploads(&uploads, &stage.dir.path.join(UPLOADS))?;
+        let volumes = &self.session.context.volumes;
+        uploads::copy(&volumes.uploads_dir(&subject.volume)?, &stage.dir.path.join(uploads::DIR))?;
         let kind = if scheduled { Snapshot::SCHEDULED } else { "manual" };
-        let tags = format!("{kind},{}/{}", subject.namespace, subject.claim);
+        let mut tags = vec![kind.into(), format!("{}/{}", subject.namespace, subject.claim)];
+        tags.extend(self.target.tags.iter().cloned());
+        if volumes.inspect(&subject.volume)?.has_small_blocks {
+            tags.push(Snapshot::SMALL_BLOCKS.into());
+        }
         // restic skips the files whose timestamps match the parent's. Those of a staged copy prove nothing.
+        let may_skip_files = subject.live && !self.was_damaged;
         let parent = match self.newest() {
-            Some(parent) if subject.live => format!("--parent={}", parent.id),
+            Some(parent) if may_skip_files => format!("--parent={}", parent.id),
             _ => "--force".into(),
         };
         let time = time.strftime("%F %T%.f").to_string();
-        let options = [&parent, "--tag", &tags, "--time", &time];
+        let options = [&parent, "--tag", &tags.join(","), "--time", &time];
         self.restic.backup(&stage.dir.path, stage.view(), &options)
     }
 
-    fn delete_obsolete(&self, session: &Session, retention: &Retention) -> Result<()> {
-        let obsolete = retention.obsolete(&self.snapshots);
-        if !obsolete.is_empty()
-            && let Err(error) = self.restic.forget(&obsolete)
-        {
-            let claim = &self.target.subject.claim;
-            session.warn(format!("failed to delete old backups of {claim}: {error:#}"))?;
+    /// Reports holes that this node could not restore.
+    fn why_unrestorable(&self, stage: &Stage, created: &Created) -> Result<Option<String>> {
+        let holes = created.bytes.saturating_sub(stage.pass.bytes);
+        if holes <= self.session.context.volumes.spare_bytes() || self.restic.restores_holes()? {
+            return Ok(None);
         }
-        Ok(())
+        Ok(Some(format!(
+            "its sparse files have {} of holes, for which this version of restic needs more space than the node has; a \
+             restore needs restic 0.15 or later",
+            size_text(holes)
+        )))
     }
-}
 
-pub fn restore(
-    session: &Session,
-    new: &Replacement,
-    repository: &Repository,
-    id: &str,
-) -> Result<()> {
-    let data = new.open()?;
-    let target = data.parent().context("the volume has no directory")?;
-    Restic::new(session, repository)?.restore(id, target)?;
-    // Another node wrote the snapshot, and pods would mount the target of a link.
-    let is_known = |name: String| {
-        [staging::DATA, UPLOADS, "lost+found"].contains(&&*name) && !target.join(name).is_symlink()
-    };
-    ensure!(
-        crate::files::names(target).all(is_known),
-        "snapshot {id} is not the backup of a volume"
-    );
-    copy_uploads(&target.join(UPLOADS), &session.context.volumes.uploads_dir(&new.name)?)?;
-    crate::files::remove_dir_if_exists(&target.join(UPLOADS))?;
-    Ok(Handle::open(&data)?.sync_file_system()?)
-}
-
-fn copy_uploads(from: &Path, to: &Path) -> Result<()> {
-    if let Some(from) = if_exists(Handle::open(from))? {
-        fs::create_dir_all(to)?;
-        let mut mirror = Mirror::new(Handle::open(to)?);
-        Walker::default().pass(&from, &mut |change, content| mirror.apply(change, content))?;
-        check_uploads(to)?;
+    /// Deletes snapshots, and returns what remains wrong with the repository.
+    fn tidy(&self, obsolete: &[&str]) -> Result<Option<String>> {
+        let forgotten = if obsolete.is_empty() { Ok(()) } else { self.restic.forget(obsolete) };
+        if self.was_damaged {
+            let check = self.restic.check(&self.session.to.closed)?;
+            if !check.is_success() {
+                return Ok(Some(format!(
+                    "its repository has lost data, so earlier backups may not be restorable: {}",
+                    check.message
+                )));
+            }
+            let claim = &self.target.subject.claim;
+            self.session.warn(format!(
+                "the repository of claim {claim} was damaged, and is intact again"
+            ))?;
+        }
+        Ok(forgotten.err().map(|error| format!("failed to delete old backups: {error:#}")))
     }
-    Ok(())
-}
-
-/// The agent opens these files by their paths, so another node must not supply links.
-pub fn check_uploads(dir: &Path) -> Result<()> {
-    for entry in fs::read_dir(dir)? {
-        ensure!(entry?.file_type()?.is_file(), "the state of uploads is invalid");
-    }
-    Ok(())
-}
-
-fn run_command(session: &Session, subject: &Subject, command: &str) -> Result<()> {
-    let claim = &subject.claim;
-    let Some(id) = session.context.known.all().iter().find_map(|pod| writer(pod, subject)) else {
-        let warning =
-            format!("skipped the backup command of {claim}: no running container can write to it");
-        return Ok(session.warn(warning)?);
-    };
-    session.progress(format!("running the backup command of {claim}"))?;
-    let command = ["sh", "-c", command].map(String::from);
-    let result = session.wait(session.context.prober.exec(&id, &command, COMMAND_TIMEOUT))?;
-    result.map_err(|failure| {
-        anyhow!("the backup command of {claim} failed: {}", failure.text().trim())
-    })
-}
-
-/// The ID of the pod's first running container that can write to the claim.
-fn writer(pod: &Pod, subject: &Subject) -> Option<String> {
-    let spec = pod
-        .spec
-        .as_ref()
-        .filter(|_| pod.metadata.namespace.as_ref() == Some(&subject.namespace))?;
-    let mut volumes = spec.volumes.iter().flatten();
-    let volume = volumes
-        .find(|volume| claim_name(&pod.metadata, volume).as_ref() == Some(&subject.claim))?;
-    specs(pod).find_map(|(container, _)| {
-        let mut mounts = container.volume_mounts.iter().flatten();
-        mounts.find(|mount| mount.name == volume.name && mount.read_only != Some(true))?;
-        let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
-        let status = statuses.find(|status| status.name == container.name)?;
-        status.state.as_ref()?.running.as_ref()?;
-        Some(status.container_id.as_ref()?.rsplit('/').next()?.to_owned())
-    })
 }

@@ -4,13 +4,16 @@
 
 mod archive;
 mod backup;
+mod command;
 mod omissions;
 pub mod program;
 mod restic;
+mod restore;
 mod retention;
 mod session;
 pub mod staging;
 mod tasks;
+mod uploads;
 
 use crate::context::Context;
 use rkube_streaming::link::{Frame, Receiver, Sender};

@@ -1,15 +1,15 @@
-//! Runs restic, tar and btrfs, so that they end with their connection or the agent, and follow no link in a volume.
+//! Runs restic, tar, cp and btrfs, so that they end with their connection or the agent, and follow no link in a volume.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use rkube_streaming::link::Sender;
 use std::collections::VecDeque;
 use std::io::{self, BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
 
 const MAX_ERROR_LINES: usize = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,8 +39,12 @@ pub struct Exit {
 }
 
 impl Exit {
+    pub fn is_success(&self) -> bool {
+        self.code == Some(0)
+    }
+
     pub fn check(&self) -> Result<()> {
-        ensure!(self.code == Some(0), "{}", self.message);
+        ensure!(self.is_success(), "{}", self.message);
         Ok(())
     }
 }
@@ -48,7 +52,11 @@ impl Exit {
 impl Program {
     /// `restrictions` are options of `setpriv`.
     pub fn new(name: &'static str, restrictions: &[&str]) -> Result<Self> {
-        let package = if name == "btrfs" { "btrfs-progs" } else { name };
+        let package = match name {
+            "btrfs" => "btrfs-progs",
+            "cp" => "coreutils",
+            _ => name,
+        };
         ensure!(
             rkube_process::programs::exists(name),
             "{name} is missing; install the package {package} on every node"
@@ -64,19 +72,19 @@ impl Program {
         Ok(Program { name, command, view: None, timeout: Duration::MAX, host: None })
     }
 
-    /// Runs the program, while `exchange` writes its input or reads its output.
+    /// Runs the program, while `exchange` writes its input or reads its output. A cancellation kills it.
     pub fn run(
         &mut self,
-        link: &Sender,
+        cancelled: &CancellationToken,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
     ) -> Result<Exit> {
-        self.run_observed(link, exchange, &mut |_| ())
+        self.run_observed(cancelled, exchange, &mut |_| ())
     }
 
     /// Also passes each line of its standard error to `observe`.
     pub fn run_observed(
         &mut self,
-        link: &Sender,
+        cancelled: &CancellationToken,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
         observe: Observer,
     ) -> Result<Exit> {
@@ -85,14 +93,14 @@ impl Program {
             joined(scope.spawn(|| {
                 isolate(self.host.as_deref(), self.view.as_ref())
                     .with_context(|| format!("failed to isolate {}", self.name))?;
-                self.supervise(link, exchange, observe)
+                self.supervise(cancelled, exchange, observe)
             }))?
         })
     }
 
     fn supervise(
         &mut self,
-        link: &Sender,
+        cancelled: &CancellationToken,
         exchange: impl FnOnce(ChildStdin, ChildStdout) -> io::Result<()> + Send,
         observe: Observer,
     ) -> Result<Exit> {
@@ -107,7 +115,7 @@ impl Program {
             let mut has_timed_out = false;
             while child.try_wait()?.is_none() {
                 has_timed_out = start.elapsed() > self.timeout;
-                if has_timed_out || link.closed.is_cancelled() {
+                if has_timed_out || cancelled.is_cancelled() {
                     child.kill()?;
                 }
                 thread::sleep(POLL_INTERVAL);

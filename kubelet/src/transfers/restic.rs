@@ -12,6 +12,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::Duration;
+use tokio_util::sync::CancellationToken;
 
 /// The limit for commands that transfer no data. restic itself retries an unreachable bucket for 15 minutes.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -30,25 +31,54 @@ pub struct Created {
     pub id: String,
     /// The files that it lacks. `None` if restic has read all.
     pub omissions: Option<Omissions>,
+    /// The sum of its files' sizes, including holes.
+    pub bytes: u64,
+}
+
+/// A line of output with `--json`.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Message {
+    Progress {
+        percent_done: f64,
+        #[serde(default)]
+        total_bytes: u64,
+    },
+    Summary {
+        snapshot_id: String,
+        #[serde(default)]
+        total_bytes_processed: u64,
+    },
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("no space left on device")]
+    Full,
+    #[error(transparent)]
+    Failed(#[from] anyhow::Error),
 }
 
 /// The output of `restic stats`.
 #[derive(Deserialize)]
-struct Statistics {
-    total_size: u64,
-    total_file_count: u64,
+pub struct Statistics {
+    pub total_size: u64,
+    pub total_file_count: u64,
 }
 
 fn is_locked(exit: &Exit) -> bool {
-    exit.code != Some(0) && exit.message.contains("already locked")
+    !exit.is_success() && exit.message.contains("already locked")
 }
 
 impl<'a> Restic<'a> {
     pub fn new(session: &'a Session, repository: &'a Repository) -> Result<Self> {
         if let Some(marker) = &repository.marker {
             ensure!(
-                Path::new(marker).exists(),
-                "{marker} does not exist here; mount the same backup directory on every node, or use a bucket"
+                Path::new(marker)
+                    .try_exists()
+                    .with_context(|| format!("failed to read {marker}"))?,
+                "{marker} does not exist here; mount the same backup directory on every node, or use a bucket. If the \
+                 directory has lost its content, create that file to start again"
             );
         }
         Ok(Restic { session, repository, cache: session.context.volumes.scratch()? })
@@ -70,17 +100,19 @@ impl<'a> Restic<'a> {
         let read = |_, output| {
             for line in BufReader::new(output).lines() {
                 let line = line?;
-                let status: Value = serde_json::from_str(&line).unwrap_or_default();
-                if let Some(share) = status["percent_done"].as_f64() {
-                    let total = size_text(status["total_bytes"].as_u64().unwrap_or(0));
-                    self.session.progress(format!("{step}: {:.0} % of {total}", share * 100.0))?;
+                if let Ok(Message::Progress { percent_done, total_bytes }) =
+                    serde_json::from_str(&line)
+                {
+                    let total = size_text(total_bytes);
+                    self.session
+                        .progress(format!("{step}: {:.0} % of {total}", percent_done * 100.0))?;
                 } else {
                     text += &(line + "\n");
                 }
             }
             Ok(())
         };
-        let exit = program.run_observed(&self.session.to, read, observe)?;
+        let exit = program.run_observed(&self.session.to.closed, read, observe)?;
         Ok((exit, text))
     }
 
@@ -146,6 +178,7 @@ impl<'a> Restic<'a> {
             return Ok(None);
         }
         exit.check()?;
+        // Some versions print an empty list as `null`.
         let mut snapshots =
             serde_json::from_str::<Option<Vec<Snapshot>>>(&output)?.unwrap_or_default();
         snapshots.sort_by_key(|snapshot| snapshot.time);
@@ -155,6 +188,21 @@ impl<'a> Restic<'a> {
     pub fn init(&self) -> Result<()> {
         self.session.progress("creating the repository")?;
         self.query(&["init"]).map(drop)
+    }
+
+    /// Checks that the repository has everything that its snapshots refer to, without reading the files' data.
+    pub fn check(&self, cancelled: &CancellationToken) -> Result<Exit> {
+        let mut program = self.program(&["check", "--quiet", "--no-lock"])?;
+        program.run(cancelled, |_, mut output| {
+            std::io::copy(&mut output, &mut std::io::sink()).map(drop)
+        })
+    }
+
+    /// Makes the index match the files that the repository has, so that the next backup uploads what is missing.
+    pub fn repair_index(&self) -> Result<()> {
+        let has_repair = self.query(&["--help"])?.contains("repair");
+        let command: &[&str] = if has_repair { &["repair", "index"] } else { &["rebuild-index"] };
+        self.modify_quietly(command, "repairing the repository")
     }
 
     /// Saves the entries of `dir`. With the path `.`, restic would lose the attributes of the volume's root.
@@ -169,48 +217,63 @@ impl<'a> Restic<'a> {
         if !is_incomplete {
             exit.check()?;
         }
-        let mut messages =
-            output.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let id = messages
-            .find_map(|message| Some(message["snapshot_id"].as_str()?.get(..8)?.to_owned()))
-            .context("restic reported no snapshot")?;
-        Ok(Created { id, omissions: is_incomplete.then_some(omissions) })
+        for line in output.lines() {
+            if let Ok(Message::Summary { snapshot_id, total_bytes_processed }) =
+                serde_json::from_str(line)
+            {
+                return Ok(Created {
+                    id: snapshot_id.chars().take(8).collect(),
+                    omissions: is_incomplete.then_some(omissions),
+                    bytes: total_bytes_processed,
+                });
+            }
+        }
+        bail!("restic reported no snapshot")
+    }
+
+    fn modify_quietly(&self, arguments: &[&str], step: &str) -> Result<()> {
+        let (exit, _) = self.modify(&mut self.program(arguments)?, step, &mut |_| ())?;
+        exit.check()
     }
 
     /// Gives the snapshot a new ID.
     pub fn mark_incomplete(&self, id: &str) -> Result<()> {
-        let mut program = self.program(&["tag", "--add", Snapshot::INCOMPLETE, id])?;
-        self.modify(&mut program, "marking the backup as incomplete", &mut |_| ())?.0.check()
+        self.modify_quietly(
+            &["tag", "--add", Snapshot::INCOMPLETE, id],
+            "marking the backup as incomplete",
+        )
     }
 
     pub fn forget(&self, ids: &[&str]) -> Result<()> {
-        let mut program = self.program(&[&["forget", "--quiet", "--prune"], ids].concat())?;
-        self.modify(&mut program, "deleting old backups", &mut |_| ())?.0.check()
+        self.modify_quietly(
+            &[&["forget", "--quiet", "--prune"], ids].concat(),
+            "deleting old backups",
+        )
     }
 
-    pub fn restore(&self, id: &str, target: &Path) -> Result<()> {
+    /// False for version 0.14, which fills the holes of sparse files with zeros.
+    pub fn restores_holes(&self) -> Result<bool> {
+        Ok(self.query(&["restore", "--help"])?.contains("--sparse"))
+    }
+
+    pub fn restore(&self, id: &str, target: &Path) -> Result<(), RestoreError> {
         let mut program = self.program(&["restore", "--json", "--no-lock", "--target"])?;
-        let has_sparse = self.query(&["restore", "--help"])?.contains("--sparse");
-        program.command.arg(target).args(has_sparse.then_some("--sparse")).args(["--", id]);
-        self.session.progress("downloading")?;
-        let mut is_full = false;
-        let (exit, _) = self.run(&mut program, "downloading", &mut |line| {
-            is_full |= line.contains("no space left on device");
-        })?;
-        if is_full && exit.code != Some(0) {
-            let statistics =
-                self.statistics(id).context("the backup does not fit, and measuring it failed")?;
-            bail!(
-                "backup {id} does not fit: it has {} in {} files and directories; raise the claim's request, or free \
-                 space on the node, and try again",
-                size_text(statistics.total_size),
-                statistics.total_file_count
-            );
+        program.command.arg(target);
+        if self.restores_holes()? {
+            program.command.arg("--sparse");
         }
-        exit.check()
+        program.command.args(["--", id]);
+        self.session.progress("downloading").map_err(anyhow::Error::from)?;
+        let mut is_full = false;
+        let mut observe = |line: &str| is_full |= line.contains("no space left on device");
+        let (exit, _) = self.run(&mut program, "downloading", &mut observe)?;
+        if is_full && !exit.is_success() {
+            return Err(RestoreError::Full);
+        }
+        Ok(exit.check()?)
     }
 
-    fn statistics(&self, id: &str) -> Result<Statistics> {
+    pub fn statistics(&self, id: &str) -> Result<Statistics> {
         Ok(serde_json::from_str(&self.query(&["stats", "--json", "--no-lock", "--", id])?)?)
     }
 }

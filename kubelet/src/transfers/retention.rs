@@ -1,6 +1,26 @@
 //! Selects the snapshots that a new one makes obsolete. Pure.
 
 use rkube_report::volumes::tasks::Snapshot;
+use std::collections::BTreeMap;
+
+/// Returns the snapshots, with those marked as incomplete whose counterpart is missing, because its upload failed. `set`
+/// has the snapshots of the claims that are backed up together now.
+pub fn mark_partial_sets(
+    snapshots: &[Snapshot],
+    set: &BTreeMap<&str, &[Snapshot]>,
+) -> Vec<Snapshot> {
+    let mut snapshots = snapshots.to_vec();
+    for snapshot in &mut snapshots {
+        let lacks_counterpart = snapshot
+            .values(Snapshot::WITH)
+            .filter_map(|claim| set.get(claim))
+            .any(|others| others.iter().all(|other| other.time != snapshot.time));
+        if lacks_counterpart {
+            snapshot.tags.push(Snapshot::INCOMPLETE.into());
+        }
+    }
+    snapshots
+}
 
 /// The facts about a new snapshot that decide which earlier ones remain.
 pub struct Retention<'a> {
@@ -57,6 +77,21 @@ mod tests {
             tags: tags.split(' ').map(String::from).collect(),
             hostname: Some(host.into()),
         }
+    }
+
+    #[test]
+    fn part_of_a_failed_set_displaces_no_whole_set() {
+        let part = |second: i64| {
+            let mut snapshot = snapshot(&format!("c{second}"));
+            snapshot.time = jiff::Timestamp::from_second(second).unwrap();
+            snapshot.tags.push(Snapshot::tag(Snapshot::WITH, "log"));
+            snapshot
+        };
+        let data = [1, 2, 3].map(part);
+        let log = [1].map(part);
+        let earlier = mark_partial_sets(&data, &BTreeMap::from([("log", &log[..])]));
+        let retention = Retention { host: "this", is_scheduled: true, is_complete: true, keep: 2 };
+        assert_eq!(retention.obsolete(&earlier), ["c2"]);
     }
 
     #[test]

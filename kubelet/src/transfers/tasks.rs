@@ -2,7 +2,7 @@
 
 use super::restic::Restic;
 use super::session::Session;
-use super::{archive, backup};
+use super::{archive, backup, restore, uploads};
 use crate::local::{Replacement, Subvolumes};
 use crate::rooted::Handle;
 use crate::standby::state::now;
@@ -57,6 +57,10 @@ impl<'a> Tasks<'a> {
         Ok(match task {
             Task::Find { volume } => json!(volumes.exists(&volume)?),
             Task::Measure { volume } => json!(volumes.used_bytes(&volume)),
+            Task::Inspect { volume } => json!(volumes.inspect(&volume).ok()),
+            Task::ListPrevious { volumes: names } => {
+                json!(names.iter().map(|name| volumes.previous(name)).collect::<Result<Vec<_>>>()?)
+            }
             Task::Snapshots(repository) => {
                 let snapshots = Restic::new(session, &repository)?.snapshots()?;
                 json!(snapshots.unwrap_or_default())
@@ -66,20 +70,25 @@ impl<'a> Tasks<'a> {
             }
             Task::Export(subject) => json!(archive::export(session, &subject)?),
             Task::Send { volume, last } => json!(self.send(volume, last)?),
-            Task::Prepare { volume, bytes } => self.keep(&volume, volumes.prepare(&volume, bytes)?),
-            Task::PrepareReplicated { volume, bytes } => {
-                self.keep(&volume, volumes.prepare_replicated(&volume, bytes)?)
+            Task::Prepare { volume, bytes, small_blocks } => {
+                self.keep(volumes.prepare(&volume, bytes, small_blocks)?)
             }
-            Task::Recall { volume, bytes } => self.keep(&volume, volumes.recall(&volume, bytes)?),
+            Task::PrepareReplicated { volume, bytes } => {
+                self.keep(volumes.prepare_replicated(&volume, bytes)?)
+            }
+            Task::Recall { volume, bytes, time } => {
+                self.keep(volumes.recall(&volume, bytes, time)?)
+            }
             Task::Receive { volume } => json!(self.receive(&volume)?),
             Task::Import { volume } => {
                 let data = self.replacement(&volume)?.open()?;
-                json!(archive::import(session, &data, self.from.data())?)
+                json!(archive::import(&session.to.closed, &data, self.from.data())?)
             }
             Task::Restore { volume, repository, id } => {
-                json!(backup::restore(session, self.replacement(&volume)?, &repository, &id)?)
+                json!(restore::restore(session, self.replacement(&volume)?, &repository, &id)?)
             }
-            Task::Activate { volume } => json!(self.activate(volume)?),
+            Task::Activate { volume } => json!(self.activate(&[volume])?[0]),
+            Task::ActivateAll { volumes } => json!(self.activate(&volumes)?),
             Task::Retire { volume } => json!(volumes.retire(&volume)?),
             Task::Assign(assignments) => json!(self.assign(assignments)),
             Task::Seal { volume, epoch, min_silence } => {
@@ -97,8 +106,8 @@ impl<'a> Tasks<'a> {
     }
 
     /// Keeps a replacement for later tasks, and returns the empty result.
-    fn keep(&mut self, volume: &str, replacement: Replacement<'a>) -> Value {
-        self.replacements.insert(volume.into(), replacement);
+    fn keep(&mut self, replacement: Replacement<'a>) -> Value {
+        self.replacements.insert(replacement.volume.clone(), replacement);
         Value::Null
     }
 
@@ -117,13 +126,20 @@ impl<'a> Tasks<'a> {
         Ok(self.session.check()?)
     }
 
-    fn activate(&mut self, volume: String) -> Result<Activated> {
-        self.await_release(&volume)?;
-        let replacement = self.replacements.remove(&volume).context(NO_REPLACEMENT)?;
-        let replicas = &self.session.context.replicas;
-        let (path, replaced) = replicas
-            .while_replacing(std::slice::from_ref(&volume), || replacement.activate(&volume))?;
-        Ok(Activated { path: path.display().to_string(), replaced })
+    fn activate(&mut self, volumes: &[String]) -> Result<Vec<Activated>> {
+        let mut replacements = Vec::new();
+        for volume in volumes {
+            self.await_release(volume)?;
+            let replacement = self.replacements.remove(volume).context(NO_REPLACEMENT)?;
+            replacement.sync()?;
+            replacements.push(replacement);
+        }
+        let context = &self.session.context;
+        context.replicas.while_replacing(volumes, || {
+            // The last moment at which an operation that has ended leaves the old data in use.
+            self.session.check()?;
+            context.volumes.activate(&replacements)
+        })
     }
 
     /// The volume's data, and the state of uploads to it.
@@ -156,9 +172,9 @@ impl<'a> Tasks<'a> {
     }
 
     fn receive(&mut self, volume: &str) -> Result<()> {
-        let [data, uploads] = self.trees(&self.replacement(volume)?.name)?;
+        let [data, uploads_dir] = self.trees(&self.replacement(volume)?.name)?;
         let mut from = BufReader::with_capacity(CHUNK_BYTES, self.from.data());
-        for root in [&data, &uploads] {
+        for root in [&data, &uploads_dir] {
             let mut mirror = Mirror::new(root.try_clone()?);
             wire::read(&mut from, &mut mirror).context("failed to write the copy")?;
             ensure!(
@@ -169,7 +185,7 @@ impl<'a> Tasks<'a> {
             root.sync_file_system()?;
         }
         ensure!(from.fill_buf()?.is_empty(), "received data after the end of the copy");
-        backup::check_uploads(&uploads.path())
+        uploads::check(&uploads_dir.path())
     }
 
     fn assign(&self, assignments: Vec<Assignment>) -> Vec<Report> {

@@ -37,6 +37,8 @@ pub struct View {
     pub obstacle: Option<String>,
     /// Whether the pods could not run on any other node, so that stopping them in a partition would gain nothing.
     pub is_pinned: bool,
+    /// A further volume of the pods, such as an NFS export, to which they could also write from the standby.
+    pub shared_volume: Option<String>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -175,7 +177,18 @@ impl View {
     /// Why the standby would not be promoted without the user.
     fn blocker(&self) -> Option<String> {
         let of_volume = self.volumes.iter().find_map(|volume| volume.blocker(self.standby()));
-        of_volume.map(String::from).or_else(|| self.obstacle.clone())
+        of_volume
+            .map(String::from)
+            .or_else(|| self.obstacle.clone())
+            .or_else(|| self.second_writer())
+    }
+
+    /// If only the agent is down, its containers continue. Their writes to the replicated volumes would be set aside,
+    /// but those to any other volume would mix with their successors'.
+    fn second_writer(&self) -> Option<String> {
+        let volume = self.shared_volume.as_ref()?;
+        let may_still_run = !self.is_machine_down;
+        may_still_run.then(|| format!("its machine may be up, so {volume} could get two writers"))
     }
 
     fn promotion(&self) -> Option<Action> {
@@ -304,6 +317,25 @@ mod tests {
                 decide(&view).is_empty() && actual == state && message.ends_with(reason),
                 "{message}"
             );
+        }
+    }
+
+    #[test]
+    fn pods_with_a_shared_volume_fail_over_only_if_their_machine_is_down() {
+        for (is_machine_down, shared_volume, state) in [
+            (true, Some("nfs"), State::Unprotected),
+            (false, None, State::Unprotected),
+            (false, Some("nfs"), State::Stranded),
+        ] {
+            let mut view = View {
+                is_machine_down,
+                shared_volume: shared_volume.map(String::from),
+                ..failed()
+            };
+            view.volumes.remove(0);
+            view.volumes[0].reports.get_mut("b").unwrap().silence = AGENT_TIMEOUT;
+            assert_eq!(assess(&view, &view.volumes[0]).0, state);
+            assert_eq!(decide(&view).is_empty(), state == State::Stranded);
         }
     }
 

@@ -22,7 +22,8 @@
 //!
 //! - The clocks of two nodes run at rates within 5 % of real time. Their values do not matter, nor which member leads.
 //! - The primary's agent runs. Containers outlive a stopped agent, so they may continue after a promotion. They then
-//!   write to a copy that is set aside later.
+//!   write to a copy that is set aside later. Pods that can also write to shared storage fail over only if their machine
+//!   fails the probes of the standby.
 
 pub mod decide;
 pub mod replica;

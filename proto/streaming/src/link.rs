@@ -20,7 +20,18 @@ use tokio_util::sync::CancellationToken;
 pub const CHUNK_BYTES: usize = 256 << 10;
 const MAX_QUEUED_FRAMES: usize = 4;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-const LOST: &str = "the connection was lost";
+
+/// The connection has ended, so the outcome of the other side's work is unknown.
+#[derive(Debug)]
+pub struct Lost;
+
+impl std::fmt::Display for Lost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the connection was lost")
+    }
+}
+
+impl std::error::Error for Lost {}
 
 #[derive(Debug, PartialEq)]
 pub enum Frame {
@@ -124,12 +135,12 @@ fn open_with(
 
 impl Sender {
     pub async fn send(&self, frame: Frame) -> Result<()> {
-        self.frames.send(frame).await.map_err(|_| anyhow!(LOST))
+        self.frames.send(frame).await.map_err(|_| anyhow!(Lost))
     }
 
     /// For threads outside the runtime.
     pub fn blocking_send(&self, frame: Frame) -> io::Result<()> {
-        self.frames.blocking_send(frame).map_err(|_| io::Error::other(LOST))
+        self.frames.blocking_send(frame).map_err(|_| io::Error::other(Lost))
     }
 }
 
@@ -146,7 +157,7 @@ impl io::Write for &Sender {
 }
 
 impl Receiver {
-    /// The next frame. [`Frame::Failed`] and the end of the connection are errors.
+    /// The next frame. [`Frame::Failed`] is an error, and so is the end of the connection: [`Lost`].
     pub async fn next(&mut self) -> Result<Frame> {
         checked(self.0.recv().await)
     }
@@ -164,7 +175,7 @@ impl Receiver {
 
 fn checked(frame: Option<Frame>) -> Result<Frame> {
     match frame {
-        None => bail!(LOST),
+        None => bail!(Lost),
         Some(Frame::Failed(message)) => bail!(message),
         Some(frame) => Ok(frame),
     }

@@ -3,6 +3,7 @@
 //! A client upgrades `POST /rkube/v1/volumes?request=JSON` to [`PROTOCOL`], and receives progress and then the result.
 //! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
 
+mod backup;
 pub mod settings;
 pub mod standby;
 pub mod tasks;
@@ -12,6 +13,7 @@ use rkube_api::object::{list, text, uid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use backup::{Backup, Counterpart, Template, Unclaimed};
 pub use rkube_api::claims::{BACKUP_COMMAND as COMMAND, BACKUP_MODE as MODE};
 
 pub const PATH: &str = "/rkube/v1/volumes";
@@ -60,6 +62,9 @@ pub struct Status {
     pub failure: Option<Failure>,
     /// The time of the next scheduled attempt.
     pub due: Option<Timestamp>,
+    /// The other claims in `last`. While no pod ties them to this claim, they are still backed up with it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub companions: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -83,6 +88,10 @@ impl Status {
     pub fn last_time(&self) -> Option<Timestamp> {
         self.last.as_ref().map(|last| last.time)
     }
+
+    pub fn problem(&self) -> Option<&str> {
+        self.last.as_ref()?.problem.as_deref()
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -90,7 +99,7 @@ impl Status {
 pub struct Request {
     /// Empty to list all namespaces.
     pub namespace: String,
-    /// Empty for a list.
+    /// Empty for `List` and `ListUnclaimed`.
     pub claim: String,
     pub action: Action,
 }
@@ -103,6 +112,10 @@ pub enum Action {
     List,
     /// Results in [`Backup`]s, the newest last.
     Backups,
+    /// Results in a [`Backup`] for each state that a restore, an import or a move has replaced, the newest last.
+    ListPrevious,
+    /// Results in the [`Unclaimed`] backups that the user may restore.
+    ListUnclaimed,
     Backup,
     /// The member sends a tar archive before the result.
     Export,
@@ -137,57 +150,16 @@ pub struct Promotion {
 pub enum Source {
     /// A backup of a claim in the same namespace.
     Backup { claim: String, id: String },
-    /// The newest backup, provided that the claim has no data.
+    /// One of the claim's backups, which also replaces the data of these other claims of its set.
+    BackupSet { id: String, with: Vec<String> },
+    /// The newest set of backups, provided that none of its claims has data.
     BackupIfLost,
-    /// What the last replacement or move left behind.
+    /// What the last replacement or move left behind, for all claims that it concerned.
     Previous,
+    /// An entry of [`Action::ListPrevious`], which also replaces the data of these other claims of its set.
+    PreviousSet { id: String, with: Vec<String> },
     /// A tar archive that the client sends, followed by an empty message.
     Archive,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Backup {
-    pub id: String,
-    pub time: Timestamp,
-    pub scheduled: bool,
-    pub claim_uid: String,
-    /// Whether it belongs to a deleted claim of the same name.
-    pub claim_deleted: bool,
-    /// Whether it, or the backup of another volume of its pods, lacks files that could not be read.
-    #[serde(default)]
-    pub incomplete: bool,
-    /// The host name of its writer, if that is another cluster with the same claim, such as a rehearsal.
-    #[serde(default)]
-    pub other_cluster: Option<String>,
-}
-
-impl Backup {
-    /// Why it is restored only if the user names it, as the rest of a sentence.
-    pub fn caveat(&self) -> Option<String> {
-        match &self.other_cluster {
-            Some(host) => Some(format!("was written by another cluster ({host})")),
-            None if self.incomplete => {
-                Some("is incomplete, because files could not be read".into())
-            }
-            None => None,
-        }
-    }
-
-    /// Selects the backup for a user who names none, from a list with the newest last. Also returns a warning if that
-    /// is not the claim's newest.
-    pub fn newest(backups: &[Backup]) -> (Option<&Backup>, Option<String>) {
-        let mut newest_first =
-            backups.iter().rev().filter(|backup| !backup.claim_deleted).peekable();
-        let warning = newest_first.peek().and_then(|newest| {
-            let caveat = newest.caveat()?;
-            Some(format!(
-                "skipped the newest backup, {} of {:.0}, which {caveat}; --from selects it",
-                newest.id, newest.time
-            ))
-        });
-        (newest_first.find(|backup| backup.caveat().is_none()), warning)
-    }
 }
 
 /// A claim, or a volume of a pod that has persistent data without a claim.
@@ -203,6 +175,9 @@ pub struct Row {
     pub lost: bool,
     pub last_backup: Option<Timestamp>,
     pub failure: Option<String>,
+    /// What is wrong with the backups, although the last one succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// Why there are no scheduled backups.
     pub not_covered: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,8 @@
 //! The tasks that a member sends to a node, one at a time, over an upgraded `GET /transfers`.
 //!
 //! A failed task closes the connection. The node then discards every replacement that was not activated.
+//!
+//! An agent rejects tasks and fields of tasks that it does not know, so members send new ones only where they are needed.
 
 use super::standby::Assignment;
 use jiff::Timestamp;
@@ -9,6 +11,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub const PATH: &str = "/transfers";
+/// A volume that is created with less than this size gets small blocks, and keeps them when it is expanded. Its files may
+/// then not fit into a new volume of its size.
+pub const SMALL_BLOCKS_BELOW_BYTES: u64 = 512 << 20;
 
 /// `volume` is the name of a PersistentVolume. The result is empty unless stated otherwise.
 #[derive(Deserialize, Serialize)]
@@ -21,6 +26,14 @@ pub enum Task {
     /// Results in the bytes that the files occupy, if the volume is readable.
     Measure {
         volume: String,
+    },
+    /// Results in an [`Inspection`], or in none if the data is missing or cannot be opened.
+    Inspect {
+        volume: String,
+    },
+    /// Results in the times at which data of each volume was replaced or retired, the newest last.
+    ListPrevious {
+        volumes: Vec<String>,
     },
     /// Results in [`Snapshot`]s, the newest last.
     Snapshots(Repository),
@@ -41,16 +54,21 @@ pub enum Task {
     Prepare {
         volume: String,
         bytes: Option<u64>,
+        /// Whether it gets small blocks although it has at least [`SMALL_BLOCKS_BELOW_BYTES`].
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        small_blocks: bool,
     },
     /// Creates an empty replacement for a volume that has a standby copy.
     PrepareReplicated {
         volume: String,
         bytes: u64,
     },
-    /// Takes the data that was last replaced or retired as the replacement.
+    /// Takes the data that was replaced or retired at this time, or else the newest, as the replacement.
     Recall {
         volume: String,
         bytes: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        time: Option<Timestamp>,
     },
     /// Applies the data of a `Send` to the replacement.
     Receive {
@@ -69,6 +87,10 @@ pub enum Task {
     /// Gives the replacement the volume's name. Results in [`Activated`].
     Activate {
         volume: String,
+    },
+    /// Activates all or none, even if the node fails. Results in an [`Activated`] for each.
+    ActivateAll {
+        volumes: Vec<String>,
     },
     /// Deletes the node's copy of a volume after a day.
     Retire {
@@ -113,10 +135,16 @@ pub struct Target {
     pub command: Option<String>,
     pub repository: Repository,
     pub last: Option<Saved>,
+    /// Further tags for the snapshot.
+    #[serde(default)]
+    pub tags: Vec<String>,
+    /// The member's time. Snapshots follow that clock, so that a node's clock cannot change their order.
+    #[serde(default)]
+    pub requested_at: Option<Timestamp>,
 }
 
 /// Access to the restic repository of one claim.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Repository {
     /// restic's variables for the location, the password and the bucket's credentials.
     pub environment: BTreeMap<String, String>,
@@ -149,13 +177,29 @@ impl Snapshot {
     pub const SCHEDULED: &str = "scheduled";
     /// The tag of a snapshot that lacks unreadable files, and of the others that were taken with it.
     pub const INCOMPLETE: &str = "incomplete";
+    /// The key of the tags that name the other claims of its set.
+    pub const WITH: &str = "with";
+    /// The tag of a volume with small blocks.
+    pub const SMALL_BLOCKS: &str = "small-blocks";
+
+    pub fn tag(key: &str, value: &str) -> String {
+        format!("{key}={value}")
+    }
+
+    pub fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        self.tags.iter().filter_map(move |tag| tag.strip_prefix(key)?.strip_prefix('='))
+    }
+
+    pub fn has_tag(&self, tag: &str) -> bool {
+        self.tags.iter().any(|other| other == tag)
+    }
 
     pub fn is_scheduled(&self) -> bool {
-        self.tags.iter().any(|tag| tag == Self::SCHEDULED)
+        self.has_tag(Self::SCHEDULED)
     }
 
     pub fn is_complete(&self) -> bool {
-        self.tags.iter().all(|tag| tag != Self::INCOMPLETE)
+        !self.has_tag(Self::INCOMPLETE)
     }
 
     pub fn is_by(&self, host: &str) -> bool {
@@ -172,6 +216,15 @@ pub struct Saved {
     pub time: Timestamp,
     /// Identifies the state of the files, if they were at rest.
     pub fingerprint: Option<String>,
+    /// What is wrong with the claim's backups, although this one is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Inspection {
+    pub has_small_blocks: bool,
 }
 
 #[derive(Debug, Deserialize, Serialize)]

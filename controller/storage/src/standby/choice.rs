@@ -1,9 +1,11 @@
 //! Whether a failover would help a group's pods, and which node should have the copies.
 
 use super::group::Group;
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, NotLocal};
 use crate::placement::{self, free_bytes};
 use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::Volume;
+use kube::ResourceExt;
 use rkube_api::standby::image_size;
 use rkube_report::volumes::size_text;
 use rkube_standby::decide::Observed;
@@ -21,6 +23,28 @@ pub fn why_pinned(inventory: &Inventory, claims: &BTreeSet<String>) -> Option<St
         }
     }
     None
+}
+
+/// A volume through which these claims' pods can write to storage that other nodes also reach. The leader's caches lack
+/// the containers' mounts, so only the volume's own `readOnly` counts.
+pub fn shared_volume(inventory: &Inventory, claims: &BTreeSet<String>) -> Option<String> {
+    inventory.users(claims).into_iter().find_map(|pod| {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let shared = volumes.find(|volume| is_shared_and_writable(inventory, volume))?;
+        Some(format!("volume {} of pod {}", shared.name, pod.name_any()))
+    })
+}
+
+fn is_shared_and_writable(inventory: &Inventory, volume: &Volume) -> bool {
+    if let Some(source) = &volume.persistent_volume_claim {
+        let kind = inventory.find_claim(&source.claim_name).map(|claim| inventory.classify(claim));
+        let is_on_one_node = matches!(kind, Some(Ok(_) | Err(NotLocal::Ephemeral)));
+        return !is_on_one_node && source.read_only != Some(true);
+    }
+    // Nodes support no other inline volumes with remote storage.
+    let is_writable_nfs = volume.nfs.as_ref().is_some_and(|nfs| nfs.read_only != Some(true));
+    let is_writable_csi = volume.csi.as_ref().is_some_and(|csi| csi.read_only != Some(true));
+    is_writable_nfs || is_writable_csi
 }
 
 /// Earlier fields have precedence.

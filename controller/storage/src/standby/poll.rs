@@ -8,7 +8,7 @@ use crate::cluster::{ClaimId, Cluster, describe};
 use crate::inventory::{Inventory, node_of};
 use crate::operation::{holder, is_held_by};
 use crate::placement;
-use crate::replace::{MOVE, relocate};
+use crate::relocate::{MOVE, relocate};
 use anyhow::Result;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -257,6 +257,7 @@ impl Poller<'_> {
             volumes,
             wanted,
             is_machine_down: is_machine_down(inventory, group),
+            shared_volume: choice::shared_volume(inventory, &tied),
             is_pinned: pinned.is_some(),
             obstacle: pinned.or(obstacle),
         }

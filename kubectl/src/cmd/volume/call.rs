@@ -5,7 +5,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
 use rkube_report::volumes::{Action, PATH, PROTOCOL, Request, Source, size_text};
-use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Sender};
+use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Lost, Sender};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -17,6 +17,7 @@ pub async fn call<T: DeserializeOwned>(
     action: Action,
 ) -> Result<T> {
     let uploads = matches!(action, Action::Replace(Source::Archive));
+    let switches = matches!(action, Action::Replace(_) | Action::Move(_) | Action::Promote(_));
     let request = json!(Request { namespace: namespace.into(), claim: claim.into(), action });
     let path = format!("{PATH}{}", query(&[("request", request.to_string())]));
     let (to, mut from) = match ctx.http().await?.upgrade(&path, PROTOCOL, PROTOCOL).await {
@@ -37,7 +38,17 @@ pub async fn call<T: DeserializeOwned>(
     }
     let (mut step, mut received) = (String::new(), 0);
     loop {
-        match from.next().await.map_err(|error| Error::msg(error.to_string()))? {
+        let frame = match from.next().await {
+            Ok(frame) => frame,
+            Err(error) if switches && error.is::<Lost>() => {
+                return Err(Error::msg(format!(
+                    "{error}, so the operation may have taken effect; see `rkubectl volume list` and `rkubectl volume \
+                     backups {claim}`"
+                )));
+            }
+            Err(error) => return Err(Error::msg(error.to_string())),
+        };
+        match frame {
             Frame::Message(result) => {
                 ctx.io.done_waiting();
                 return serde_json::from_value(result)
@@ -62,6 +73,24 @@ pub async fn call<T: DeserializeOwned>(
             }
             Frame::Warning(text) | Frame::Failed(text) => ctx.io.warn(&text),
         }
+    }
+}
+
+/// Like [`call`], but `None` if the server is of an earlier version, which does not know the action.
+pub async fn call_if_known<T: DeserializeOwned>(
+    ctx: &Context,
+    namespace: &str,
+    claim: &str,
+    action: Action,
+) -> Result<Option<T>> {
+    match call(ctx, namespace, claim, action).await {
+        Ok(result) => Ok(Some(result)),
+        Err(error)
+            if error.status().is_some_and(|status| status.message.contains("unknown variant")) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
     }
 }
 

@@ -2,18 +2,19 @@
 
 mod call;
 pub mod drain;
+mod restore;
 mod tables;
 
 use super::listing::Output;
 use super::undo::confirm;
 use call::{call, perform};
 use jiff::Timestamp;
-use rkube_api::docker::VOLUME_GROUP;
+use restore::RestoreArgs;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::volumes::{Action, Backup, Promotion, Row, Source};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io::IsTerminal;
 
 #[derive(clap::Subcommand, Debug)]
@@ -32,7 +33,7 @@ pub enum VolumeCommand {
   # Back up the claim data of the namespace shop
   rkubectl volume backup -n shop data")]
     Backup(Claim),
-    /// List the backups of a claim, the newest last
+    /// List the previous data of a claim, and then its backups, the newest last
     #[command(after_help = "Examples:
   # Show the IDs that `restore --from` accepts
   rkubectl volume backups data")]
@@ -42,7 +43,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
-    /// Replace the data of a claim with a backup
+    /// Replace the data of a claim with a backup, together with the other volumes in that backup
     #[command(after_help = "Examples:
   # Restore the newest backup into a new claim
   rkubectl volume restore data --into data-copy")]
@@ -108,28 +109,6 @@ pub struct Confirmed {
     yes: bool,
 }
 
-#[derive(clap::Args, Debug)]
-pub struct RestoreArgs {
-    /// Name of the PersistentVolumeClaim
-    #[arg(required_unless_present = "lost", value_parser = claim_name)]
-    claim: Option<String>,
-    /// ID of the backup; defaults to the claim's newest
-    #[arg(long, value_name = "ID")]
-    from: Option<String>,
-    /// Name of a new claim that gets the data instead
-    #[arg(long, value_name = "NAME")]
-    into: Option<String>,
-    /// Return to the data that the last restore, import or move replaced, which stays for a day
-    #[arg(long, conflicts_with_all = ["from", "into"])]
-    previous: bool,
-    /// Restore every claim whose node was deleted or lacks the data, in all namespaces unless -n is given
-    #[arg(long, conflicts_with_all = ["claim", "from", "into", "previous"])]
-    lost: bool,
-    /// Proceed without confirmation
-    #[arg(short, long)]
-    yes: bool,
-}
-
 fn claim_name(text: &str) -> Result<String, std::convert::Infallible> {
     let name = ["pvc/", "persistentvolumeclaim/"].iter().find_map(|kind| text.strip_prefix(kind));
     Ok(name.unwrap_or(text).to_owned())
@@ -147,15 +126,12 @@ pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
             );
         }
         VolumeCommand::Backups { claim, output } => {
-            output.backups(
-                ctx,
-                &call::<Vec<Backup>>(ctx, namespace, &claim.name, Action::Backups).await?,
-            );
+            list_backups(ctx, namespace, &claim.name, &output).await?
         }
         VolumeCommand::Backup(claim) => {
             perform(ctx, namespace, &claim.name, Action::Backup).await?
         }
-        VolumeCommand::Restore(args) => restore(ctx, namespace, args).await?,
+        VolumeCommand::Restore(args) => restore::run(ctx, namespace, args).await?,
         VolumeCommand::Import { .. } if ctx.io.stdin_is_terminal => {
             return Err(Error::msg("stdin is a terminal; redirect it from a tar archive"));
         }
@@ -204,6 +180,21 @@ pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
     Ok(())
 }
 
+/// Previous data comes first, so that the last line is the newest backup.
+async fn list_backups(ctx: &Context, namespace: &str, claim: &str, output: &Output) -> Result<()> {
+    let previous = restore::previous_data(ctx, namespace, claim).await?;
+    match call::<Vec<Backup>>(ctx, namespace, claim, Action::Backups).await {
+        Ok(backups) => output.backups(ctx, &[previous, backups].concat()),
+        Err(error) => {
+            if !previous.is_empty() {
+                output.backups(ctx, &previous);
+            }
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
 fn claims(namespace: &str) -> String {
     format!("/api/v1/namespaces/{}/persistentvolumeclaims", escape(namespace))
 }
@@ -212,74 +203,9 @@ async fn get(ctx: &Context, namespace: &str, claim: &str) -> Result<Value> {
     ctx.http().await?.get(&format!("{}/{}", claims(namespace), escape(claim))).await
 }
 
-fn effect(claim: &str, source: &str) -> String {
+/// `claims` and `source` are phrases.
+fn effect(claims: &str, source: &str) -> String {
     format!(
-        "This replaces the data of {claim} with {source}, and replaces its pods. The present data stays for a day."
+        "This replaces the data of {claims} with {source}, and replaces the pods. The present data stays for a day."
     )
-}
-
-async fn restore(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()> {
-    let Some(name) = &args.claim else { return restore_lost(ctx).await };
-    let claim = get(ctx, namespace, name).await.map_err(|error| match error.is_not_found() {
-        true => Error::msg(format!("there is no claim {name} in the namespace {namespace}; if it was deleted, create it again first")),
-        false => error,
-    })?;
-    let (source, described) = if args.previous {
-        (Source::Previous, "its previous data".to_owned())
-    } else {
-        let backups: Vec<Backup> = call(ctx, namespace, name, Action::Backups).await?;
-        let (selected, warning) = match &args.from {
-            Some(id) => (backups.iter().find(|backup| backup.id == *id), None),
-            None => Backup::newest(&backups),
-        };
-        if let Some(warning) = warning {
-            ctx.io.warn(&warning);
-        }
-        let backup = selected.ok_or_else(|| {
-            Error::msg(format!("claim {name} has no such backup; `rkubectl volume backups {name}` lists the IDs for --from"))
-        })?;
-        let mut described = format!("backup {} of {:.0}", backup.id, backup.time);
-        if let Some(caveat) = backup.caveat() {
-            described += &format!(", which {caveat}");
-        }
-        (Source::Backup { claim: name.clone(), id: backup.id.clone() }, described)
-    };
-    if let Some(new) = &args.into {
-        let spec = ["accessModes", "resources", "storageClassName"]
-            .map(|key| (key, claim["spec"][key].clone()));
-        let group =
-            claim["metadata"]["labels"].get(VOLUME_GROUP).map(|group| json!({VOLUME_GROUP: group}));
-        let copy = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": new, "labels": group}, "spec": Value::from_iter(spec)});
-        ctx.http().await?.post(&claims(namespace), &copy).await?;
-        ctx.io.line(format!("persistentvolumeclaim/{new} created"));
-    } else if !args.yes {
-        ctx.io.line(effect(name, &described));
-        confirm(ctx)?;
-    }
-    perform(ctx, namespace, args.into.as_ref().unwrap_or(name), Action::Replace(source)).await
-}
-
-/// One claim's failure does not affect the others.
-async fn restore_lost(ctx: &Context) -> Result<()> {
-    let rows: Vec<Row> =
-        call(ctx, ctx.flags.namespace.as_deref().unwrap_or_default(), "", Action::List).await?;
-    let mut errors = Vec::new();
-    for Row { namespace, name, node, lost, used_bytes, .. } in
-        rows.iter().filter(|row| !row.name.contains('/'))
-    {
-        if *lost {
-            let result = perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await;
-            errors.extend(
-                result
-                    .err()
-                    .map(|error| Error::msg(format!("{namespace}/{name}: {}", error.unprefixed()))),
-            );
-        } else if let (Some(node), None) = (node, used_bytes) {
-            ctx.io.warn(&format!("skipped {namespace}/{name}: node {node} did not report on it. If the node is permanently lost, delete it and repeat this command"));
-        }
-    }
-    if !rows.iter().any(|row| row.lost) {
-        ctx.io.note("No volume is known to be lost.");
-    }
-    Error::collect(errors)
 }

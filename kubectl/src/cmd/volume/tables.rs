@@ -32,6 +32,9 @@ impl Output {
                 _ if row.lost => "lost".into(),
                 (Some(why), _) => format!("not covered: {why}"),
                 (None, Some(_)) => format!("backup failed: see `rkubectl why pvc/{}`", row.name),
+                (None, None) if row.problem.is_some() => {
+                    format!("backup problem: see `rkubectl why pvc/{}`", row.name)
+                }
                 (None, None) if row.last_backup.is_none() => "no backup yet".into(),
                 (None, None) => "covered".into(),
             };
@@ -50,7 +53,9 @@ impl Output {
 
     pub fn backups(&self, ctx: &Context, backups: &[Backup]) {
         self.print(ctx, "backups", backups, &["ID", "TIME", "AGE", "KIND", "CLAIM"], |backup| {
-            let kind = if backup.incomplete {
+            let kind = if backup.previous_on.is_some() {
+                "previous"
+            } else if backup.incomplete || !backup.lacks.is_empty() {
                 "incomplete"
             } else if backup.scheduled {
                 "scheduled"

@@ -22,6 +22,17 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
     };
     let retry =
         |action| Remedy::new(action).run(namespace(claim), "volume backup {}", &[name(claim)]);
+    if let Some(problem) = status.problem() {
+        let finding = Finding::warning(
+            "BackupProblem",
+            claim,
+            format!("its last backup succeeded, but {problem}"),
+        );
+        let remedy = retry(
+            "correct what the message names, and create a backup; damaged backups expire by themselves",
+        );
+        diagnosis.findings.push(finding.since(status.last_time()).remedy(remedy));
+    }
     let finding = match &status.failure {
         Some(failure) => Finding::warning(
             "BackupFailed",

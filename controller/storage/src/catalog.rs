@@ -1,0 +1,210 @@
+//! Reads which backups exist, and which of them form sets.
+
+use crate::cluster::{ClaimId, Cluster, describe};
+use crate::generation::foreign_writer;
+use crate::inventory::{Inventory, LocalClaim, mode};
+use crate::node::Node;
+use crate::schedule::MAX_CLOCK_SKEW;
+use crate::settings;
+use anyhow::{Context, Result};
+use jiff::Timestamp;
+use rkube_report::volumes::settings::Settings;
+use rkube_report::volumes::tasks::{Repository, Snapshot, Task};
+use rkube_report::volumes::{Backup, Counterpart, Mode, Template, Unclaimed};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A snapshot of one claim.
+#[derive(Clone)]
+pub struct Part {
+    pub claim: String,
+    pub backup: Backup,
+    pub snapshot: Snapshot,
+}
+
+/// A claim's snapshot, with those that other claims have of the same moment.
+pub struct Set {
+    pub own: Part,
+    pub others: Vec<Part>,
+}
+
+/// The backups in one namespace.
+pub struct Catalog<'a> {
+    cluster: &'a Cluster,
+    inventory: &'a Inventory,
+    settings: Settings,
+}
+
+/// Names in snapshots and in the location come from nodes, and become parts of paths.
+fn is_object_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+    name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_allowed)
+}
+
+impl<'a> Catalog<'a> {
+    pub async fn open(cluster: &'a Cluster, inventory: &'a Inventory) -> Result<Self> {
+        Ok(Catalog { cluster, inventory, settings: settings::require(cluster).await? })
+    }
+
+    pub fn repository(&self, claim: &str, uid: &str) -> Repository {
+        self.settings.repository(&self.inventory.namespace, claim, uid)
+    }
+
+    fn current_uid(&self, claim: &str) -> Option<&'a str> {
+        self.inventory.find_claim(claim).map(|claim| ClaimId::of(claim).uid)
+    }
+
+    /// A claim's own node, or else any that is ready.
+    async fn connect(&self, claim: &str) -> Result<Node<'a>> {
+        let inventory = self.inventory;
+        let own = inventory.local(claim).map(LocalClaim::node);
+        let mut nodes = own.into_iter().chain(inventory.nodes.keys().map(String::as_str));
+        let node = nodes.find(|node| inventory.is_ready(node)).context("no node is ready")?;
+        Ok(Node::connect(self.cluster, node).await?)
+    }
+
+    async fn read(&self, claim: &str, uid: &str) -> Result<Vec<Part>> {
+        let task = Task::Snapshots(self.repository(claim, uid));
+        let snapshots: Vec<Snapshot> = self.connect(claim).await?.run(task).await?;
+        let part = |snapshot: &Snapshot| Part {
+            claim: claim.into(),
+            snapshot: snapshot.clone(),
+            backup: Backup {
+                id: snapshot.id.chars().take(8).collect(),
+                time: snapshot.time,
+                scheduled: snapshot.is_scheduled(),
+                claim_uid: uid.into(),
+                claim_deleted: self.current_uid(claim) != Some(uid),
+                incomplete: !snapshot.is_complete(),
+                other_cluster: foreign_writer(snapshot, &snapshots, &self.settings.lineage)
+                    .cloned(),
+                is_in_future: snapshot.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW,
+                template: Template::of_snapshot(snapshot),
+                ..Backup::default()
+            },
+        };
+        Ok(snapshots.iter().map(part).collect())
+    }
+
+    /// The snapshots of other claims of this name, in no order. They may belong to another tenant.
+    pub async fn of_namesakes(&self, claim: &str) -> Result<Vec<Part>> {
+        let mut parts = Vec::new();
+        for uid in settings::list(self.cluster, &self.settings, &[&self.inventory.namespace, claim])
+            .await?
+        {
+            if is_object_name(&uid) && self.current_uid(claim) != Some(&uid) {
+                parts.extend(self.read(claim, &uid).await?);
+            }
+        }
+        Ok(parts)
+    }
+
+    /// The snapshots of a claim, the newest last.
+    pub async fn parts(&self, claim: &str, with_namesakes: bool) -> Result<Vec<Part>> {
+        let mut parts = match self.current_uid(claim) {
+            Some(uid) => self.read(claim, uid).await?,
+            None => Vec::new(),
+        };
+        if with_namesakes {
+            parts.extend(self.of_namesakes(claim).await?);
+        }
+        parts.sort_by_key(|part| part.backup.time);
+        Ok(parts)
+    }
+
+    /// The other claims that should have a snapshot of the same moment.
+    fn companions(&self, part: &Part) -> BTreeSet<String> {
+        let exists = |claim: &str| self.inventory.find_claim(claim).is_some();
+        let records_its_set = part.backup.template.is_some();
+        if !records_its_set {
+            return self.presumed_companions(part);
+        }
+        // A claim that was deleted alone is no longer needed. Claims that were deleted together are created together.
+        let is_needed =
+            |claim: &&str| is_object_name(claim) && (exists(claim) || !exists(&part.claim));
+        part.snapshot.values(Snapshot::WITH).filter(is_needed).map(String::from).collect()
+    }
+
+    /// For a snapshot of an earlier version: the claims that belong with its claim now, and already existed then.
+    fn presumed_companions(&self, part: &Part) -> BTreeSet<String> {
+        let Ok(own) = self.inventory.local(&part.claim) else { return BTreeSet::new() };
+        let mut companions = BTreeSet::new();
+        for other in self.inventory.set_of(own) {
+            let created = other.claim.metadata.creation_timestamp.as_ref();
+            let existed = created.is_some_and(|created| created.0 < part.backup.time);
+            if other.name() != own.name() && existed && mode(other.claim) != Mode::None {
+                companions.insert(other.name().to_owned());
+            }
+        }
+        companions
+    }
+
+    /// The sets in which a claim has a part, the newest last.
+    pub async fn sets(&self, claim: &str, with_namesakes: bool) -> Result<Vec<Set>> {
+        let parts = self.parts(claim, with_namesakes).await?;
+        let mut others = BTreeMap::new();
+        for companion in BTreeSet::from_iter(parts.iter().flat_map(|part| self.companions(part))) {
+            match self.parts(&companion, with_namesakes).await {
+                Ok(parts) => _ = others.insert(companion, parts),
+                // Its parts count as missing, so this claim can still be restored alone.
+                Err(error) => {
+                    let warning = format!(
+                        "failed to list the backups of claim {companion}: {}",
+                        describe(&error)
+                    );
+                    self.cluster.warn(warning).await?;
+                }
+            }
+        }
+        Ok(parts.into_iter().map(|part| self.complete(part, &others)).collect())
+    }
+
+    fn complete(&self, own: Part, candidates: &BTreeMap<String, Vec<Part>>) -> Set {
+        let mut set = Set { own, others: Vec::new() };
+        for claim in self.companions(&set.own) {
+            let backup = &mut set.own.backup;
+            let mut parts = candidates.get(&claim).into_iter().flatten();
+            match parts.find(|part| part.backup.time == backup.time) {
+                Some(part) => {
+                    backup.incomplete |= part.backup.incomplete;
+                    backup.with.push(Counterpart { claim, template: part.backup.template.clone() });
+                    set.others.push(part.clone());
+                }
+                None => backup.lacks.push(claim),
+            }
+        }
+        set
+    }
+}
+
+/// The backups that the user may restore into a claim, the newest last.
+pub async fn list(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<Vec<Backup>> {
+    let sets =
+        Catalog::open(cluster, inventory).await?.sets(claim, cluster.is_administrator()).await?;
+    if sets.is_empty() {
+        inventory.claim(claim)?;
+    }
+    Ok(sets.into_iter().map(|set| set.own.backup).collect())
+}
+
+/// The names that have a repository and no claim. Only an administrator may restore these.
+pub async fn unclaimed(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Unclaimed>> {
+    let (true, Some(settings)) = (cluster.is_administrator(), settings::read(cluster).await?)
+    else {
+        return Ok(Vec::new());
+    };
+    let namespaces = match &*inventory.namespace {
+        "" => settings::list(cluster, &settings, &[]).await?,
+        namespace => vec![namespace.to_owned()],
+    };
+    let mut unclaimed = Vec::new();
+    for namespace in namespaces.iter().filter(|namespace| is_object_name(namespace)) {
+        for name in settings::list(cluster, &settings, &[namespace]).await? {
+            let mut claims = inventory.claims.iter().map(ClaimId::of);
+            let exists = claims.any(|claim| claim.namespace == namespace && claim.name == name);
+            if is_object_name(&name) && !exists {
+                unclaimed.push(Unclaimed { namespace: namespace.clone(), name });
+            }
+        }
+    }
+    Ok(unclaimed)
+}

@@ -1,0 +1,122 @@
+//! Lists the data that restores, imports and moves have replaced. Nodes keep it for a day.
+
+use crate::cluster::{Cluster, describe};
+use crate::inventory::{Inventory, LocalClaim};
+use crate::node;
+use anyhow::{Context, Result};
+use futures::StreamExt;
+use jiff::Timestamp;
+use rkube_report::volumes::tasks::Task;
+use rkube_report::volumes::{Backup, Counterpart};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+const MAX_QUERIES: usize = 8;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The previous data of claims that belong together, on one node.
+pub struct PreviousSet {
+    pub node: String,
+    /// When the data of the claim for which it was listed was replaced.
+    pub time: Timestamp,
+    /// That time for each of the other claims.
+    pub others: BTreeMap<String, Timestamp>,
+    /// The claims whose pods would have to follow to the node, and which have no previous data there.
+    pub lacks: Vec<String>,
+}
+
+impl PreviousSet {
+    /// It looks like the ID of a backup. It need only be stable between a list and a restore.
+    pub fn id(&self) -> String {
+        let mut hasher = DefaultHasher::new();
+        (&self.node, self.time).hash(&mut hasher);
+        format!("{:08x}", hasher.finish() >> 32)
+    }
+}
+
+/// The sets on one node in which a claim has a part, the newest last. `None` if the node cannot list them.
+pub async fn on_node(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    own: LocalClaim<'_>,
+    node: &str,
+) -> Result<Option<Vec<PreviousSet>>> {
+    let task =
+        Task::ListPrevious { volumes: inventory.locals().map(LocalClaim::volume_name).collect() };
+    let Some(times) = node::query::<Vec<Vec<Timestamp>>>(cluster, node, task).await? else {
+        return Ok(None);
+    };
+    let mut times = BTreeMap::from_iter(inventory.locals().map(LocalClaim::name).zip(times));
+    let own_times = times.remove(own.name()).context("the node did not report every volume")?;
+    let set = |time: Timestamp| {
+        let mut set =
+            PreviousSet { node: node.into(), time, others: BTreeMap::new(), lacks: Vec::new() };
+        // Volumes that were replaced together have the same time.
+        for (claim, _) in times.iter().filter(|(_, times)| times.contains(&time)) {
+            set.others.insert(claim.to_string(), time);
+        }
+        // Those that were moved away together were retired one by one, and must return together.
+        let changes_node = node != own.node();
+        for other in inventory.set_of(own) {
+            if !changes_node || other.name() == own.name() {
+                continue;
+            }
+            let candidates = times.get(other.name()).into_iter().flatten();
+            match candidates.min_by_key(|candidate| candidate.duration_since(time).abs()) {
+                Some(nearest) => _ = set.others.insert(other.name().into(), *nearest),
+                None => set.lacks.push(other.name().into()),
+            }
+        }
+        set
+    };
+    Ok(Some(own_times.into_iter().map(set).collect()))
+}
+
+/// The sets on all nodes that are ready, the newest last. The user gets a warning for a node that does not respond.
+pub async fn sets(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    own: LocalClaim<'_>,
+) -> Result<Vec<PreviousSet>> {
+    let mut queries = Vec::new();
+    for node in inventory.nodes.keys().filter(|node| inventory.is_ready(node)) {
+        queries.push(async move {
+            let result =
+                tokio::time::timeout(QUERY_TIMEOUT, on_node(cluster, inventory, own, node)).await;
+            (node, result.context("timed out").flatten())
+        });
+    }
+    let results: Vec<_> = futures::stream::iter(queries).buffered(MAX_QUERIES).collect().await;
+    let mut sets = Vec::new();
+    for (node, result) in results {
+        match result {
+            Ok(found) => sets.extend(found.into_iter().flatten()),
+            Err(error) => {
+                cluster
+                    .warn(format!(
+                        "failed to list the previous data on node {node}: {}",
+                        describe(&error)
+                    ))
+                    .await?;
+            }
+        }
+    }
+    sets.sort_by_key(|set| set.time);
+    Ok(sets)
+}
+
+/// A claim without a built-in volume has no previous data.
+pub async fn list(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<Vec<Backup>> {
+    let Ok(own) = inventory.local(claim) else { return Ok(Vec::new()) };
+    let describe = |set: PreviousSet| Backup {
+        id: set.id(),
+        time: set.time,
+        claim_uid: own.claim.metadata.uid.clone().unwrap_or_default(),
+        with: set.others.into_keys().map(|claim| Counterpart { claim, template: None }).collect(),
+        lacks: set.lacks,
+        previous_on: Some(set.node),
+        ..Backup::default()
+    };
+    Ok(sets(cluster, inventory, own).await?.into_iter().map(describe).collect())
+}

@@ -1,0 +1,46 @@
+//! The size and the kind of the volume that a restore, an import or a move fills.
+
+use crate::cluster::Cluster;
+use crate::inventory::{Inventory, LocalClaim};
+use crate::node;
+use anyhow::{Context, Result};
+use rkube_api::claims;
+use rkube_api::quantity::Quantity;
+use rkube_report::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES, Task};
+
+/// The larger of a volume's capacity and its claim's request.
+pub fn size(local: LocalClaim) -> Result<Quantity> {
+    let capacity = claims::capacity(local.volume).context("the volume has no capacity")?;
+    Ok(claims::requested(local.claim).map_or(capacity, |requested| requested.max(capacity)))
+}
+
+/// `None` if the claim's class has no limit.
+pub fn limit(inventory: &Inventory, local: LocalClaim, size: Quantity) -> Result<Option<u64>> {
+    let is_unlimited = claims::is_unlimited(inventory.class(local.claim)?);
+    Ok(if is_unlimited { None } else { Some(size.value().unsigned_abs()) })
+}
+
+/// Examines a volume on its node. `None` if its data cannot be opened.
+pub async fn inspect(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Option<Inspection>> {
+    let response =
+        node::query(cluster, local.node(), Task::Inspect { volume: local.volume_name() }).await?;
+    // An earlier agent cannot tell, so its volume counts as an ordinary one.
+    Ok(response.unwrap_or(Some(Inspection::default())))
+}
+
+/// The task that creates an empty replacement. `had_small_blocks` describes the volume whose files it gets.
+pub fn prepare(local: LocalClaim, limit: Option<u64>, had_small_blocks: bool) -> Task {
+    let volume = local.volume_name();
+    match limit {
+        Some(bytes) if local.roles().is_some() => Task::PrepareReplicated { volume, bytes },
+        _ => {
+            let would_get_large_blocks =
+                limit.is_some_and(|bytes| bytes >= SMALL_BLOCKS_BELOW_BYTES);
+            Task::Prepare {
+                volume,
+                bytes: limit,
+                small_blocks: had_small_blocks && would_get_large_blocks,
+            }
+        }
+    }
+}

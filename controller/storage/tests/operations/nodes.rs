@@ -1,0 +1,341 @@
+//! Nodes and a backup location in memory. A volume's data is a text. Any task can fail, before or after its effect.
+
+use anyhow::{Context, Result, bail, ensure};
+use async_trait::async_trait;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::{Api, ResourceExt};
+use parking_lot::Mutex;
+use rkube_api::claims::SWITCHING;
+use rkube_report::volumes::standby::{Assignment, Checkpoint, Report};
+use rkube_report::volumes::tasks::{
+    Activated, Inspection, Repository, Saved, Snapshot, Target, Task,
+};
+use rkube_storage::{ConnectError, Member};
+use rkube_streaming::link::{self, Frame, Receiver, Sender};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+#[derive(Default)]
+pub struct Disk {
+    pub volumes: BTreeMap<String, String>,
+    /// By volume and time.
+    pub previous: BTreeMap<(String, Timestamp), String>,
+    /// The standby copies.
+    pub copies: BTreeMap<String, String>,
+}
+
+/// How a task continues once the test has been notified of it.
+#[derive(Clone, Copy, Debug)]
+pub enum Response {
+    Normal,
+    CloseBeforeEffect,
+    CloseAfterEffect,
+}
+
+#[derive(Default)]
+pub struct State {
+    /// By node.
+    pub disks: BTreeMap<String, Disk>,
+    /// The snapshots with their data, by the repository's location.
+    pub repositories: BTreeMap<String, Vec<(Snapshot, String)>>,
+    /// A backup fails after uploading this many volumes.
+    pub max_uploads: Option<usize>,
+    /// What the next backups report.
+    pub problem: Option<String>,
+    /// The tasks that the nodes reject, as earlier agents do.
+    pub unknown_tasks: &'static [&'static str],
+    /// The volumes that have small blocks, or whose last replacement had them.
+    pub small_blocks: BTreeSet<String>,
+    /// The size of each volume's last replacement.
+    pub sizes: BTreeMap<String, Option<u64>>,
+    /// What a member must never request.
+    pub violations: Vec<String>,
+    /// The number of tasks before the one that is intercepted.
+    breakpoint: Option<(usize, oneshot::Sender<oneshot::Sender<Response>>)>,
+}
+
+#[derive(Clone)]
+pub struct Nodes {
+    pub state: Arc<Mutex<State>>,
+    client: kube::Client,
+}
+
+pub fn connection() -> [(Sender, Receiver); 2] {
+    let (one, other) = tokio::io::duplex(64 << 10);
+    [link::open(one), link::open(other)]
+}
+
+impl Nodes {
+    pub fn new(client: kube::Client) -> Self {
+        Nodes { state: Arc::default(), client }
+    }
+
+    /// Holds the task with this index, until the test sends its response.
+    pub fn intercept(&self, index: usize) -> oneshot::Receiver<oneshot::Sender<Response>> {
+        let (notify, reached) = oneshot::channel();
+        self.state.lock().breakpoint = Some((index, notify));
+        reached
+    }
+
+    async fn response(&self) -> Response {
+        let (respond, response) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            match state.breakpoint.take() {
+                None => return Response::Normal,
+                Some((0, notify)) => _ = notify.send(respond),
+                Some((remaining, notify)) => {
+                    state.breakpoint = Some((remaining - 1, notify));
+                    return Response::Normal;
+                }
+            }
+        }
+        response.await.unwrap_or(Response::Normal)
+    }
+
+    /// Data may be activated, and copied for the last time, only while its volume is held and has no pods.
+    async fn check_unused(&self, node: &str, name: &str) -> Result<()> {
+        let volume = Api::<PersistentVolume>::all(self.client.clone()).get(name).await?;
+        let claim = json!(volume.spec)["claimRef"].take();
+        let pods =
+            Api::<Pod>::namespaced(self.client.clone(), claim["namespace"].as_str().unwrap());
+        let is_mounted = pods.list(&Default::default()).await?.iter().any(|pod| {
+            let spec = json!(pod.spec);
+            let mut volumes = spec["volumes"].as_array().unwrap().iter();
+            spec["nodeName"] == node && volumes.any(|volume| volume["name"] == claim["name"])
+        });
+        let mut state = self.state.lock();
+        let has_data = state.disks.entry(node.into()).or_default().volumes.contains_key(name);
+        if is_mounted && has_data {
+            state.violations.push(format!("{name} is mounted on {node}"));
+        }
+        // The operation has ended if the volume is not held, and a real node would find its connection closed.
+        ensure!(volume.annotations().contains_key(SWITCHING), "{name} is not held");
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Member for Nodes {
+    fn cluster_id(&self) -> String {
+        "0000000000000001".into()
+    }
+
+    async fn connect(&self, node: &str) -> Result<(Sender, Receiver), ConnectError> {
+        let [member, (to, from)] = connection();
+        let session = Session {
+            nodes: self.clone(),
+            node: node.into(),
+            to,
+            from,
+            replacements: BTreeMap::new(),
+        };
+        tokio::spawn(session.serve());
+        Ok(member)
+    }
+
+    fn kubelet_address(&self, _node: &str) -> Option<SocketAddr> {
+        None
+    }
+
+    async fn list(
+        &self,
+        location: &str,
+        _credentials: &BTreeMap<String, String>,
+    ) -> Result<Vec<String>> {
+        let state = self.state.lock();
+        let prefix = format!("s3:{location}/");
+        let paths = state.repositories.keys().filter_map(|path| path.strip_prefix(&prefix));
+        let names =
+            BTreeSet::from_iter(paths.map(|path| path.split('/').next().unwrap().to_owned()));
+        Ok(names.into_iter().collect())
+    }
+}
+
+/// A node's end of a connection.
+struct Session {
+    nodes: Nodes,
+    node: String,
+    to: Sender,
+    from: Receiver,
+    /// By volume: the data, and its time if it is previous data.
+    replacements: BTreeMap<String, (String, Option<Timestamp>)>,
+}
+
+fn location(repository: &Repository) -> String {
+    repository.environment["RESTIC_REPOSITORY"].clone()
+}
+
+impl Session {
+    async fn serve(mut self) {
+        while let Ok(Frame::Message(task)) = self.from.next().await {
+            let response = self.nodes.response().await;
+            if let Response::CloseBeforeEffect = response {
+                return;
+            }
+            let result = self.execute(task).await;
+            if let Response::CloseAfterEffect = response {
+                return;
+            }
+            let has_failed = result.is_err();
+            let frame =
+                result.map_or_else(|error| Frame::Failed(error.to_string()), Frame::Message);
+            if self.to.send(frame).await.is_err() || has_failed {
+                return;
+            }
+        }
+    }
+
+    fn disk<T>(&self, access: impl FnOnce(&mut Disk) -> T) -> T {
+        access(self.nodes.state.lock().disks.entry(self.node.clone()).or_default())
+    }
+
+    fn read(&self, volume: &str) -> Result<String> {
+        self.disk(|disk| disk.volumes.get(volume).cloned()).context("the volume is missing")
+    }
+
+    fn fill(&mut self, volume: &str, data: String) -> Result<Value> {
+        self.replacements.get_mut(volume).context("there is no replacement")?.0 = data;
+        Ok(Value::Null)
+    }
+
+    fn previous(&self, volume: &str) -> Vec<Timestamp> {
+        self.disk(|disk| {
+            disk.previous.keys().filter(|key| key.0 == volume).map(|key| key.1).collect()
+        })
+    }
+
+    async fn execute(&mut self, task: Value) -> Result<Value> {
+        let name = task.as_object().unwrap().keys().next().unwrap();
+        ensure!(
+            !self.nodes.state.lock().unknown_tasks.contains(&&**name),
+            "unknown variant `{name}`"
+        );
+        Ok(match serde_json::from_value(task)? {
+            Task::Find { volume } => json!(self.read(&volume).is_ok()),
+            Task::Measure { volume } => json!(self.read(&volume).ok().map(|data| data.len())),
+            Task::Inspect { volume } => {
+                let has_small_blocks = self.nodes.state.lock().small_blocks.contains(&volume);
+                json!(self.read(&volume).ok().map(|_| Inspection { has_small_blocks }))
+            }
+            Task::ListPrevious { volumes } => {
+                json!(Vec::from_iter(volumes.iter().map(|volume| self.previous(volume))))
+            }
+            Task::Snapshots(repository) => {
+                let state = self.nodes.state.lock();
+                let snapshots =
+                    state.repositories.get(&location(&repository)).into_iter().flatten();
+                json!(Vec::from_iter(snapshots.map(|(snapshot, _)| snapshot)))
+            }
+            Task::Backup { targets, .. } => json!(self.back_up(targets)?),
+            Task::Prepare { volume, bytes, small_blocks } => {
+                let mut state = self.nodes.state.lock();
+                state.sizes.insert(volume.clone(), bytes);
+                state.small_blocks.remove(&volume);
+                state.small_blocks.extend(small_blocks.then(|| volume.clone()));
+                self.replacements.insert(volume, (String::new(), None));
+                Value::Null
+            }
+            Task::Recall { volume, time, .. } => {
+                let time =
+                    time.or(self.previous(&volume).pop()).context("there is no previous data")?;
+                let data = self.disk(|disk| disk.previous[&(volume.clone(), time)].clone());
+                self.replacements.insert(volume, (data, Some(time)));
+                Value::Null
+            }
+            Task::Restore { volume, repository, id } => {
+                let snapshots =
+                    self.nodes.state.lock().repositories[&location(&repository)].clone();
+                let (_, data) =
+                    snapshots.into_iter().find(|(snapshot, _)| snapshot.id == id).unwrap();
+                self.fill(&volume, data)?
+            }
+            Task::Send { volume, last } => {
+                if last {
+                    self.nodes.check_unused(&self.node, &volume).await?;
+                }
+                json!(self.to.send(Frame::Data(self.read(&volume)?.into())).await?)
+            }
+            Task::Receive { volume } | Task::Import { volume } => {
+                let mut data = Vec::new();
+                while let Frame::Data(chunk) = self.from.next().await? {
+                    data.extend(chunk);
+                }
+                self.fill(&volume, String::from_utf8(data)?)?
+            }
+            Task::Activate { volume } => json!(self.activate(vec![volume]).await?[0]),
+            Task::ActivateAll { volumes } => json!(self.activate(volumes).await?),
+            Task::Retire { volume } => self.disk(|disk| {
+                if let Some(data) = disk.volumes.remove(&volume) {
+                    disk.previous.insert((volume, Timestamp::now()), data);
+                }
+                Value::Null
+            }),
+            Task::Assign(assignments) => {
+                json!(Vec::from_iter(assignments.into_iter().map(|one| self.assign(one))))
+            }
+            Task::Seal { volume, .. } => json!(Report { sealed: true, ..self.report(&volume) }),
+            _ => bail!("the fake does not implement this task"),
+        })
+    }
+
+    fn back_up(&self, targets: Vec<Target>) -> Result<Vec<Saved>> {
+        let time = Timestamp::now();
+        let mut saved = Vec::new();
+        for Target { subject, repository, tags, .. } in targets {
+            let data = self.read(&subject.volume)?;
+            let mut state = self.nodes.state.lock();
+            ensure!(state.max_uploads != Some(saved.len()), "the bucket is unreachable");
+            let id = format!("{:08x}", state.repositories.values().flatten().count());
+            let snapshot =
+                Snapshot { id: id.clone(), time, tags, hostname: Some(repository.host.clone()) };
+            state.repositories.entry(location(&repository)).or_default().push((snapshot, data));
+            saved.push(Saved { id, time, fingerprint: None, problem: state.problem.clone() });
+        }
+        Ok(saved)
+    }
+
+    async fn activate(&mut self, volumes: Vec<String>) -> Result<Vec<Activated>> {
+        for volume in &volumes {
+            self.nodes.check_unused(&self.node, volume).await?;
+        }
+        let now = Timestamp::now();
+        let mut activated = Vec::new();
+        for volume in volumes {
+            let (data, recalled) =
+                self.replacements.remove(&volume).context("there is no replacement")?;
+            let replaced = self.disk(|disk| {
+                if let Some(time) = recalled {
+                    disk.previous.remove(&(volume.clone(), time));
+                }
+                let old = disk.volumes.insert(volume.clone(), data);
+                old.map(|old| disk.previous.insert((volume.clone(), now), old)).is_some()
+            });
+            activated.push(Activated { path: format!("/{}/{volume}", self.node), replaced });
+        }
+        Ok(activated)
+    }
+
+    fn assign(&self, Assignment { volume, roles, .. }: Assignment) -> Report {
+        Report { roles: Some(roles), ..self.report(&volume) }
+    }
+
+    fn report(&self, volume: &str) -> Report {
+        let has_copy = self.disk(|disk| disk.copies.contains_key(volume));
+        let copy = Checkpoint {
+            snapshot: "1".into(),
+            time: Timestamp::UNIX_EPOCH,
+            epoch: 0,
+            standby: self.node.clone(),
+        };
+        Report {
+            path: format!("/{}/{volume}", self.node),
+            copy: has_copy.then_some(copy),
+            ..Report::default()
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! `volume restore`.
+
+use super::call::{call, call_if_known, perform};
+use super::{claim_name, claims, effect, get};
+use crate::cmd::undo::confirm;
+use rkube_kubectl_core::client::escape;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::volumes::{Action, Backup, Row, Source, Template, Unclaimed};
+use serde_json::Value;
+
+#[derive(clap::Args, Debug)]
+pub struct RestoreArgs {
+    /// Name of the PersistentVolumeClaim
+    #[arg(required_unless_present = "lost", value_parser = claim_name)]
+    claim: Option<String>,
+    /// ID of a backup or of previous data; defaults to the newest complete backup
+    #[arg(long, value_name = "ID")]
+    from: Option<String>,
+    /// Name of a new claim that gets the data instead
+    #[arg(long, value_name = "NAME")]
+    into: Option<String>,
+    /// Restore only this claim, although the other volumes of its pods then have data of another moment
+    #[arg(long, conflicts_with_all = ["into", "previous"])]
+    only: bool,
+    /// Return to the data that the last restore, import or move replaced, which stays for a day
+    #[arg(long, conflicts_with_all = ["from", "into"])]
+    previous: bool,
+    /// Restore every claim whose node was deleted or lacks the data, in all namespaces unless -n is given
+    #[arg(long, conflicts_with_all = ["claim", "from", "into", "only", "previous"])]
+    lost: bool,
+    /// Proceed without confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()> {
+    let Some(name) = &args.claim else { return restore_lost(ctx).await };
+    if args.previous {
+        if !args.yes {
+            let claims = format!("{name}, and of the claims that were replaced or moved with it,");
+            ctx.io.line(effect(&claims, "their previous data"));
+            confirm(ctx)?;
+        }
+        return perform(ctx, namespace, name, Action::Replace(Source::Previous)).await;
+    }
+    let claim = find(ctx, namespace, name).await?;
+    let backup = select(ctx, namespace, name, &args, claim.is_some()).await?;
+    if let Some(new) = &args.into {
+        return restore_into(ctx, namespace, name, claim.as_ref(), &backup, new).await;
+    }
+
+    let mut missing = Vec::new();
+    if claim.is_none() {
+        missing.push((name, backup.template.as_ref()));
+    }
+    for other in &backup.with {
+        if find(ctx, namespace, &other.claim).await?.is_none() {
+            missing.push((&other.claim, other.template.as_ref()));
+        }
+    }
+    let with = backup.companions();
+    let names = [std::slice::from_ref(name), &with].concat().join(" and ");
+    let replaces_data = missing.len() <= with.len();
+    if replaces_data && !args.yes {
+        ctx.io.line(effect(&names, &describe(&backup)));
+        confirm(ctx)?;
+    } else if !with.is_empty() {
+        ctx.io.note(format!("restoring {names}, which are parts of one backup"));
+    }
+    for (name, template) in missing {
+        create(ctx, namespace, name, template).await?;
+    }
+    let id = backup.id;
+    let source = if backup.previous_on.is_some() {
+        Source::PreviousSet { id, with }
+    } else if with.is_empty() {
+        Source::Backup { claim: name.clone(), id }
+    } else {
+        Source::BackupSet { id, with }
+    };
+    perform(ctx, namespace, name, Action::Replace(source)).await
+}
+
+async fn find(ctx: &Context, namespace: &str, claim: &str) -> Result<Option<Value>> {
+    match get(ctx, namespace, claim).await {
+        Ok(claim) => Ok(Some(claim)),
+        Err(error) if error.is_not_found() => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Empty if the server is too old to list it.
+pub async fn previous_data(ctx: &Context, namespace: &str, claim: &str) -> Result<Vec<Backup>> {
+    let previous = call_if_known(ctx, namespace, claim, Action::ListPrevious).await?;
+    Ok(previous.unwrap_or_default())
+}
+
+/// Previous data needs no backup location, so it is found even if the backups cannot be listed.
+async fn find_by_id(
+    ctx: &Context,
+    namespace: &str,
+    claim: &str,
+    id: &str,
+) -> Result<Option<Backup>> {
+    let has_id = |backup: &Backup| backup.id == id;
+    let backups = call::<Vec<Backup>>(ctx, namespace, claim, Action::Backups).await;
+    let backup = backups.map(|backups| backups.into_iter().find(has_id));
+    if let Ok(Some(_)) = backup {
+        return backup;
+    }
+    match previous_data(ctx, namespace, claim).await?.into_iter().find(has_id) {
+        Some(previous) => Ok(Some(previous)),
+        None => backup,
+    }
+}
+
+/// The result has no other parts if the user restores one claim alone.
+async fn select(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    args: &RestoreArgs,
+    exists: bool,
+) -> Result<Backup> {
+    let mut backups: Vec<Backup> = match &args.from {
+        Some(id) => Vec::from_iter(find_by_id(ctx, namespace, name, id).await?),
+        None => call(ctx, namespace, name, Action::Backups).await?,
+    };
+    if args.only || args.into.is_some() {
+        for backup in &mut backups {
+            backup.with.clear();
+            backup.lacks.clear();
+        }
+    }
+    let selected = match &args.from {
+        Some(_) => backups.first(),
+        None => {
+            // A claim that exists gets the backup of a deleted one only by its ID.
+            let own =
+                Vec::from_iter(backups.iter().filter(|backup| !exists || !backup.claim_deleted));
+            let (newest, warning) = Backup::newest(&own);
+            if let Some(warning) = warning {
+                ctx.io.warn(&warning);
+            }
+            newest
+        }
+    };
+    let backup = selected.ok_or_else(|| {
+        Error::msg(format!("claim {name} has no such backup; `rkubectl volume backups {name}` lists the IDs for --from"))
+    })?;
+    if !backup.lacks.is_empty() {
+        return Err(Error::msg(format!(
+            "nothing was changed: {} has no data of that moment; to restore {name} alone, add --only",
+            backup.lacks.join(" and ")
+        )));
+    }
+    Ok(backup.clone())
+}
+
+fn describe(backup: &Backup) -> String {
+    let mut text = match &backup.previous_on {
+        Some(node) => format!("the data that node {node} had until {:.0}", backup.time),
+        None => format!("backup {} of {:.0}", backup.id, backup.time),
+    };
+    if let Some(caveat) = backup.caveat() {
+        text += &format!(", which {caveat}");
+    }
+    text
+}
+
+async fn create(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    template: Option<&Template>,
+) -> Result<()> {
+    let template = template.ok_or_else(|| {
+        Error::msg(format!(
+            "there is no claim {name} in the namespace {namespace}, and its backup does not describe it; create it again first"
+        ))
+    })?;
+    ctx.http().await?.post(&claims(namespace), &template.claim(name)).await?;
+    ctx.io.line(format!("persistentvolumeclaim/{name} created"));
+    Ok(())
+}
+
+async fn restore_into(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    claim: Option<&Value>,
+    backup: &Backup,
+    new: &str,
+) -> Result<()> {
+    if backup.previous_on.is_some() {
+        return Err(Error::msg("previous data can be restored only into its own claim"));
+    }
+    let template = claim.and_then(Template::of_claim).or_else(|| backup.template.clone());
+    create(ctx, namespace, new, template.as_ref()).await?;
+    let source = Source::Backup { claim: name.into(), id: backup.id.clone() };
+    let result = perform(ctx, namespace, new, Action::Replace(source)).await;
+    if result.is_err() {
+        // An empty claim under that name would look like a copy.
+        let path = format!("{}/{}", claims(namespace), escape(new));
+        match ctx.http().await?.delete(&path, &Value::Object(Default::default())).await {
+            Ok(_) => ctx.io.line(format!("persistentvolumeclaim/{new} deleted")),
+            Err(error) => ctx.io.warn(&format!(
+                "claim {new} may be empty, and deleting it failed: {}",
+                error.unprefixed()
+            )),
+        }
+    }
+    result
+}
+
+/// One claim's failure does not affect the others.
+async fn restore_lost(ctx: &Context) -> Result<()> {
+    let within = ctx.flags.namespace.as_deref().unwrap_or_default();
+    let rows: Vec<Row> = call(ctx, within, "", Action::List).await?;
+    let mut errors = Vec::new();
+    for Row { namespace, name, node, lost, used_bytes, .. } in &rows {
+        let is_claim = !name.contains('/');
+        if !is_claim {
+            continue;
+        }
+        if *lost {
+            if let Err(error) =
+                perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await
+            {
+                errors.push(Error::msg(format!("{namespace}/{name}: {}", error.unprefixed())));
+            }
+        } else if let (Some(node), None) = (node, used_bytes) {
+            ctx.io.warn(&format!(
+                "skipped {namespace}/{name}: node {node} did not report on it. If the node is permanently lost, delete it \
+                 and repeat this command"
+            ));
+        }
+    }
+    if !rows.iter().any(|row| row.lost) {
+        ctx.io.note("No volume is known to be lost.");
+    }
+    if let Err(error) = report_unclaimed(ctx, within).await {
+        errors.push(Error::msg(format!(
+            "failed to look for backups without a claim: {}",
+            error.unprefixed()
+        )));
+    }
+    Error::collect(errors)
+}
+
+async fn report_unclaimed(ctx: &Context, within: &str) -> Result<()> {
+    let unclaimed: Option<Vec<Unclaimed>> =
+        call_if_known(ctx, within, "", Action::ListUnclaimed).await?;
+    for Unclaimed { namespace, name } in unclaimed.into_iter().flatten() {
+        ctx.io.warn(&format!(
+            "{namespace}/{name} has backups, but no claim: it was deleted, or is newer than the cluster's objects. \
+             `rkubectl volume restore -n {namespace} {name}` creates and restores it"
+        ));
+    }
+    Ok(())
+}
