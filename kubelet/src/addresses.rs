@@ -13,12 +13,14 @@ use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::sync::RwLock;
 
 const VERSION: u32 = 1;
 /// The oldest entries are dropped beyond this number.
 const MAX_ENTRIES: usize = 256;
+const CURSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Deserialize, Serialize)]
 struct Record {
@@ -44,6 +46,23 @@ pub struct Addresses {
     writing: tokio::sync::Mutex<()>,
     /// Held for writing while the plugin's files point at a certain address.
     allocating: RwLock<()>,
+}
+
+/// A file `last_reserved_ip.N` that the agent has changed.
+struct Cursor {
+    path: PathBuf,
+    original: IpAddr,
+    written: IpAddr,
+}
+
+impl Cursor {
+    fn has_advanced(&self) -> bool {
+        read_address(&self.path).is_some_and(|address| address != self.written)
+    }
+}
+
+fn read_address(path: &Path) -> Option<IpAddr> {
+    fs::read_to_string(path).ok()?.parse().ok()
 }
 
 /// `None` for a pod whose address does not matter.
@@ -95,23 +114,43 @@ impl Addresses {
             let _shared = self.allocating.read().await;
             return create.await;
         }
-        let _exclusive = self.allocating.write().await;
-        let (wanted, mut changed) = (self.wanted(pod).unwrap_or_default(), Vec::new());
+        let exclusive = self.allocating.write().await;
+        let cursors = self.point_at(&self.wanted(pod).unwrap_or_default());
+        let mut create = std::pin::pin!(create);
+        // The rest of the creation can be slow, and needs no lock.
+        let has_allocated = async {
+            while !cursors.iter().all(Cursor::has_advanced) {
+                tokio::time::sleep(CURSOR_POLL_INTERVAL).await;
+            }
+        };
+        let created = tokio::select! {
+            biased;
+            created = &mut create => Some(created),
+            () = has_allocated => None,
+        };
+        for cursor in cursors {
+            // Otherwise the next pods would get the addresses of stopped ones first.
+            let _ = fs::write(cursor.path, cursor.original.to_string());
+        }
+        drop(exclusive);
+        match created {
+            Some(created) => created,
+            None => create.await,
+        }
+    }
+
+    /// Makes the plugin hand out these addresses next. A failure only gives the pod another address.
+    fn point_at(&self, wanted: &[IpAddr]) -> Vec<Cursor> {
+        let mut cursors = Vec::new();
         for path in [0, 1].map(|range| self.ipam.join(format!("last_reserved_ip.{range}"))) {
-            let last = fs::read_to_string(&path).ok().and_then(|text| text.parse::<IpAddr>().ok());
-            if let Some(last) = last
-                && let Some(ip) = wanted.iter().find(|ip| ip.is_ipv4() == last.is_ipv4())
+            if let Some(original) = read_address(&path)
+                && let Some(ip) = wanted.iter().find(|ip| ip.is_ipv4() == original.is_ipv4())
                 && fs::write(&path, previous(*ip).to_string()).is_ok()
             {
-                changed.push((path, last));
+                cursors.push(Cursor { path, original, written: previous(*ip) });
             }
         }
-        let created = create.await;
-        for (path, last) in changed {
-            // Otherwise the next pods would get the addresses of stopped ones first.
-            let _ = fs::write(path, last.to_string());
-        }
-        created
+        cursors
     }
 
     /// Records the addresses of a pod's sandbox.
@@ -144,6 +183,33 @@ mod tests {
             json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}}),
         )
         .unwrap()
+    }
+
+    #[tokio::test]
+    async fn slow_sandbox_delays_no_other_once_it_has_its_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let (writing, allocating) = Default::default();
+        let addresses = Addresses {
+            record: dir.path().join("addresses.json"),
+            ipam: dir.path().into(),
+            writing,
+            allocating,
+        };
+        let cursor = dir.path().join("last_reserved_ip.0");
+        fs::write(&cursor, "10.0.0.9").unwrap();
+        let (kept, other) = (pod("a"), Pod::default());
+        addresses.remember(&kept, vec!["10.0.0.3".parse().unwrap()]).await.unwrap();
+        let slow = async {
+            fs::write(&cursor, "10.0.0.3").unwrap();
+            std::future::pending::<()>().await
+        };
+        let read = async { fs::read_to_string(&cursor).unwrap() };
+        let seen = tokio::select! {
+            biased;
+            () = addresses.allocate(&kept, slow) => unreachable!(),
+            seen = tokio::time::timeout(Duration::from_secs(30), addresses.allocate(&other, read)) => seen.unwrap(),
+        };
+        assert_eq!(seen, "10.0.0.9");
     }
 
     #[tokio::test]

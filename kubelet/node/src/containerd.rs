@@ -12,7 +12,7 @@ use rkube_cri::Runtime;
 use rkube_kubelet::oci_runtime::{self, Choice, OciRuntime, RUNC_HANDLER};
 use rkube_kubelet::{image_archives, overlay, processes};
 use rkube_net::cni;
-use rkube_process::{descriptors, host};
+use rkube_process::{descriptors, file, host};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -281,7 +281,7 @@ impl Containerd {
                 std::fs::create_dir_all(parent)
                     .with_context(|| format!("failed to create {}", parent.display()))?;
             }
-            std::fs::write(&path, text)
+            file::write(&path, text.as_bytes(), file::PUBLIC)
                 .with_context(|| format!("failed to write {}", path.display()))
         };
         std::fs::create_dir_all(self.cni_conf_dir())?;
