@@ -62,7 +62,7 @@ impl Error {
 }
 
 /// A hint that names the candidate closest to a mistyped word, or an empty string if none is close.
-pub(crate) fn suggestion<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> String {
+pub fn suggestion<'a>(typed: &str, candidates: impl Iterator<Item = &'a str>) -> String {
     const MAX_LENGTH: usize = 100;
     let (typed, tolerance) = (typed.to_lowercase(), typed.len().div_ceil(4).min(3));
     let distances = candidates

@@ -34,7 +34,7 @@ mod tree;
 mod units;
 mod yaml;
 
-pub use error::{Error, Location};
+pub use error::{Error, Location, suggestion};
 pub use files::{Disk, Files, Memory};
 pub use paths::join as join_paths;
 pub use project::{Options, Project, load, project_name};

@@ -25,6 +25,8 @@ pub struct Inputs {
     pub binds: Binds,
     /// The StorageClass of claims; by default [`DIRECTORY_CLASS`](rkube_api::docker::DIRECTORY_CLASS).
     pub storage_class: Option<String>,
+    /// The classes that a volume may name. `None` if they are unknown.
+    pub classes: Option<BTreeSet<String>>,
     /// The ports of each service's current [`Record`](crate::labels::Record). A port that was chosen is kept.
     pub allocated_ports: BTreeMap<String, Vec<PublishedPort>>,
     /// Ports that other applications use, which are never chosen.

@@ -1,16 +1,51 @@
-//! Compares the class and the size that a volume's `x-rkube` requests with its existing claim, which `up` never replaces.
+//! Compares the class and the size that a volume's `x-rkube` requests with its existing claim. `up` replaces only a
+//! claim that has never had a volume.
 
 use super::decide::reference;
+use super::objects::report_volume;
 use super::session::{Session, annotation};
+use rkube_api::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
 use rkube_api::object::{name, text};
 use rkube_api::quantity::Quantity;
-use rkube_compose_planner::labels;
+use rkube_compose_planner::{Model, labels};
 use rkube_kubectl_core::error::{Error, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
-/// Rejects another class, because the user would rely on protection that does not exist.
-pub async fn check(session: &Session<'_>, planned: &[Value], existing: &[Value]) -> Result<()> {
+const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The classes that volumes may name: those that exist or that `up` creates, and those that the cluster's volumes have.
+/// `None` if no volume names a class, or if the user may not list them.
+pub async fn known(session: &Session<'_>, model: &Model) -> Result<Option<BTreeSet<String>>> {
+    if model.volumes.values().all(|volume| volume.extension.class.is_none()) {
+        return Ok(None);
+    }
+    let mut known = BTreeSet::from([DIRECTORY_CLASS.to_owned()]);
+    for kind in [kinds::STORAGE_CLASS, kinds::VOLUME] {
+        let objects = match session.http.get(&kind.collection("")).await {
+            Ok(objects) => kind.items(objects),
+            Err(error) if error.is_forbidden() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let class = |object: &Value| {
+            object["spec"]["storageClassName"].as_str().unwrap_or(name(object)).to_owned()
+        };
+        known.extend(objects.iter().map(class));
+    }
+    Ok(Some(known))
+}
+
+/// Rejects another class, because the user would rely on protection that does not exist. Returns the claims that are
+/// replaced instead.
+pub async fn check(
+    session: &Session<'_>,
+    planned: &[Value],
+    existing: &[Value],
+) -> Result<Vec<Value>> {
+    let mut unbound = Vec::new();
     for new in
         planned.iter().filter(|new| existing.iter().any(|old| reference(old) == reference(new)))
     {
@@ -18,6 +53,11 @@ pub async fn check(session: &Session<'_>, planned: &[Value], existing: &[Value])
         let Some(old) = session.get(kinds::CLAIM, name(new)).await? else { continue };
         let (name, namespace) = (name(new), &session.namespace);
         let [has, wants] = [&old, new].map(|claim| text(&claim["spec"]["storageClassName"]));
+        let was_never_bound = old["spec"]["volumeName"].is_null();
+        if has != wants && was_never_bound {
+            unbound.push(old.clone());
+            continue;
+        }
         if has != wants {
             return Err(Error::msg(format!(
                 "volume {name} has the class {has}, which cannot change to {wants}. To keep its data, stop the \
@@ -32,6 +72,28 @@ pub async fn check(session: &Session<'_>, planned: &[Value], existing: &[Value])
                 "volume {name} keeps its size of {has}; to expand it, edit the request of pvc/{name} in the namespace {namespace}"
             ));
         }
+    }
+    Ok(unbound)
+}
+
+/// Deletes claims that have no data. It fails for one that has been bound since it was read.
+pub async fn delete_unbound(session: &Session<'_>, claims: &[Value]) -> Result<()> {
+    for claim in claims {
+        let path = session.path(kinds::CLAIM, name(claim));
+        let unchanged =
+            json!({"preconditions": {"resourceVersion": claim["metadata"]["resourceVersion"]}});
+        session.http.delete(&path, &unchanged).await?;
+        let start = Instant::now();
+        while session.get(kinds::CLAIM, name(claim)).await?.is_some() {
+            if start.elapsed() > DELETE_TIMEOUT {
+                return Err(Error::msg(format!(
+                    "pvc/{} is being deleted; try again when it is gone",
+                    name(claim)
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        report_volume(session, claim, "Removed");
     }
     Ok(())
 }

@@ -149,6 +149,8 @@ pub struct Rollout<'a> {
     existing: Vec<Value>,
     /// The claims of uploads that services stop or resume using.
     switched: Vec<Value>,
+    /// The claims that have never had a volume, and get another class.
+    unbound: Vec<Value>,
     pub images: Obtained,
     pub planned: Planned,
     pub steps: Vec<Step>,
@@ -187,6 +189,7 @@ impl<'a> Rollout<'a> {
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         namespace.check(session, !live.is_empty() || !existing.is_empty()).await?;
         inputs.binds = binds;
+        inputs.classes = super::classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
         inputs.allocated_ports =
             live.iter().map(|w| (w.owner().name.clone(), w.owner().ports.clone())).collect();
@@ -235,6 +238,7 @@ impl<'a> Rollout<'a> {
         for warning in planned.plan.warnings.iter().filter(|w| !draft.plan.warnings.contains(w)) {
             session.ctx.io.warn(&warning.to_string());
         }
+        let mut unbound = Vec::new();
         if namespace != Namespace::Missing {
             let workloads =
                 |all: &[OwnedWorkload]| Vec::from_iter(all.iter().map(|w| w.value().clone()));
@@ -242,7 +246,7 @@ impl<'a> Rollout<'a> {
             let own = [existing.clone(), services, workloads(&live)].concat();
             let wanted = [planned.supporting.clone(), workloads(&planned.workloads)].concat();
             objects::check_ownership(session, &wanted, &own).await?;
-            super::classes::check(session, &planned.supporting, &existing).await?;
+            unbound = super::classes::check(session, &planned.supporting, &existing).await?;
         }
         let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
         let steps = tracker
@@ -261,6 +265,7 @@ impl<'a> Rollout<'a> {
             namespace,
             existing,
             switched,
+            unbound,
             images,
             planned,
             steps,
@@ -322,6 +327,8 @@ impl<'a> Rollout<'a> {
         }
         self.remove_obsolete().await?;
         let mut existing = self.existing.clone();
+        super::classes::delete_unbound(session, &self.unbound).await?;
+        existing.retain(|object| self.unbound.iter().all(|claim| uid(claim) != uid(object)));
         if self.request.renew_anonymous_volumes {
             let deleted = self.renew_anonymous_volumes().await?;
             existing.retain(|object| !deleted.contains(uid(object)));

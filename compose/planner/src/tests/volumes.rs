@@ -28,6 +28,24 @@ fn uploading() -> Inputs {
 }
 
 #[test]
+fn class_must_exist_if_the_classes_are_known() {
+    let inputs = Inputs {
+        classes: Some(["local", "standby"].map(String::from).into()),
+        ..Inputs::default()
+    };
+    let text = |class| {
+        web("volumes: ['data:/data']")
+            + &format!("volumes: {{data: {{x-rkube: {{class: {class}}}}}}}")
+    };
+    planned_with(&text("local-path"), &inputs);
+    let rejection = plan(&load(&text("standy")), &inputs).unwrap_err().to_string();
+    assert!(
+        rejection.contains(r#"the cluster has no class "standy"; did you mean "standby"?"#),
+        "{rejection}"
+    );
+}
+
+#[test]
 fn volume_chooses_its_class_and_size() {
     let text = |keys: &str| {
         web("volumes: ['data:/data', /cache]") + &format!("volumes: {{data: {{{keys}}}}}")
