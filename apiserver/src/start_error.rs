@@ -22,9 +22,9 @@ pub enum StartError {
     Bootstrap(ApiError),
     /// The member was removed from its cluster.
     #[error(
-        "this member ({id}) was removed from its cluster and cannot rejoin with its old data; to add this \
-         machine as a new member, stop its pods and remove its data: rkube cleanup --data-dir {dir} \
-         --delete-data; then join: rkube server --join URL --token TOKEN"
+        "this member ({id}) was removed from its cluster and cannot rejoin with its old state; \
+         `rkubectl cluster add` adds this machine again, with its volumes. By hand: stop rkube, move {dir}/server \
+         aside, and then start it with --join URL --token TOKEN"
     )]
     Removed {
         /// The member's ID.

@@ -236,6 +236,9 @@ async fn join(
             "--role",
             role,
         ];
+        if site.member(&joiner.machine.name).is_none() {
+            joiner.set_former_member_aside().await?;
+        }
         joiner.start(&staged, &flags, &site.entry.run(&create).await?).await?;
         joiner.settle(site).await?;
     }
@@ -264,6 +267,20 @@ impl Joiner {
         let (program, role) = (staged.unpacked(), self.role.name());
         let skip = if skips_programs { "--skip-programs" } else { "" };
         format!("{files}{program} install --dry-run {skip} {role} {}", words(flags))
+    }
+
+    /// A member that was removed cannot rejoin with its state. The data of its node, with the volumes, stays in use.
+    async fn set_former_member_aside(&self) -> Result<()> {
+        let state = format!("{}/server", self.machine.data_dir());
+        let aside =
+            format!("{state}.removed-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
+        let notice = words([format!("moved its state as a former member to {aside}")]);
+        let [state, aside] = [state, aside].map(|path| words([path]));
+        let stop = if self.machine.service.is_some() { "systemctl stop rkube;" } else { "" };
+        let script = format!(
+            "if [ -e {state}/pki/ca.crt ]; then {stop} mv {state} {aside}; echo {notice}; fi"
+        );
+        self.machine.ssh.show(&script).await
     }
 
     /// The output is dropped, because that of the first member has join tokens.

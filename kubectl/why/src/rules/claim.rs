@@ -259,7 +259,9 @@ fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
                 .run(within, "volume restore --lost", &[]);
         }
         Finding::error("VolumeNodeDeleted", claim, format!("its data is on node {node}, which has been deleted"))
-            .remedy(Remedy::new(format!("if the machine still has its disk, start its agent; it registers as {node} again, with the data")))
+            .remedy(Remedy::new(format!("if the machine still has its disk, start it; its agent registers as {node} again, with the data")))
+            .remedy(Remedy::new("if it was a member of the control plane, add it again, which keeps the data")
+                .run("", "cluster add {}", &[node]))
             .remedy(give_up)
     })
 }
