@@ -56,7 +56,8 @@ fn try_main() -> Result<ExitCode> {
         Command::Up(args) => {
             // An invalid file fails here, before the cluster starts.
             scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
-            Some(Launch::prepare(args.clone())?)
+            backup::Scheduled::of(&args.backup)?;
+            Some(Launch::prepare(*args.clone())?)
         }
         _ => None,
     };

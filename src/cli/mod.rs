@@ -64,7 +64,7 @@ pub enum LogFormat {
 pub enum Command {
     /// Run a local cluster with a control plane and one or more nodes until Ctrl-C
     #[command(after_help = examples::UP)]
-    Up(UpArgs),
+    Up(Box<UpArgs>),
     /// Run a control plane member, and a node unless --no-agent is set
     #[command(after_help = examples::SERVER)]
     Server(Box<ServerArgs>),

@@ -23,6 +23,11 @@ before_the_disaster() {
     yes | head -c 40M >large
     tar -c large | volume import orders --yes
     volume backup orders
+    k uncordon a
+    claim uploads local 20Mi office
+    put 'newer than the objects' uploads -n office
+    volume backup uploads -n office
+    k cordon a
     volume move ledger --to c
     protected ledger
     volume move ledger --to b
@@ -38,11 +43,10 @@ delete_lost_nodes() {
 }
 
 expands_lost_claim() {
-    rejects 'does not fit: it has 40Mi' volume restore orders --yes
-    expand orders 60Mi
+    expand orders 30Mi
     retry 'k get events --field-selector reason=VolumeResizeFailed | grep "not on this node"'
     prints '^orders .* lost' volume list
-    volume restore orders --yes
+    prints 'had 60Mi at the time of its backup, so its request was raised' volume restore orders --yes
     volume export orders | tar -xO ./large | cmp - large
     retry 'k get pvc orders | grep 60Mi'
 }
@@ -58,7 +62,10 @@ snapshot_by() {
 only_reads_backups() {
     snapshot_by rkube-rehearsal 'of a rehearsal'
     prints 'skipped the newest backup.*another cluster .rkube-rehearsal' volume restore --lost -n office
+    grep 'office/uploads has backups, but no claim' printed
     is production "$(get notes -n office)"
+    prints 'uploads created' volume restore uploads -n office
+    is 'newer than the objects' "$(get uploads -n office)"
     rejects 'since the cluster was restored' volume backup notes -n office
 }
 
@@ -68,7 +75,7 @@ writes_own_backups() {
         volume backup notes -n office
     done
     snapshot_by rkube-agent 'of the ancestor, which still runs'
-    is 'current other current current other' "$(volume backups notes -n office | awk 'NR > 1 { print $5 }' | xargs)"
+    is 'current other current current other' "$(backups notes -n office | awk '{ print $5 }' | xargs)"
     put unsaved notes -n office
     volume restore notes -n office --yes
     is third "$(get notes -n office)"

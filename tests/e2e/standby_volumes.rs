@@ -70,11 +70,12 @@ fn revive(machines: &mut Machines, name: char) {
 }
 
 fn loss_of_power(machines: &mut Machines) {
-    let [primary, standby, _] = roles(machines, "pg");
+    on_a(machines, "in_ledger dd if=/dev/urandom of=/left/current bs=1M count=1; protected left");
+    let [primary, standby, third] = roles(machines, "pg");
     machines.power_off(primary);
-    step(machines, standby, &format!("fails_over {primary}"));
+    step(machines, standby, &format!("k cordon {third}; fails_over {primary}; rotate_file"));
     revive(machines, primary);
-    step(machines, standby, "keeps_lost_writes");
+    step(machines, standby, &format!("keeps_lost_writes; k uncordon {third}"));
 }
 
 fn partition(machines: &mut Machines) {

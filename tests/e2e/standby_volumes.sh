@@ -146,6 +146,9 @@ fails_over() {
     retry 'site exec -T web grep first /data/page'
 }
 
+# Before version 6.10.1, btrfs cannot receive this clone on the node that took the base snapshot.
+rotate_file() { in_ledger sh -ec '/usr/bin/cp --reflink=always /left/current /left/rotated; : >/left/current'; }
+
 keeps_lost_writes() {
     retry '[ $(status left ".diverged | length") = 1 ]'
     prints 'volume export left --diverged=' k why pvc/left
@@ -206,7 +209,7 @@ maintenance() {
     echo before >"$data/marker"
     volume backup right
     echo after >"$data/marker"
-    volume restore right --yes
+    volume restore right --only --yes
     protected left right
     from=$(node left)
     k cordon "$from"

@@ -1,5 +1,5 @@
 //! Backups, restores and moves of volumes on three machines, with real restic, rclone, PostgreSQL and SQLite. The steps
-//! are in `volume_backups.sh`.
+//! are in `volume_backups.sh` and `restores.sh`.
 
 use crate::MachinesTests;
 use crate::compose_project::RKUBECTL;
@@ -20,6 +20,14 @@ pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
             on_a(machines, "commands_and_failures")
         }),
         ("an_unreadable_file_fails_the_backup_and_displaces_none", unreadable_file),
+        ("volumes_of_a_pod_are_restored_together", |machines| on_a(machines, "sets")),
+        ("sparse_files_fit_into_their_claim", |machines| on_a(machines, "sparse_files")),
+        ("a_damaged_repository_is_reported_and_repaired", |machines| {
+            on_a(machines, "damaged_repository")
+        }),
+        ("compose_replaces_only_a_claim_that_was_never_bound", |machines| {
+            on_a(machines, "mistyped_class")
+        }),
         ("a_drain_moves_volumes", |machines| on_a(machines, "drain")),
     ],
 };
@@ -53,7 +61,7 @@ pub fn rounds() -> usize {
 }
 
 fn start(members: usize, profile: &str) -> Machines {
-    start_with("", members, profile)
+    start_with("restores.sh", members, profile)
 }
 
 /// `steps` names further files in this directory, separated by spaces.

@@ -53,6 +53,9 @@ put() {
 # get CLAIM [FLAG...]: the content of that file.
 get() { volume export "$@" | tar -xO ./text; }
 
+# backups CLAIM [FLAG...]: the lines of its backups, without the header and the previous data.
+backups() { volume backups "$@" | awk 'NR > 1 && $4 != "previous"'; }
+
 # app NAME FUNCTION CLAIM...: runs a function of this file in a pod, which has the machine's programs and /shared.
 app() {
     name=$1 function=$2 volumes= mounts=
@@ -139,7 +142,7 @@ import_files() {
     (cd original; echo text >sub/file; ln sub/file hard; ln -s /etc link; mkfifo fifo; truncate -s 50M sparse; echo end >>sparse
         python3 -c 'import os; os.setxattr("sub/file", "user.note", b"kept")'; chown 7:8 . sub/file; chmod 4750 sub/file; chmod 710 .)
     claim files local
-    tar -czSC original --xattrs . | prints imported volume import files
+    tar -czSC original --xattrs . | prints 'imported$' volume import files
 }
 
 back_up_files() { retry 'volume backup files 2>&1 | grep "nothing has changed"'; }
@@ -249,7 +252,7 @@ unreadable_file() {
         k annotate pvc damaged --overwrite rkube.dev/backup=$mode
         rejects 'failed to read "ledger" in claim damaged' volume backup damaged
     done
-    is 'manual incomplete incomplete' "$(volume backups damaged | awk 'NR > 1 { print $4 }' | xargs)"
+    is 'manual incomplete incomplete' "$(backups damaged | awk '{ print $4 }' | xargs)"
     prints 'damaged .*backup failed' volume list
     retry 'k why pvc/damaged | grep "its backup failed.*ledger"'
 

@@ -43,6 +43,44 @@ pub struct BackupSchedule {
     #[arg(long, env = "RKUBE_BACKUP_VOLUMES", requires = "backup_to")]
     #[arg(help_heading = "Backups")]
     pub backup_volumes: bool,
+    /// Period in which all data of each volume's backups is downloaded and checked, in ten parts; 0
+    /// disables that
+    #[arg(
+        long,
+        env = "RKUBE_BACKUP_VERIFY_INTERVAL",
+        value_name = "DURATION",
+        default_value = "30d"
+    )]
+    #[arg(value_parser = parse_verify_interval, help_heading = "Backups")]
+    pub backup_verify_interval: std::time::Duration,
+}
+
+fn parse_verify_interval(text: &str) -> anyhow::Result<std::time::Duration> {
+    const RANGE_SECONDS: std::ops::RangeInclusive<u64> = 10..=3650 * 86_400;
+    let is_valid = |interval: &std::time::Duration| {
+        interval.is_zero() || RANGE_SECONDS.contains(&interval.as_secs())
+    };
+    let interval = rkube_api::duration::parse_with_days(text).filter(is_valid);
+    interval
+        .ok_or_else(|| anyhow::anyhow!("expected a duration from 10s to 3650d, such as 30d, or 0"))
+}
+
+impl BackupSchedule {
+    /// The flags that pass these settings to a server.
+    pub fn flags(&self) -> Vec<String> {
+        let (Some(location), Some(file)) = (&self.backup_to, &self.backup_passphrase_file) else {
+            return Vec::new();
+        };
+        let mut flags = vec![
+            format!("--backup-to={location}"),
+            format!("--backup-passphrase-file={}", file.display()),
+            format!("--backup-schedule={}", self.backup_schedule),
+            format!("--backup-keep={}", self.backup_keep),
+            format!("--backup-verify-interval={}s", self.backup_verify_interval.as_secs()),
+        ];
+        flags.extend(self.backup_volumes.then(|| "--backup-volumes".into()));
+        flags
+    }
 }
 
 /// `rkube backup`

@@ -12,16 +12,15 @@ use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use parking_lot::Mutex;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::pbkdf2;
 use rkube_apiserver::membership::snapshot_file::{self, Summary};
 use rkube_apiserver::pki::shared_keys::SharedKeys;
+use rkube_report::backups::{ONLY_FIRST_LINE, derive_key, has_further_lines, passphrase_in};
+use rkube_report::volumes::settings::Key;
 use std::io::{BufReader, Read, Write};
-use std::num::NonZeroU32;
 use std::path::Path;
 
 const MAGIC: &[u8] = b"rkube-backup ";
 const FORMAT: &[u8] = b"1\n";
-const KDF_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
 const MIN_PASSPHRASE_LEN: usize = 12;
 const HEADER_LEN: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE_LEN;
 
@@ -30,6 +29,7 @@ type Salt = [u8; 16];
 /// The passphrase that encrypts backups.
 pub struct Passphrase {
     text: String,
+    has_further_lines: bool,
     /// Shared by all backups sealed with this instance, so that the slow key derivation runs once.
     salt: Salt,
     derived: Mutex<Option<(Salt, [u8; 32])>>,
@@ -42,31 +42,35 @@ impl Passphrase {
         read().with_context(|| format!("failed to load the passphrase from {}", file.display()))
     }
 
-    fn new(text: &str) -> Result<Self> {
-        let text = text.lines().next().unwrap_or_default().trim().to_owned();
-        ensure!(
-            text.chars().count() >= MIN_PASSPHRASE_LEN,
-            "the passphrase must have at least {MIN_PASSPHRASE_LEN} characters"
-        );
-        Ok(Passphrase { text, salt: rand::random(), derived: Mutex::default() })
+    /// Also warns of further lines. They are no error, because existing backups may depend on the first.
+    pub fn read_for_new_backups(file: &Path) -> Result<Self> {
+        let passphrase = Self::read(file)?;
+        if passphrase.has_further_lines {
+            tracing::warn!("{}: {ONLY_FIRST_LINE}", file.display());
+        }
+        Ok(passphrase)
     }
 
-    pub fn derive(&self, salt: &[u8]) -> [u8; 32] {
-        let mut key = [0; 32];
-        pbkdf2::derive(
-            pbkdf2::PBKDF2_HMAC_SHA256,
-            KDF_ITERATIONS,
-            salt,
-            self.text.as_bytes(),
-            &mut key,
+    fn new(content: &str) -> Result<Self> {
+        let text = passphrase_in(content).to_owned();
+        ensure!(!text.is_empty(), "its first line, which must be the passphrase, is empty");
+        ensure!(
+            text.chars().count() >= MIN_PASSPHRASE_LEN,
+            "the passphrase, which is its first line, must have at least {MIN_PASSPHRASE_LEN} characters"
         );
-        key
+        let has_further_lines = has_further_lines(content);
+        Ok(Passphrase { text, has_further_lines, salt: rand::random(), derived: Mutex::default() })
+    }
+
+    /// The key of the backups of volumes.
+    pub fn volume_key(&self) -> Key {
+        Key::of(&self.text)
     }
 
     fn key(&self, salt: Salt) -> Result<LessSafeKey> {
         let mut derived = self.derived.lock();
         derived.take_if(|(of, _)| *of != salt);
-        let (_, key) = derived.get_or_insert_with(|| (salt, self.derive(&salt)));
+        let (_, key) = derived.get_or_insert_with(|| (salt, derive_key(&self.text, &salt)));
         UnboundKey::new(&CHACHA20_POLY1305, key)
             .map(LessSafeKey::new)
             .map_err(|_| anyhow!("failed to derive the encryption key"))
@@ -137,6 +141,17 @@ impl DecryptedBackup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_text_after_the_first_line_is_reported() {
+        for (content, expected) in
+            [("twelve letters \r\n\r\n \n", false), ("# the passphrase\nsecret", true)]
+        {
+            assert_eq!(Passphrase::new(content).unwrap().has_further_lines, expected);
+        }
+        let error = Passphrase::new("\ncorrect horse battery").err().unwrap();
+        assert!(error.to_string().ends_with("is empty"), "{error}");
+    }
 
     #[test]
     fn backups_are_encrypted_and_corruption_is_detected() {

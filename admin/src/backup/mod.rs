@@ -26,7 +26,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create { admin, passphrase_file, place } => {
             let (place, passphrase) =
-                (Location::parse(&place)?, Passphrase::read(&passphrase_file)?);
+                (Location::parse(&place)?, Passphrase::read_for_new_backups(&passphrase_file)?);
             let keys = SharedKeys::load(&ApiServerConfig::new(&admin.data.data_dir).pki_dir())
                 .context(
                     "failed to load the cluster keys; run this command on a control plane member",
@@ -52,7 +52,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::VolumePassword { passphrase_file, repository } => {
             let uid = repository.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
-            println!("{}", volumes::key_of(&Passphrase::read(&passphrase_file)?).password(uid));
+            println!("{}", Passphrase::read(&passphrase_file)?.volume_key().password(uid));
         }
         BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
             let passphrase = Passphrase::read(&passphrase_file)?;

@@ -39,7 +39,7 @@ impl Scheduled {
         let schedule = Self::schedule(args)?;
         Ok(Some(Scheduled {
             location: Location::parse(place).context("invalid --backup-to")?,
-            passphrase: Arc::new(Passphrase::read(file)?),
+            passphrase: Arc::new(Passphrase::read_for_new_backups(file)?),
             schedule,
             keep: args.backup_keep.get(),
             newest: Gauge::default(),

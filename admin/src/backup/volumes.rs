@@ -4,15 +4,11 @@ use super::archive::Passphrase;
 use super::location::Location;
 use crate::args::BackupSchedule;
 use anyhow::{Result, ensure};
-use rkube_report::volumes::settings::{Key, Settings, first_lineage};
+use rkube_report::volumes::settings::{Settings, first_lineage};
 use std::collections::BTreeMap;
 
 /// Variables with this prefix replace the bucket's credentials for volumes.
 const OWN_CREDENTIALS: &str = "RKUBE_VOLUMES_";
-
-pub(super) fn key_of(passphrase: &Passphrase) -> Key {
-    Key(passphrase.derive(b"rkube volume backups 1"))
-}
 
 /// `None` without `--backup-volumes`. Publishing the settings adds the cluster, its lineage and a directory's marker.
 pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>> {
@@ -25,7 +21,7 @@ pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>>
         Location::Bucket(bucket) => (bucket.url, credentials(|name| std::env::var(name).ok())?),
         Location::Dir(dir) => (std::path::absolute(dir)?.display().to_string(), BTreeMap::new()),
     };
-    let key = key_of(&Passphrase::read(file)?);
+    let key = Passphrase::read(file)?.volume_key();
     Ok(Some(Settings {
         member: member.into(),
         cluster: None,
@@ -36,6 +32,9 @@ pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>>
         marker: None,
         schedule: Some(args.backup_schedule.clone()),
         keep: args.backup_keep.get(),
+        verify_interval_seconds: Some(args.backup_verify_interval.as_secs())
+            .filter(|seconds| *seconds > 0),
+        former_root: None,
     }))
 }
 
@@ -75,7 +74,7 @@ mod tests {
     fn passwords_of_existing_repositories_do_not_change() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "\u{feff}correct horse battery\r\n").unwrap();
-        let key = key_of(&Passphrase::read(file.path()).unwrap());
+        let key = Passphrase::read(file.path()).unwrap().volume_key();
         assert_eq!(
             key.password("uid"),
             "ff67344d799be63b73d8ccd2c6e8fb53506f301d51159bec2af55b1230622c0d"

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
-use rkube_admin::args::{ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
+use rkube_admin::args::{BackupSchedule, ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
 use rkube_api::family::Dual;
 use rkube_kubelet::oci_runtime::OciRuntime;
 use std::ffi::OsString;
@@ -25,7 +25,7 @@ pub struct UpArgs {
     pub fresh: bool,
     /// Simulate the nodes: pods are reported as running, but no container starts. Needs no
     /// privileges and no container runtime
-    #[arg(long, env = "RKUBE_SIMULATE", conflicts_with = "registry_images")]
+    #[arg(long, env = "RKUBE_SIMULATE", conflicts_with_all = ["registry_images", "backup_volumes"])]
     pub simulate: bool,
     /// Publish ports on all IPv4 addresses of this machine instead of only on localhost
     #[arg(long, env = "RKUBE_EXPOSE")]
@@ -62,6 +62,8 @@ pub struct UpArgs {
     pub scheduler: SchedulerFile,
     #[command(flatten)]
     pub history: HistoryLimits,
+    #[command(flatten)]
+    pub backup: BackupSchedule,
     /// Time in seconds before pods are evicted from a failed node; the Kubernetes default is 300
     #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS", default_value_t = 10)]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]

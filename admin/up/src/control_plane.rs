@@ -54,6 +54,7 @@ impl ControlPlane {
         command.push("--no-agent".into());
         command.extend(flags.iter().map(|(flag, value)| format!("{flag}={value}")));
         command.extend(args.history.flags());
+        command.extend(args.backup.flags());
         let start_request = StartRequest::default();
         Ok(ControlPlane { command, names: names.clone(), process: None, start_request })
     }

@@ -1,7 +1,36 @@
-//! The state of the members' scheduled backups of the cluster's objects.
+//! The passphrase of backups, and the state of the members' scheduled backups of the cluster's objects.
 
 use jiff::Timestamp;
+use ring::pbkdf2;
 use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+
+const KDF_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+/// The warning for a file of which [`has_further_lines`] is true.
+pub const ONLY_FIRST_LINE: &str = "only its first line is the passphrase, but it has further text; if that line is a label or \
+    a comment, the label alone opens the backups";
+
+/// The passphrase in the text of a file.
+pub fn passphrase_in(text: &str) -> &str {
+    text.lines().next().unwrap_or_default().trim()
+}
+
+pub fn has_further_lines(text: &str) -> bool {
+    text.lines().skip(1).any(|line| !line.trim().is_empty())
+}
+
+/// Takes a fraction of a second.
+pub fn derive_key(passphrase: &str, salt: &[u8]) -> [u8; 32] {
+    let mut key = [0; 32];
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        KDF_ITERATIONS,
+        salt,
+        passphrase.as_bytes(),
+        &mut key,
+    );
+    key
+}
 
 /// The ConfigMap that has a [`Status`] in JSON for each member with `--backup-to`, by the member's name.
 pub const CONFIG_MAP: (&str, &str) = ("kube-system", "rkube-backup-status.v1");

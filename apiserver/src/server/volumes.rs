@@ -11,7 +11,7 @@ use crate::identity::Identity;
 use http::{Response, StatusCode, header};
 use rkube_api::ApiError;
 use rkube_api::uri::escape;
-use rkube_report::volumes::{Action, PROTOCOL, Request, Source};
+use rkube_report::volumes::{Action, PROTOCOL, Request, SECRET, Source};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 
@@ -55,7 +55,8 @@ fn permissions(
         _ => claim,
     };
     // The names become parts of API paths and of a repository's location.
-    let needs_names = !matches!(action, Action::List | Action::ListUnclaimed);
+    let needs_names =
+        !matches!(action, Action::List | Action::ListUnclaimed | Action::CheckLocation);
     for name in [namespace, claim, source] {
         if escape(name) != *name || name.starts_with('.') || name.is_empty() && needs_names {
             return Err(ApiError::bad_request(format!("invalid name {name:?}")));
@@ -77,6 +78,11 @@ fn permissions(
             vec![may("list", CLAIMS, "")]
         }
         Action::Backup => vec![write, stop],
+        // Its errors name files.
+        Action::Verify(_) => vec![read, write, mount],
+        Action::CheckLocation => {
+            vec![Attributes { namespace: SECRET.0, ..may("get", "secrets", SECRET.1) }]
+        }
         Action::Replace(Source::BackupSet { with, .. } | Source::PreviousSet { with, .. }) => {
             let others = with.iter().map(|other| may("patch", CLAIMS, other));
             [read, write, mount, stop].into_iter().chain(others).collect()

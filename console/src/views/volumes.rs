@@ -83,6 +83,7 @@ fn row(route: &Route, row: &Row) -> Markup {
                 @if let Some(failure) = &row.failure { (ui::badge(Tone::Error, "Failed")) " " (failure) " " }
                 @if let Some(problem) = &row.problem { (ui::badge(Tone::Warning, "Problem")) " " (problem) " " }
                 @if let Some(time) = row.last_backup { (ui::age(time)) " ago " }
+                @if let Some(time) = row.last_verified { span.muted { "verified " (ui::age(time)) " ago" } " " }
                 @if let Some(why) = &row.not_covered { span.muted { "Not covered: " (why) } }
                 @else if row.last_backup.is_none() { span.muted { "None yet" } }
             }

@@ -44,6 +44,21 @@ pub fn status_at(claim: &PersistentVolumeClaim, destination: &str) -> Status {
     }
 }
 
+/// Changes the latest status of a claim at the destination of these settings.
+pub async fn update_status(
+    cluster: &Cluster,
+    settings: &Settings,
+    claim: &PersistentVolumeClaim,
+    change: impl Fn(&mut Status),
+) -> Result<()> {
+    let annotation = |latest: &PersistentVolumeClaim| {
+        let mut status = status_at(latest, &settings.destination());
+        change(&mut status);
+        json!(status).to_string()
+    };
+    cluster.annotate(ClaimId::of(claim), STATUS, annotation).await
+}
+
 /// Backs up a claim together with the other volumes of its pods, and records the outcome on each.
 pub async fn create(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<Vec<String>> {
     let settings = settings::require(cluster).await?;
@@ -77,7 +92,7 @@ struct SetBackup<'a> {
 }
 
 /// The status is an annotation, so its size is limited.
-fn shortened(message: &str) -> String {
+pub fn shortened(message: &str) -> String {
     message.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
@@ -125,19 +140,6 @@ impl SetBackup<'_> {
         Ok(saved)
     }
 
-    async fn update_status(
-        &self,
-        local: LocalClaim<'_>,
-        change: impl Fn(&mut Status),
-    ) -> Result<()> {
-        let annotation = |claim: &PersistentVolumeClaim| {
-            let mut status = status_at(claim, &self.settings.destination());
-            change(&mut status);
-            json!(status).to_string()
-        };
-        self.cluster.annotate(ClaimId::of(local.claim), STATUS, annotation).await
-    }
-
     /// Returns a line for each claim.
     async fn record_success(&self, saved: Vec<Saved>) -> Result<Vec<String>> {
         let mut lines = Vec::new();
@@ -147,7 +149,7 @@ impl SetBackup<'_> {
                 status.failure = None;
                 status.companions = self.companions(*local);
             };
-            self.update_status(*local, change).await?;
+            update_status(self.cluster, &self.settings, local.claim, change).await?;
             lines.push(format!("persistentvolumeclaim/{} backed up as {}", local.name(), saved.id));
         }
         Ok(lines)
@@ -161,7 +163,7 @@ impl SetBackup<'_> {
                 Some(Failure { time: Timestamp::now(), count, message: shortened(message) });
         };
         for local in &self.set {
-            self.update_status(*local, change).await?;
+            update_status(self.cluster, &self.settings, local.claim, change).await?;
             self.cluster.event(local.claim, EventType::Warning, "BackupFailed", message);
         }
         Ok(())

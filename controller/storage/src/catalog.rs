@@ -31,7 +31,7 @@ pub struct Set {
 pub struct Catalog<'a> {
     cluster: &'a Cluster,
     inventory: &'a Inventory,
-    settings: Settings,
+    pub settings: Settings,
 }
 
 /// Names in snapshots and in the location come from nodes, and become parts of paths.
@@ -54,7 +54,7 @@ impl<'a> Catalog<'a> {
     }
 
     /// A claim's own node, or else any that is ready.
-    async fn connect(&self, claim: &str) -> Result<Node<'a>> {
+    pub async fn connect(&self, claim: &str) -> Result<Node<'a>> {
         let inventory = self.inventory;
         let own = inventory.local(claim).map(LocalClaim::node);
         let mut nodes = own.into_iter().chain(inventory.nodes.keys().map(String::as_str));
@@ -141,6 +141,15 @@ impl<'a> Catalog<'a> {
     /// The sets in which a claim has a part, the newest last.
     pub async fn sets(&self, claim: &str, with_namesakes: bool) -> Result<Vec<Set>> {
         let parts = self.parts(claim, with_namesakes).await?;
+        if parts.is_empty()
+            && let Some(former_root) = &self.settings.former_root
+        {
+            let warning = format!(
+                "the location or the passphrase of backups has changed; claim {claim} may have backups in {former_root}, \
+                 which need the earlier settings"
+            );
+            self.cluster.warn(warning).await?;
+        }
         let mut others = BTreeMap::new();
         for companion in BTreeSet::from_iter(parts.iter().flat_map(|part| self.companions(part))) {
             match self.parts(&companion, with_namesakes).await {

@@ -25,6 +25,7 @@ mod sessions;
 mod settings;
 mod standby;
 mod switch;
+mod verify;
 
 pub use cluster::Cluster;
 pub use member::{ConnectError, Member, Session};

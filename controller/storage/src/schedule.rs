@@ -1,10 +1,10 @@
-//! Starts the backups that are due, one at a time on each node.
+//! Starts the backups and the verifications that are due, one at a time on each node.
 
 use crate::backup::{self, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
 use crate::metrics::ClaimMetrics;
-use crate::settings;
+use crate::{settings, verify};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -82,13 +82,16 @@ struct View {
     claims: Vec<Arc<PersistentVolumeClaim>>,
     destination: String,
     schedule: Option<Schedule>,
+    /// The time between two parts of a verification.
+    part_interval: Option<SignedDuration>,
 }
 
 /// Each has the index of a claim.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Action {
     Record(usize),
     Backup(usize),
+    Verify(usize),
 }
 
 /// An attempt may pause the application, so the delay grows quickly.
@@ -97,8 +100,28 @@ fn retry_delay(failures: u32) -> SignedDuration {
 }
 
 impl View {
-    /// A claim's status with the time of its next attempt.
+    /// A claim's status with the times of its next backup and verification.
     fn planned(&self, claim: &PersistentVolumeClaim, now: Timestamp) -> Status {
+        let mut status = self.with_next_backup(claim, now);
+        let has_backups = self.schedule.is_some()
+            && status.destination == self.destination
+            && status.last.is_some();
+        let latest = self.part_interval.and_then(|interval| now.checked_add(interval).ok());
+        let verification = &mut status.verification;
+        match latest {
+            // A time that is further in the future stems from a longer interval, or from a clock that was ahead.
+            Some(latest) if has_backups => {
+                verification.due = Some(verification.due.map_or(latest, |due| due.min(latest)))
+            }
+            _ => {
+                verification.due = None;
+                verification.read_failure = None;
+            }
+        }
+        status
+    }
+
+    fn with_next_backup(&self, claim: &PersistentVolumeClaim, now: Timestamp) -> Status {
         let is_excluded = mode(claim) == Mode::None;
         let (Some(schedule), false) = (&self.schedule, is_excluded) else {
             return Status { due: None, ..backup_status(claim) };
@@ -139,11 +162,12 @@ impl Reconcile for Reconciler {
             if planned != backup_status(claim) {
                 plan.push(Action::Record(index));
             }
-            attempts.extend(planned.due.map(|due| (due, index)));
+            attempts.extend(planned.due.map(|due| (due, Action::Backup(index))));
+            attempts.extend(planned.verification.due.map(|due| (due, Action::Verify(index))));
         }
-        if let Some((due, index)) = attempts.into_iter().min() {
+        if let Some((due, action)) = attempts.into_iter().min() {
             plan.recheck(MAX_SLEEP);
-            if due <= now { plan.push(Action::Backup(index)) } else { plan.recheck_at(due, now) }
+            if due <= now { plan.push(action) } else { plan.recheck_at(due, now) }
         }
         plan
     }
@@ -170,9 +194,12 @@ impl Controller for Scheduler {
             let volume = self.volumes.named("", volume_name(claim));
             LocalClaim::of(claim, volume.as_deref()).is_ok_and(|local| local.node() == node)
         });
+        // A restored cluster does not download its ancestor's backups unasked.
+        let is_inherited = settings.is_inherited_by(&self.cluster.id());
+        let part_interval = if is_inherited { None } else { verify::part_interval(&settings) };
         let schedule =
             settings.schedule.as_ref().and_then(|text| Schedule::parse(text, TimeZone::UTC).ok());
-        Some(View { claims, destination: settings.destination(), schedule })
+        Some(View { claims, destination: settings.destination(), schedule, part_interval })
     }
 
     async fn act(&self, _node: &String, view: &View, action: Action) -> Result<(), ActError> {
@@ -192,6 +219,21 @@ impl Controller for Scheduler {
                     tracing::info!(namespace, claim = name, "backed up volume");
                 }
             }
+            Action::Verify(index) => {
+                let ClaimId { namespace, name, .. } = ClaimId::of(&view.claims[index]);
+                let claim = self.cluster.claims(namespace).get(name).await?;
+                let verification = view.planned(&claim, now).verification;
+                if verification.due.is_some_and(|due| due <= now) {
+                    let inventory = Inventory::cached(&self.caches, namespace);
+                    verify::read_next_part(
+                        &self.cluster,
+                        &inventory,
+                        name,
+                        verification.parts_read,
+                    )
+                    .await?;
+                }
+            }
         }
         Ok(())
     }
@@ -205,7 +247,8 @@ mod tests {
     fn next_attempt_follows_the_schedule_the_failures_and_the_destination() {
         let at = |time: &str| format!("2026-01-01T{time}:00Z").parse::<Timestamp>().unwrap();
         let schedule = Schedule::parse("0 */12 * * *", TimeZone::UTC).ok();
-        let view = View { claims: Vec::new(), destination: "here".into(), schedule };
+        let view =
+            View { claims: Vec::new(), destination: "here".into(), schedule, part_interval: None };
         let saved = |uid, to, time| json!({"uid": uid, "destination": to, "last": {"id": "1", "time": time}});
         let failed = |count| json!({"uid": "u", "destination": "here", "failure": {"time": at("09:00"), "count": count, "message": ""}});
         for (mode, status, due) in [

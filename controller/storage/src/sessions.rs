@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, User, describe};
 use crate::inventory::Inventory;
 use crate::member::Session;
 use crate::standby::{diverged, promote};
-use crate::{backup, catalog, list, previous, relocate, restore};
+use crate::{backup, catalog, list, previous, relocate, restore, verify};
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -70,6 +70,8 @@ async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) 
         Action::ListPrevious => json!(previous::list(cluster, inventory, claim).await?),
         Action::ListUnclaimed => json!(catalog::unclaimed(cluster, inventory).await?),
         Action::Backup => json!(backup::create(cluster, inventory, claim).await?),
+        Action::Verify(id) => json!(verify::test_restore(cluster, inventory, claim, id).await?),
+        Action::CheckLocation => json!(verify::check_location(cluster, inventory).await?),
         Action::Export => json!(backup::export(cluster, inventory, claim).await?),
         Action::Replace(source) => {
             json!(restore::replace(cluster, inventory, claim, source, from_user).await?)

@@ -87,7 +87,8 @@ pub async fn read(cluster: &Cluster) -> Result<Option<Settings>> {
 /// Fails if backups of volumes were never enabled.
 pub async fn require(cluster: &Cluster) -> Result<Settings> {
     read(cluster).await?.context(
-        "backups of volumes are not enabled; start a member with --backup-volumes, as docs/volume-backup.md describes",
+        "backups of volumes are not enabled; run `rkubectl cluster backup`, or start `rkube up` or a member with \
+         --backup-to, --backup-passphrase-file and --backup-volumes",
     )
 }
 
@@ -123,9 +124,11 @@ async fn enable(cluster: &Cluster, mut settings: Settings) -> Result<()> {
     let stored = Stored::read(cluster).await?;
     // Publishing is the remedy for an invalid Secret.
     let old = stored.settings().unwrap_or_default();
+    settings.former_root = old.as_ref().and_then(|old| old.former_root.clone());
     if let Some(old) = &old
         && old.root != settings.root
     {
+        settings.former_root = Some(old.root.clone());
         tracing::warn!(
             old = old.root,
             new = settings.root,

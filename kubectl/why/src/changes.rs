@@ -43,6 +43,8 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("BackupFailed", &[]),
     ("BackupOverdue", &[]),
     ("BackupProblem", &[]),
+    ("BackupUnverified", &[]),
+    ("BackupsStopped", &[]),
     ("VolumeNodeDeleted", &[]),
     ("VolumeDiverged", &[]),
     ("VolumeNeedsPromotion", &[]),

@@ -1,6 +1,6 @@
 //! Gives replacements the names of their volumes: all of them or none, even if the machine fails.
 //!
-//! The commit is a file that lists the renames. Whoever finds that file completes them before using any volume.
+//! The commit is a file that lists the renames. An agent that finds that file completes them before it uses any volume.
 
 use super::replace::{Replacement, previous_name};
 use super::{Volumes, data};

@@ -157,7 +157,7 @@ impl<'a> Destination<'a> {
         // The check runs beside the listing, because each of them first derives the key, which takes most of their time.
         let needless = session.to.closed.child_token();
         let (snapshots, check) = std::thread::scope(|scope| {
-            let check = scope.spawn(|| restic.check(&needless));
+            let check = scope.spawn(|| restic.check(&[], &needless));
             let snapshots = restic.snapshots();
             if !matches!(snapshots, Ok(Some(_))) {
                 needless.cancel();
@@ -232,7 +232,7 @@ impl<'a> Destination<'a> {
     fn tidy(&self, obsolete: &[&str]) -> Result<Option<String>> {
         let forgotten = if obsolete.is_empty() { Ok(()) } else { self.restic.forget(obsolete) };
         if self.was_damaged {
-            let check = self.restic.check(&self.session.to.closed)?;
+            let check = self.restic.check(&[], &self.session.to.closed)?;
             if !check.is_success() {
                 return Ok(Some(format!(
                     "its repository has lost data, so earlier backups may not be restorable: {}",

@@ -14,6 +14,7 @@ mod session;
 pub mod staging;
 mod tasks;
 mod uploads;
+mod verify;
 
 use crate::context::Context;
 use rkube_streaming::link::{Frame, Receiver, Sender};

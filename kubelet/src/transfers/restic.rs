@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code of a backup that lacks some files.
 const INCOMPLETE: i32 = 3;
+const MIN_MINOR_VERSION: u32 = 14;
 
 pub struct Restic<'a> {
     session: &'a Session,
@@ -33,6 +34,18 @@ pub struct Created {
     pub omissions: Option<Omissions>,
     /// The sum of its files' sizes, including holes.
     pub bytes: u64,
+}
+
+/// An entry of a snapshot.
+#[derive(Debug, Deserialize)]
+pub struct Entry {
+    /// Starts with a slash. Each byte that is not valid UTF-8 has become U+FFFD.
+    pub path: String,
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Only a file has one.
+    #[serde(default)]
+    pub size: u64,
 }
 
 /// A line of output with `--json`.
@@ -82,6 +95,20 @@ impl<'a> Restic<'a> {
             );
         }
         Ok(Restic { session, repository, cache: session.context.volumes.scratch()? })
+    }
+
+    /// Earlier versions cannot open the repositories that later ones create.
+    fn check_version(&self) -> Result<()> {
+        let output = self.query(&["version"])?;
+        let version = output.split_whitespace().nth(1).unwrap_or_default();
+        let numbers =
+            Vec::from_iter(version.split('.').map_while(|number| number.parse::<u32>().ok()));
+        let is_too_old = matches!(numbers[..], [0, minor, ..] if minor < MIN_MINOR_VERSION);
+        ensure!(
+            !is_too_old,
+            "restic {version} is too old; install 0.{MIN_MINOR_VERSION} or later on every node"
+        );
+        Ok(())
     }
 
     fn program(&self, arguments: &[&str]) -> Result<Program> {
@@ -173,6 +200,9 @@ impl<'a> Restic<'a> {
     /// The snapshots, the newest last. `None` if the repository does not exist.
     pub fn snapshots(&self) -> Result<Option<Vec<Snapshot>>> {
         let (exit, output) = self.try_query(&["snapshots", "--json", "--no-lock"])?;
+        if !exit.is_success() {
+            self.check_version()?;
+        }
         let has = |text| exit.message.contains(text);
         if has("unable to open config file") && (has("does not exist") || has("no such file")) {
             return Ok(None);
@@ -190,9 +220,9 @@ impl<'a> Restic<'a> {
         self.query(&["init"]).map(drop)
     }
 
-    /// Checks that the repository has everything that its snapshots refer to, without reading the files' data.
-    pub fn check(&self, cancelled: &CancellationToken) -> Result<Exit> {
-        let mut program = self.program(&["check", "--quiet", "--no-lock"])?;
+    /// Checks that the repository has everything that its snapshots refer to. It reads the files' data only with such an option.
+    pub fn check(&self, options: &[&str], cancelled: &CancellationToken) -> Result<Exit> {
+        let mut program = self.program(&[&["check", "--quiet", "--no-lock"], options].concat())?;
         program.run(cancelled, |_, mut output| {
             std::io::copy(&mut output, &mut std::io::sink()).map(drop)
         })
@@ -271,6 +301,19 @@ impl<'a> Restic<'a> {
             return Err(RestoreError::Full);
         }
         Ok(exit.check()?)
+    }
+
+    /// Passes each file, directory and other entry of a snapshot to `visit`.
+    pub fn list_entries(&self, id: &str, mut visit: impl FnMut(Entry) + Send) -> Result<()> {
+        let mut program = self.program(&["ls", "--json", "--no-lock", "--", id])?;
+        let exit = program.run(&self.session.to.closed, |_, output| {
+            // The first line describes the snapshot.
+            for line in BufReader::new(output).lines().skip(1) {
+                visit(serde_json::from_str(&line?)?);
+            }
+            Ok(())
+        })?;
+        exit.check()
     }
 
     pub fn statistics(&self, id: &str) -> Result<Statistics> {

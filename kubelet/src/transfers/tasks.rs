@@ -2,7 +2,7 @@
 
 use super::restic::Restic;
 use super::session::Session;
-use super::{archive, backup, restore, uploads};
+use super::{archive, backup, restore, uploads, verify};
 use crate::local::{Replacement, Subvolumes};
 use crate::rooted::Handle;
 use crate::standby::state::now;
@@ -67,6 +67,12 @@ impl<'a> Tasks<'a> {
             }
             Task::Backup { targets, scheduled, keep } => {
                 json!(backup::create(session, &targets, scheduled, keep)?)
+            }
+            Task::Verify { repository, id } => {
+                json!(verify::test_restore(session, &repository, &id)?)
+            }
+            Task::ReadData { repository, part, parts } => {
+                json!(verify::read_data(session, &repository, part, parts)?)
             }
             Task::Export(subject) => json!(archive::export(session, &subject)?),
             Task::Send { volume, last } => json!(self.send(volume, last)?),

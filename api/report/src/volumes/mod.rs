@@ -65,6 +65,36 @@ pub struct Status {
     /// The other claims in `last`. While no pod ties them to this claim, they are still backed up with it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub companions: Vec<String>,
+    #[serde(skip_serializing_if = "Verification::is_empty")]
+    pub verification: Verification,
+}
+
+/// The checks that read a claim's backups: test restores by users, and the scheduled reading of all data in parts.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Verification {
+    /// When a test restore succeeded, or the last part was read.
+    pub verified: Option<Timestamp>,
+    /// Why the last test restore failed.
+    pub restore_failure: Option<String>,
+    /// How many of the [`Self::PARTS`] have been read in this round.
+    pub parts_read: u32,
+    /// Why reading the next part failed.
+    pub read_failure: Option<String>,
+    /// When the next part is read.
+    pub due: Option<Timestamp>,
+}
+
+impl Verification {
+    pub const PARTS: u32 = 10;
+
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub fn failure(&self) -> Option<&str> {
+        self.restore_failure.as_deref().or(self.read_failure.as_deref())
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -99,7 +129,7 @@ impl Status {
 pub struct Request {
     /// Empty to list all namespaces.
     pub namespace: String,
-    /// Empty for `List` and `ListUnclaimed`.
+    /// Empty for `List`, `ListUnclaimed` and `CheckLocation`.
     pub claim: String,
     pub action: Action,
 }
@@ -117,6 +147,10 @@ pub enum Action {
     /// Results in the [`Unclaimed`] backups that the user may restore.
     ListUnclaimed,
     Backup,
+    /// Restores the backup with this ID, or else the newest, into scratch space, and compares it with its list of files.
+    Verify(Option<String>),
+    /// Checks that every node can use the backup location.
+    CheckLocation,
     /// The member sends a tar archive before the result.
     Export,
     /// Replaces the claim's data.
@@ -178,6 +212,8 @@ pub struct Row {
     /// What is wrong with the backups, although the last one succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_verified: Option<Timestamp>,
     /// Why there are no scheduled backups.
     pub not_covered: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -18,6 +18,10 @@ pub const FIELD: &str = "settings.v1.json";
 pub struct Key(pub [u8; 32]);
 
 impl Key {
+    pub fn of(passphrase: &str) -> Self {
+        Key(crate::backups::derive_key(passphrase, b"rkube volume backups 1"))
+    }
+
     pub fn password(&self, uid: &str) -> String {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
         hex(hmac::sign(&key, uid.as_bytes()).as_ref())
@@ -54,6 +58,12 @@ pub struct Settings {
     /// `None` after the member has dropped the flag. Existing backups can then still be restored.
     pub schedule: Option<String>,
     pub keep: usize,
+    /// The period in which all data of each repository is read once. `None` if that is disabled.
+    #[serde(default)]
+    pub verify_interval_seconds: Option<u64>,
+    /// The `root` before the last change of the location or the passphrase.
+    #[serde(default)]
+    pub former_root: Option<String>,
 }
 
 /// The lineage of a cluster that was never restored.

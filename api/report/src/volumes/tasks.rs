@@ -43,6 +43,17 @@ pub enum Task {
         scheduled: bool,
         keep: usize,
     },
+    /// Restores a snapshot into scratch space, and compares it with its list of files. Results in a [`Verdict`].
+    Verify {
+        repository: Repository,
+        id: String,
+    },
+    /// Reads one part of a repository's data, counting from 1. Results in a [`Verdict`].
+    ReadData {
+        repository: Repository,
+        part: u32,
+        parts: u32,
+    },
     /// Sends a tar archive.
     Export(Subject),
     /// Sends what has changed since the connection's previous `Send`. If `last`, no pod may use the volume.
@@ -219,6 +230,14 @@ pub struct Saved {
     /// What is wrong with the claim's backups, although this one is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+/// The outcome of a check that could run. Each has a description.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Verdict {
+    Passed(String),
+    Failed(String),
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]

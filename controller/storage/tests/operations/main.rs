@@ -4,3 +4,4 @@ mod faults;
 mod nodes;
 mod sets;
 mod site;
+mod verification;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rkube_api::claims::SWITCHING;
 use rkube_report::volumes::standby::{Assignment, Checkpoint, Report};
 use rkube_report::volumes::tasks::{
-    Activated, Inspection, Repository, Saved, Snapshot, Target, Task,
+    Activated, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
 };
 use rkube_storage::{ConnectError, Member};
 use rkube_streaming::link::{self, Frame, Receiver, Sender};
@@ -46,6 +46,8 @@ pub struct State {
     pub max_uploads: Option<usize>,
     /// What the next backups report.
     pub problem: Option<String>,
+    /// What verifications find.
+    pub damage: Option<String>,
     /// The tasks that the nodes reject, as earlier agents do.
     pub unknown_tasks: &'static [&'static str],
     /// The volumes that have small blocks, or whose last replacement had them.
@@ -232,6 +234,16 @@ impl Session {
                 json!(Vec::from_iter(snapshots.map(|(snapshot, _)| snapshot)))
             }
             Task::Backup { targets, .. } => json!(self.back_up(targets)?),
+            Task::Verify { .. } | Task::ReadData { .. } => {
+                json!(
+                    self.nodes
+                        .state
+                        .lock()
+                        .damage
+                        .clone()
+                        .map_or(Verdict::Passed("all".into()), Verdict::Failed)
+                )
+            }
             Task::Prepare { volume, bytes, small_blocks } => {
                 let mut state = self.nodes.state.lock();
                 state.sizes.insert(volume.clone(), bytes);

@@ -86,6 +86,8 @@ impl Site {
             marker: None,
             schedule: Some("0 0 29 2 *".into()),
             keep: 2,
+            verify_interval_seconds: Some(10),
+            former_root: None,
         };
         rkube_storage::publish(self.cluster.clone(), "a".into(), Some(settings)).await;
     }

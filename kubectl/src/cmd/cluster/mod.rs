@@ -8,6 +8,7 @@ mod join;
 mod kubeconfig;
 mod machine;
 mod package;
+mod passphrase;
 mod remove;
 mod site;
 mod ssh;

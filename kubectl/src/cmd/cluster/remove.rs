@@ -1,5 +1,6 @@
 //! `cluster remove`.
 
+use super::backup;
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
 use super::site::{Site, is_healthy_voter};
@@ -193,6 +194,14 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
     if !args.yes {
         confirm(ctx)?;
     }
+    if let Some(machine) = &machine
+        && is_last_with_backups(&site, name).await?
+    {
+        let successor = Machine::connect(login, &site.entry.ssh.destination).await?;
+        backup::hand_over(&mut site, machine, &successor).await.map_err(|error| {
+            Error::Plain(format!("{error}\n{name} was not removed; enable backups on the others with `rkubectl cluster backup`."))
+        })?;
+    }
     let entry = &site.entry;
     if machine.is_some() && site.node(name).is_some_and(is_node_ready) {
         entry.ssh.show(&entry.command(&[&DRAIN[..], &[name]].concat())).await?;
@@ -223,6 +232,12 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
     {
         machine.ssh.say("uninstalling");
         machine.run(&["rkube", "uninstall", "--delete-data"]).await?;
+        if backup::has_backups(machine) && backup::delete_secrets(machine).await? {
+            machine.ssh.say(&format!(
+                "keeps its passphrase file {}",
+                machine.settings["backup-passphrase-file"]
+            ));
+        }
         if programs == "/usr/bin" && !package_manager.is_empty() {
             let remove =
                 if package_manager.ends_with("dnf") { "rpm --erase" } else { "dpkg --purge" };
@@ -230,10 +245,16 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
         }
     }
     entry.run(&["rkubectl", "delete", "node", "--ignore-not-found", name]).await?;
+    site.forget_backups_of(name).await?;
     site.record(name, None).await?;
     update_members(ctx, &site).await?;
     ctx.io.line(format!("{name} is removed."));
     Ok(())
+}
+
+async fn is_last_with_backups(site: &Site, name: &str) -> Result<bool> {
+    let members = site.backup_members().await?;
+    Ok(members.len() == 1 && members.contains(name))
 }
 
 /// Returns the machine unless it is lost, and what the user must know.
@@ -276,6 +297,13 @@ async fn check(
                 listed(&data)
             ));
         }
+        if is_last_with_backups(site, name).await? {
+            effects.push(
+                "The backups of the cluster's objects end; enable them again with `rkubectl cluster backup` and the \
+                 cluster's passphrase file."
+                    .into(),
+            );
+        }
         return Ok((None, effects));
     }
     let hint =
@@ -306,8 +334,13 @@ async fn check(
          have replaced.",
         machine.data_dir()
     ));
-    if machine.settings["backup-to"].is_string() {
-        effects.push("Its backups of the cluster's objects end; `rkubectl cluster backup` enables them on another member.".into());
+    if is_last_with_backups(site, name).await? {
+        effects.push(format!("{} restarts, and takes over the backups.", site.entry.name));
+    }
+    if backup::has_backups(&machine) {
+        effects.push(
+            "Its copies of the passphrase and of the bucket's credentials are deleted.".into(),
+        );
     }
     Ok((Some(machine), effects))
 }

@@ -2,12 +2,15 @@
 
 use super::machine::{Machine, Role, is_same_cluster};
 use super::ssh::Login;
-use rkube_api::kinds::{CONFIG_MAP, Kind, NODE};
+use base64::Engine;
+use rkube_api::kinds::{self, CONFIG_MAP, Kind, NODE};
 use rkube_api::object::{condition, is_node_ready, list, name, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::kubeconfig::authority;
-use rkube_report::volumes::Row;
+use rkube_report::backups;
+use rkube_report::volumes::settings::{FIELD, Settings};
+use rkube_report::volumes::{Row, SECRET};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,6 +33,13 @@ pub struct Site {
 pub fn extension(cluster: &Value) -> &Value {
     let found = list(&cluster["extensions"]).iter().find(|one| one["name"] == EXTENSION);
     &found.unwrap_or(&Value::Null)["extension"]
+}
+
+/// Ignores line breaks.
+pub fn from_base64(text: &str) -> Option<Vec<u8>> {
+    base64::engine::general_purpose::STANDARD
+        .decode(String::from_iter(text.split_whitespace()))
+        .ok()
 }
 
 pub fn is_healthy_voter(member: &Value) -> bool {
@@ -94,12 +104,51 @@ impl Site {
     pub async fn refresh(&mut self) -> Result<()> {
         self.members = list(&self.get("/apis/rkube.dev/v1/members").await?["items"]).into();
         self.nodes = self.list(NODE).await?;
-        let path = format!(
-            "{}?fieldSelector=metadata.name={DESTINATIONS}",
-            CONFIG_MAP.collection("kube-system")
-        );
-        self.destinations = self.get(&path).await?["items"][0]["data"].clone();
+        self.destinations = self.data_of(CONFIG_MAP, ("kube-system", DESTINATIONS)).await?;
         Ok(())
+    }
+
+    /// The `data` of a ConfigMap or a Secret, which is null if the object does not exist.
+    async fn data_of(&self, kind: Kind, (namespace, name): (&str, &str)) -> Result<Value> {
+        let path = format!("{}?fieldSelector=metadata.name={name}", kind.collection(namespace));
+        Ok(self.get(&path).await?["items"][0]["data"].clone())
+    }
+
+    /// `None` if backups of volumes were never enabled.
+    pub async fn volume_backups(&self) -> Result<Option<Settings>> {
+        let data = self.data_of(kinds::SECRET, SECRET).await?;
+        let Some(encoded) = data[FIELD].as_str() else { return Ok(None) };
+        let settings = from_base64(encoded).and_then(|json| Settings::parse(&json));
+        let invalid =
+            || Error::msg(format!("the Secret {}/{} is invalid; delete it", SECRET.0, SECRET.1));
+        settings.map(Some).ok_or_else(invalid)
+    }
+
+    /// The members that back up the cluster's objects.
+    pub async fn backup_members(&self) -> Result<BTreeSet<String>> {
+        let data = self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?;
+        let names = data.as_object().into_iter().flat_map(|statuses| statuses.keys());
+        Ok(names.filter(|name| self.member(name).is_some()).cloned().collect())
+    }
+
+    pub async fn forget_backups_of(&self, member: &str) -> Result<()> {
+        let (namespace, name) = backups::CONFIG_MAP;
+        if self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?[member].is_null() {
+            return Ok(());
+        }
+        let patch = json!({"data": {member: null}}).to_string();
+        let command = [
+            "rkubectl",
+            "patch",
+            "configmap",
+            name,
+            "--namespace",
+            namespace,
+            "--type=merge",
+            "--patch",
+            &patch,
+        ];
+        self.entry.run(&command).await.map(drop)
     }
 
     pub fn member(&self, wanted: &str) -> Option<&Value> {

@@ -43,6 +43,19 @@ pub enum VolumeCommand {
         #[command(flatten)]
         output: Output,
     },
+    /// Restore a claim's backup into scratch space, and compare it with the backup's list of files
+    #[command(after_help = "Examples:
+  # Test the backup that a restore would use
+  rkubectl volume verify data")]
+    Verify {
+        #[command(flatten)]
+        claim: Claim,
+        /// ID of the backup; defaults to the newest complete one
+        #[arg(long, value_name = "ID")]
+        from: Option<String>,
+    },
+    /// Check that every node has restic, and can use the backup location
+    CheckLocation,
     /// Replace the data of a claim with a backup, together with the other volumes in that backup
     #[command(after_help = "Examples:
   # Restore the newest backup into a new claim
@@ -131,6 +144,10 @@ pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
         VolumeCommand::Backup(claim) => {
             perform(ctx, namespace, &claim.name, Action::Backup).await?
         }
+        VolumeCommand::Verify { claim, from } => {
+            perform(ctx, namespace, &claim.name, Action::Verify(from)).await?
+        }
+        VolumeCommand::CheckLocation => perform(ctx, namespace, "", Action::CheckLocation).await?,
         VolumeCommand::Restore(args) => restore::run(ctx, namespace, args).await?,
         VolumeCommand::Import { .. } if ctx.io.stdin_is_terminal => {
             return Err(Error::msg("stdin is a terminal; redirect it from a tar archive"));

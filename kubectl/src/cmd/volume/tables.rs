@@ -21,34 +21,47 @@ fn standby(ctx: &Context, status: &Status) -> String {
     }
 }
 
+fn status(row: &Row) -> String {
+    let why = format!("see `rkubectl why pvc/{}`", row.name);
+    if row.lost {
+        "lost".into()
+    } else if let Some(reason) = &row.not_covered {
+        format!("not covered: {reason}")
+    } else if row.failure.is_some() {
+        format!("backup failed: {why}")
+    } else if row.problem.is_some() {
+        format!("backup problem: {why}")
+    } else if row.last_backup.is_none() {
+        "no backup yet".into()
+    } else {
+        "covered".into()
+    }
+}
+
+/// A heading, whether the table has the column, and its cell.
+type Column<'a> = (&'a str, bool, &'a dyn Fn(&Row) -> Option<String>);
+
 impl Output {
     pub fn volumes(&self, ctx: &Context, rows: &[Row], with_namespace: bool) {
-        let skipped = usize::from(!with_namespace);
+        let ago = |time: Option<Timestamp>| Some(format!("{} ago", age(ctx, time?)));
+        let has_verified = rows.iter().any(|row| row.last_verified.is_some());
         let has_standby = rows.iter().any(|row| row.standby.is_some());
-        let mut header = vec!["NAMESPACE", "NAME", "NODE", "SIZE", "USED", "LAST BACKUP"];
-        header.extend(has_standby.then_some("STANDBY").into_iter().chain(["STATUS"]));
-        self.print(ctx, "volumes", rows, &header[skipped..], |row| {
-            let status = match (&row.not_covered, &row.failure) {
-                _ if row.lost => "lost".into(),
-                (Some(why), _) => format!("not covered: {why}"),
-                (None, Some(_)) => format!("backup failed: see `rkubectl why pvc/{}`", row.name),
-                (None, None) if row.problem.is_some() => {
-                    format!("backup problem: see `rkubectl why pvc/{}`", row.name)
-                }
-                (None, None) if row.last_backup.is_none() => "no backup yet".into(),
-                (None, None) => "covered".into(),
-            };
-            let last = row.last_backup.map(|time| format!("{} ago", age(ctx, time)));
-            let mut facts =
-                vec![row.node.clone(), row.size.clone(), row.used_bytes.map(size_text), last];
-            facts.extend(has_standby.then(|| row.standby.as_ref().map(|one| standby(ctx, one))));
-            let facts = facts.into_iter().map(|cell| cell.unwrap_or("-".into())).chain([status]);
-            [row.namespace.clone(), row.name.clone()]
-                .into_iter()
-                .skip(skipped)
-                .chain(facts)
-                .collect()
-        });
+        let columns: [Column; 9] = [
+            ("NAMESPACE", with_namespace, &|row| Some(row.namespace.clone())),
+            ("NAME", true, &|row| Some(row.name.clone())),
+            ("NODE", true, &|row| row.node.clone()),
+            ("SIZE", true, &|row| row.size.clone()),
+            ("USED", true, &|row| row.used_bytes.map(size_text)),
+            ("LAST BACKUP", true, &|row| ago(row.last_backup)),
+            ("VERIFIED", has_verified, &|row| ago(row.last_verified)),
+            ("STANDBY", has_standby, &|row| Some(standby(ctx, row.standby.as_ref()?))),
+            ("STATUS", true, &|row| Some(status(row))),
+        ];
+        let shown = Vec::from_iter(columns.iter().filter(|(_, is_shown, _)| *is_shown));
+        let header = Vec::from_iter(shown.iter().map(|(heading, ..)| *heading));
+        let cells =
+            |row: &Row| shown.iter().map(|(.., cell)| cell(row).unwrap_or("-".into())).collect();
+        self.print(ctx, "volumes", rows, &header, cells);
     }
 
     pub fn backups(&self, ctx: &Context, backups: &[Backup]) {

@@ -13,7 +13,6 @@ pub const MAX_DELAY: SignedDuration = SignedDuration::from_hours(2);
 
 pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {
     let status = Status::of(claim);
-    let Some(due) = status.due else { return };
     let last = match status.last_time() {
         Some(time) => {
             format!("its last backup is {} old", duration_text(cluster.now().duration_since(time)))
@@ -33,6 +32,21 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
         );
         diagnosis.findings.push(finding.since(status.last_time()).remedy(remedy));
     }
+    let verification = &status.verification;
+    if let Some(failure) = verification.failure() {
+        let remedy = Remedy::new("correct what the message names, create a backup, and test it")
+            .run(namespace(claim), "volume backup {}", &[name(claim)])
+            .run(namespace(claim), "volume verify {}", &[name(claim)]);
+        diagnosis
+            .findings
+            .push(Finding::warning("BackupUnverified", claim, failure).remedy(remedy));
+    } else if let Some(time) = verification.verified {
+        diagnosis.details.push(format!(
+            "its backups were verified {} ago",
+            duration_text(cluster.now().duration_since(time))
+        ));
+    }
+    let Some(due) = status.due else { return };
     let finding = match &status.failure {
         Some(failure) => Finding::warning(
             "BackupFailed",

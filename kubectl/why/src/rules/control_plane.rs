@@ -21,9 +21,14 @@ pub fn findings(cluster: &Cluster<'_>) -> Vec<Finding> {
     all
 }
 
-fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
+/// `None` if the user may not list them, or for an earlier time.
+fn read_members<'a>(cluster: &Cluster<'a>) -> Option<&'a [Value]> {
     let read = || cluster.path("/apis/rkube.dev/v1/members", "list members").found();
-    let members = cluster.is_live().then(|| cluster.quietly(read)).flatten();
+    let members = cluster.is_live().then(|| cluster.quietly(read)).flatten()?;
+    Some(list(&members["items"]))
+}
+
+fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
     let finding = |member: &Value| {
         let health = text(&member["status"]["health"]);
         let node = cluster.quietly(|| cluster.get(kinds::NODE, "", name(member))).found();
@@ -44,17 +49,44 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
         let cause = format!("this member of the control plane is unhealthy: {health}");
         Some(Finding::error("MemberUnhealthy", object, cause).remedy(Remedy::new(action)))
     };
-    members.into_iter().flat_map(|all| list(&all["items"])).filter_map(finding).collect()
+    read_members(cluster).into_iter().flatten().filter_map(finding).collect()
+}
+
+/// Whether a member is known to be removed or unreachable.
+fn is_gone(members: Option<&[Value]>, wanted: &str) -> bool {
+    let Some(members) = members else { return false };
+    let member = members.iter().find(|member| name(member) == wanted);
+    member.is_none_or(|member| text(&member["status"]["health"]).starts_with("Unreachable"))
+}
+
+/// The ConfigMap exists if the cluster has had backups.
+fn stopped(map: &Value, statuses: &[(&String, backups::Status)]) -> Finding {
+    let cause = "no member backs up the cluster's objects any more";
+    let mut finding = Finding::warning("BackupsStopped", map, cause);
+    for (member, _) in statuses {
+        finding =
+            finding.evidence(format!("member {member} did, and is unreachable or was removed"));
+    }
+    let enable = Remedy::new("start such a member, or remove it and enable backups on the others");
+    let accept = Remedy::new("if the cluster needs no backups, delete their status");
+    finding
+        .remedy(enable.run("", "cluster backup LOCATION --passphrase-file FILE", &[]))
+        .remedy(accept.run(NAMESPACE, "delete configmap {}", &[name(map)]))
 }
 
 /// A member that has stopped reporting is a fault only if no other one creates backups.
 fn backups(cluster: &Cluster<'_>, map: &Value) -> Vec<Finding> {
+    let members = read_members(cluster);
     let entries = map["data"].as_object().into_iter().flatten();
-    let (late, current): (Vec<(&String, backups::Status)>, Vec<_>) = entries
+    let (gone, present): (Vec<(&String, backups::Status)>, Vec<_>) = entries
         .filter_map(|(member, json)| Some((member, serde_json::from_str(text(json)).ok()?)))
-        .partition(|(_, status): &(_, backups::Status)| {
-            cluster.now().duration_since(status.due) > MAX_DELAY
-        });
+        .partition(|(member, _)| is_gone(members, member));
+    if present.is_empty() {
+        return vec![stopped(map, &gone)];
+    }
+    let (late, current): (Vec<_>, Vec<_>) = present
+        .into_iter()
+        .partition(|(_, status)| cluster.now().duration_since(status.due) > MAX_DELAY);
     let overdue = late.iter().filter(|_| current.is_empty()).map(|(member, status)| {
         let cause = format!(
             "member {member} has not backed up the cluster, which was due at {:.0}",

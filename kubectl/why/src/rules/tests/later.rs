@@ -34,6 +34,20 @@ fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
         )
     };
     assert_state(&why_claim(&Fake::new([due(600), volume(), node()])), State::Healthy);
+    for (problem, failure, code) in
+        [(Some("locked"), None, "BackupProblem"), (None, Some("locked"), "BackupUnverified")]
+    {
+        let status = json!({"uid": "u", "last": {"id": "1", "time": ago(60), "problem": problem},
+            "verification": {"readFailure": failure}});
+        let claim = claim(
+            json!({"metadata": {"uid": "u", "annotations": {"rkube.dev/backup-status.v1": status.to_string()}}}),
+        );
+        assert_finds(
+            &why_claim(&Fake::new([claim, volume(), node()])),
+            code,
+            &["locked", "volume backup data"],
+        );
+    }
     assert_finds(
         &why_claim(&Fake::new([due(9000), volume(), node()])),
         "BackupOverdue",
@@ -107,6 +121,7 @@ fn control_plane_reports_its_members_and_backups() {
     );
     assert_finds(&backups(json!({"a": status(9000, None)})), "BackupOverdue", &["cluster backup"]);
     assert_eq!(backups(json!({"a": status(9000, None), "b": status(0, None)})).findings, []);
+    assert_finds(&backups(json!({})), "BackupsStopped", &["cluster backup"]);
 
     let members = |node: Value| {
         let members = json!({"items": [{"metadata": {"name": "n1"}, "status": {"health": "Unreachable: timed out"}}]});

@@ -1,0 +1,159 @@
+//! Checks that backups can be restored, and records the outcome on their claims.
+//!
+//! The checks run as operations on the claim's volume, so that no backup deletes data that they are reading.
+
+use crate::backup::{shortened, update_status};
+use crate::catalog::Catalog;
+use crate::cluster::{ClaimId, Cluster, describe};
+use crate::inventory::{Inventory, LocalClaim};
+use crate::node::{self, Node};
+use crate::operation::Operation;
+use crate::settings;
+use anyhow::{Context, Result, bail, ensure};
+use futures::StreamExt;
+use jiff::{SignedDuration, Timestamp};
+use rkube_report::volumes::settings::Settings;
+use rkube_report::volumes::tasks::{Snapshot, Task, Verdict};
+use rkube_report::volumes::{Backup, Status, Verification};
+use rkube_runtime::EventType;
+
+const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_hours(6);
+const MAX_LOCATION_CHECKS: usize = 8;
+
+/// The time between two parts of a repository. `None` if the scheduled reading is disabled.
+pub fn part_interval(settings: &Settings) -> Option<SignedDuration> {
+    let seconds = settings.verify_interval_seconds? / u64::from(Verification::PARTS);
+    Some(SignedDuration::from_secs(seconds.try_into().ok()?))
+}
+
+async fn run(
+    cluster: &Cluster,
+    local: LocalClaim<'_>,
+    node: &mut Node<'_>,
+    task: Task,
+) -> Result<Verdict> {
+    Operation::new(cluster, "verification", [local.volume]).run(node.run(task)).await
+}
+
+/// Restores the backup with this ID, or else the one that a restore would select, into scratch space.
+pub async fn test_restore(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    name: &str,
+    id: Option<String>,
+) -> Result<Vec<String>> {
+    let local = inventory.local(name)?;
+    let catalog = Catalog::open(cluster, inventory).await?;
+    let sets = catalog.sets(name, false).await?;
+    let backups = Vec::from_iter(sets.iter().map(|set| &set.own.backup));
+    let (newest, warning) = Backup::newest(&backups);
+    let backup = match &id {
+        Some(id) => backups
+            .iter()
+            .find(|backup| backup.id == *id)
+            .with_context(|| format!("claim {name} has no backup {id}"))?,
+        None => newest.with_context(|| format!("claim {name} has no complete backup"))?,
+    };
+    if let (None, Some(warning)) = (&id, warning) {
+        cluster.warn(warning).await?;
+    }
+    let task = Task::Verify {
+        repository: catalog.repository(name, &backup.claim_uid),
+        id: backup.id.clone(),
+    };
+    let verdict = run(cluster, local, &mut catalog.connect(name).await?, task).await?;
+
+    let described = format!("backup {} of {:.0}", backup.id, backup.time);
+    let failure = match &verdict {
+        Verdict::Passed(_) => None,
+        Verdict::Failed(cause) => Some(format!("{described} could not be restored: {cause}")),
+    };
+    // The status describes the backup on which a recovery would depend.
+    if newest.is_some_and(|newest| newest.id == backup.id) {
+        let record = |status: &mut Status| {
+            status.verification.restore_failure = failure.as_deref().map(shortened);
+            if failure.is_none() {
+                status.verification.verified = Some(Timestamp::now());
+            }
+        };
+        update_status(cluster, &catalog.settings, local.claim, record).await?;
+    }
+    match verdict {
+        Verdict::Passed(content) => Ok(vec![format!(
+            "persistentvolumeclaim/{name} verified: {described} restores {content}"
+        )]),
+        Verdict::Failed(cause) => bail!("{described} could not be restored: {cause}"),
+    }
+}
+
+/// Reads the next part of a claim's repository, and schedules the one after it. `parts_read` is that of its status.
+pub async fn read_next_part(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    name: &str,
+    parts_read: u32,
+) -> Result<()> {
+    let local = inventory.local(name)?;
+    let catalog = Catalog::open(cluster, inventory).await?;
+    let interval =
+        part_interval(&catalog.settings).context("the verification of backups is disabled")?;
+    let part = parts_read % Verification::PARTS + 1;
+    let read = async {
+        let repository = catalog.repository(name, ClaimId::of(local.claim).uid);
+        let task = Task::ReadData { repository, part, parts: Verification::PARTS };
+        run(cluster, local, &mut catalog.connect(name).await?, task).await
+    };
+    let cause = match read.await {
+        Ok(Verdict::Passed(_)) => None,
+        Ok(Verdict::Failed(cause)) => Some(cause),
+        Err(error) => Some(describe(&error)),
+    };
+    let failure = cause.map(|cause| {
+        shortened(&format!(
+            "reading part {part} of {} of its backups failed: {cause}",
+            Verification::PARTS
+        ))
+    });
+    if let Some(failure) = &failure {
+        cluster.event(local.claim, EventType::Warning, "VerificationFailed", failure);
+    }
+    let now = Timestamp::now();
+    let delay = if failure.is_some() { interval.min(MAX_RETRY_DELAY) } else { interval };
+    let due = now.checked_add(delay)?;
+    let record = |status: &mut Status| {
+        let verification = &mut status.verification;
+        verification.due = Some(due);
+        verification.read_failure = failure.clone();
+        if failure.is_none() {
+            verification.parts_read = part % Verification::PARTS;
+        }
+        if failure.is_none() && part == Verification::PARTS {
+            verification.verified = Some(now);
+        }
+    };
+    update_status(cluster, &catalog.settings, local.claim, record).await
+}
+
+/// Lets each node look for a repository that does not exist, which needs restic, the location and the credentials.
+pub async fn check_location(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<String>> {
+    let settings = settings::require(cluster).await?;
+    let mut checks = Vec::new();
+    for node in inventory.nodes.keys() {
+        let task = Task::Snapshots(settings.repository("location_check", "none", "none"));
+        checks.push(async move {
+            ensure!(inventory.is_ready(node), "node {node} is not ready");
+            let response = node::query::<Vec<Snapshot>>(cluster, node, task).await?;
+            response.with_context(|| format!("node {node} is simulated or needs a newer rkube"))
+        });
+    }
+    let results: Vec<_> =
+        futures::stream::iter(checks).buffered(MAX_LOCATION_CHECKS).collect().await;
+    let failures =
+        Vec::from_iter(results.iter().filter_map(|result| result.as_ref().err()).map(describe));
+    ensure!(
+        failures.is_empty(),
+        "the volumes of these nodes cannot be backed up: {}",
+        failures.join("; ")
+    );
+    Ok(vec![format!("all {} nodes can use the backup location", results.len())])
+}

@@ -1,0 +1,103 @@
+# Further steps of volume_backups.rs, in which a backup must come back.
+
+in_pair() { k exec deploy/pair -- sh -c "$1"; }
+write_pair() { retry "in_pair 'echo $1 | tee /table/text >/journal/text'"; }
+pair_has() { is "$1 $2" "$(get table) $(get journal)"; }
+
+sets() {
+    claim table local 20Mi
+    claim journal local 20Mi
+    app pair 'sleep 100000' table journal
+    write_pair Monday
+    volume backup table
+    write_pair Tuesday
+
+    rejects 'replaces the data of table and journal' volume restore table
+    prints 'journal restored' volume restore table --yes
+    pair_has Monday Monday
+    tuesday=$(volume backups journal | awk '$4 == "previous" { print $1 }')
+    write_pair Wednesday
+    prints 'claim journal .* is not part of this restore' volume restore table --only --yes
+    pair_has Monday Wednesday
+    volume restore journal --from "$tuesday" --yes
+    pair_has Tuesday Tuesday
+
+    from=$(node table)
+    volume move table
+    write_pair Thursday
+    volume restore table --previous --yes
+    pair_has Tuesday Tuesday
+    is "$from $from" "$(node table) $(node journal)"
+
+    k delete deploy/pair pvc/table pvc/journal
+    prints 'journal created' volume restore table
+    pair_has Monday Monday
+    k delete pvc table journal
+}
+
+sparse_files() {
+    claim indexes local 20Mi
+    mkdir indexes
+    (cd indexes; for n in 1 2 3 4; do echo entry >$n; truncate -s 10M $n; done; ln 1 hard; chown 7:8 2 .
+        python3 -c 'import os; os.setxattr("3", "user.note", b"kept")')
+    tar -cSC indexes --xattrs . | volume import indexes
+    volume backup indexes
+    volume restore indexes --yes
+    rm -rf copy && mkdir copy && volume export indexes | tar -xC copy --xattrs
+    is "$(digest indexes) kept" "$(digest copy) $(attribute copy/3)"
+    k delete pvc indexes
+}
+
+# The pack with the content of the file `cold`.
+large_pack() { find backups/volumes/*/default/archive/*/data -type f -size +1M; }
+
+damaged_repository() {
+    prints 'all 3 nodes' volume check-location
+    claim archive local 40Mi
+    head -c 30M /dev/urandom >cold
+    tar -c cold | volume import archive
+    volume backup archive
+    prints 'verified: .* 30Mi in 2 files' volume verify archive
+    prints '^archive .* ago +[0-9a-z]+ ago +covered' volume list
+
+    # The volume still has the data, so the next backup uploads it again.
+    rm -f $(large_pack)
+    rejects 'could not be restored' volume verify archive
+    prints '^archive .* backup problem' volume list
+    retry 'k why pvc/archive | grep "could not be restored"'
+    prints 'was damaged, and is intact again' volume backup archive
+    volume verify archive
+    prints '^archive .* covered' volume list
+
+    k delete pvc archive
+    claim archive local 5Mi
+    rejects 'does not fit: it has 30Mi' volume restore archive --from "$(backups archive | tail -1 | cut -c-8)" --into small
+    grep 'small deleted' printed
+    rm -r backups/volumes/*/default/archive
+
+    # Now only the repository had the data, so the finding lasts until that backup has expired.
+    head -c 2M /dev/urandom >cold
+    tar -c cold | volume import archive --yes
+    volume backup archive
+    rm -f $(large_pack)
+    put warm archive
+    prints 'has lost data' volume backup archive
+    retry 'k why pvc/archive | grep "has lost data"'
+    volume backup archive
+    prints '^archive .* covered' volume list
+    k delete pvc archive
+}
+
+mistyped_class() {
+    printf '%s\n' 'services: {web: {image: "registry.rkube.local/web:1", stop_grace_period: 1s, volumes: [data:/data]}}' \
+        'volumes: {data: {x-rkube: {class: locl, size: 20Mi}}}' >typo.yaml
+    rejects 'typo.yaml:2.*no class "locl"; did you mean "local"' k compose -p typo -f typo.yaml up -d
+    sed -i s/locl/slow/ typo.yaml
+    echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: slow}, provisioner: absent.example.com}' | k create -f -
+    k compose -p typo -f typo.yaml up --no-start
+    sed -i s/slow/local/ typo.yaml
+    k compose -p typo -f typo.yaml up -d --wait
+    sed -i s/class:.local/class:\ slow/ typo.yaml
+    rejects 'cannot change to slow' k compose -p typo -f typo.yaml up -d
+    k compose -p typo down -v
+}
