@@ -268,8 +268,10 @@ impl Service {
             return Ok(());
         }
         systemctl(if at_boot { &["enable", "rkube"] } else { &["daemon-reload"] })?;
-        // `restart` would keep the count of earlier failures.
+        // `restart` would keep the count of earlier failures, and so does `stop` during the delay before a restart.
         systemctl(&["stop", "rkube"])?;
+        // This fails for a unit that is not loaded, which has no count.
+        let _ = systemctl(&["reset-failed", "rkube"]);
         systemctl(&["start", "rkube"])?;
         let began = Instant::now();
         loop {
