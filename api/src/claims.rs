@@ -57,6 +57,8 @@ pub const LOCAL_FREE: &str = "local.rkube.io/free-bytes";
 pub const OPERATION: &str = "rkube.dev/operation";
 /// On a local volume: its data is about to be replaced or moved, so no pod may start with it, and its location may change.
 pub const SWITCHING: &str = "rkube.dev/switching";
+/// On a claim: the class to which its built-in volume was converted. See [`is_conversion`].
+pub const CONVERTED_TO: &str = "rkube.dev/converted-to";
 /// On a claim: `paused`, `live` or `none`.
 pub const BACKUP_MODE: &str = "rkube.dev/backup";
 /// On a claim: a shell command that runs before each backup, in a container that mounts the claim.
@@ -73,6 +75,15 @@ const LOCAL_ALIASES: [&str; 2] = ["local-path", "standard"];
 /// Looks up a StorageClass. `local-path` and `standard` resolve to [`LOCAL_CLASS`] while they do not exist.
 pub fn find_class<T>(name: &str, get: impl Fn(&str) -> Option<T>) -> Option<T> {
     get(name).or_else(|| get(LOCAL_ALIASES.contains(&name).then_some(LOCAL_CLASS)?))
+}
+
+/// Whether an update gives a claim the class and the size to which its volume has been converted, which are otherwise
+/// fixed. Admission permits that only to users who may change volumes.
+pub fn is_conversion(new: &serde_json::Value, old: &serde_json::Value) -> bool {
+    let class = &new["spec"]["storageClassName"];
+    let is_marked = class.is_string() && new["metadata"]["annotations"][CONVERTED_TO] == *class;
+    let is_newly_marked = is_marked && old["metadata"]["annotations"][CONVERTED_TO] != *class;
+    is_newly_marked && old["spec"]["volumeName"].is_string()
 }
 
 /// Whether a class provisions local volumes that neither enforce nor reserve their size.

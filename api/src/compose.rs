@@ -14,6 +14,9 @@ pub const REPLICA: &str = "compose.rkube.dev/replica";
 /// An annotation on a workload and on a one-off pod: the services that it stands for.
 pub const RECORD: &str = "compose.rkube.dev/record";
 
+/// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
+pub const NAME: &str = "compose.rkube.dev/name";
+
 /// The name of a pod's workload, or of a Service's first one.
 pub fn workload_of(object: &Value) -> Option<&str> {
     [REPLICA, SERVICE].into_iter().find_map(|key| object["metadata"]["labels"][key].as_str())

@@ -69,6 +69,7 @@ keeps_last_copy() {
     k uncordon b c
     rejects 'confirm with --yes' k cluster remove "$1" --move-volumes
     ssh a btrfs subvolume delete "$(dir copied)"
+    prints '^copied .* unreadable$' volume list
     rejects 'copy of the volume default/copied, which may be the last' k cluster remove "$1" --move-volumes --yes
     k delete pvc copied
 }

@@ -94,10 +94,36 @@ mistyped_class() {
     rejects 'typo.yaml:2.*no class "locl"; did you mean "local"' k compose -p typo -f typo.yaml up -d
     sed -i s/locl/slow/ typo.yaml
     echo '{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: slow}, provisioner: absent.example.com}' | k create -f -
-    k compose -p typo -f typo.yaml up --no-start
+    rejects 'fits on no node' k compose -p typo -f typo.yaml up --no-start
     sed -i s/slow/local/ typo.yaml
     k compose -p typo -f typo.yaml up -d --wait
-    sed -i s/class:.local/class:\ slow/ typo.yaml
-    rejects 'cannot change to slow' k compose -p typo -f typo.yaml up -d
     k compose -p typo down -v
+}
+
+site() { k compose -p grown -f grown.yaml "$@"; }
+
+conversion() {
+    printf '%s\n' 'services: {web: {image: "registry.rkube.local/web:1", restart: always, stop_grace_period: 1s, volumes: [data:/data]}}' \
+        'volumes:' '  data:' >grown.yaml
+    site up -d --wait
+    site exec -T web sh -c 'echo first >/data/text'
+    volume backup grown_data
+    echo '    x-rkube: {class: standby, size: 50Mi}' >>grown.yaml
+    rejects 'volume set-class -n grown data standby --size 50Mi' site up -d
+    rejects 'confirm with --yes' volume set-class grown_data standby --size 50Mi
+    k create rolebinding -n grown eve --clusterrole=edit --user=eve
+    rejects 'use .rkubectl volume set-class' k patch pvc -n grown data --as eve \
+        -p '{"metadata": {"annotations": {"rkube.dev/converted-to": "standby"}}, "spec": {"storageClassName": "standby"}}'
+    volume set-class -n grown data standby --size 50Mi --yes --as eve
+    site up -d --wait
+    retry 'volume list -n grown | grep -E "^data .* 50Mi .* [abc], [0-9]+s old +covered"'
+    prints '50Mi .* standby' k get pvc -n grown data
+
+    site exec -T web sh -c 'echo second >/data/text'
+    volume move grown_data
+    is second "$(get grown_data)"
+    volume move grown_data
+    volume restore grown_data --from "$(volume backups grown_data | awk '$4 == "previous" { print $1 }')" --yes
+    retry 'site exec -T web grep first /data/text'
+    site down -v
 }

@@ -28,6 +28,7 @@ pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
         ("compose_replaces_only_a_claim_that_was_never_bound", |machines| {
             on_a(machines, "mistyped_class")
         }),
+        ("a_running_site_gets_a_standby_copy", |machines| on_a(machines, "conversion")),
         ("a_drain_moves_volumes", |machines| on_a(machines, "drain")),
     ],
 };

@@ -412,6 +412,7 @@ restore_shop() {
     load_database_image a
     retry 'k delete node b c --ignore-not-found'
     rejects 'shop/cache: the claim has no backup' volume restore --lost
+    is '' "$(grep 'failed to look\|but no claim' printed)"
     database_is_intact
     echo second >site/page
     compose up -d

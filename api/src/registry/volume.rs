@@ -404,6 +404,11 @@ fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
     if get(&before, "storageClassName").is_none() && annotation(old, OLD_CLASS).is_empty() {
         remove(&mut now, "storageClassName");
     }
+    let is_conversion = crate::claims::is_conversion(new, old);
+    if is_conversion {
+        remove(&mut now, "storageClassName");
+        remove(&mut before, "storageClassName");
+    }
     if bound {
         for spec in [&mut now, &mut before] {
             if let Some(resources) = existing(spec, "resources") {
@@ -425,6 +430,7 @@ fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
     // A pending expansion may be reduced, as long as the request stays above the current capacity.
     if let (true, Some(now), Some(before)) = (bound, storage(new), storage(old))
         && now < before
+        && !is_conversion
         && has.is_some_and(|has| now <= has)
     {
         let resources = SPEC.field("resources");

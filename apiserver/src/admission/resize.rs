@@ -6,7 +6,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use super::protection::CLAIMS;
 use rkube_api::ApiError;
-use rkube_api::claims::{OLD_CLASS, find_class};
+use rkube_api::claims::{OLD_CLASS, find_class, is_conversion};
 use rkube_api::quantity::Quantity;
 use rkube_store::Key;
 use serde_json::Value;
@@ -44,7 +44,7 @@ fn rejection(
     let size =
         |claim: &Value| Quantity::from_value(&claim["spec"]["resources"]["requests"]["storage"]);
     let (Ok(wanted), Ok(before)) = (size(new), size(old)) else { return None };
-    if wanted <= before {
+    if wanted <= before || is_conversion(new, old) {
         return None;
     }
     if old["status"]["phase"] != "Bound" {

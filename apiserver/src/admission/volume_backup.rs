@@ -1,13 +1,15 @@
-//! Admission of a claim's backup settings.
+//! Admission of a claim's backup settings, and of the conversion of its volume.
 
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::authz;
 use rkube_api::ApiError;
+use rkube_api::claims::is_conversion;
 use rkube_report::volumes::{COMMAND, MODE, Mode};
 
-/// Rejects an unknown mode, and a command from a user who may not run commands in containers.
+/// Rejects an unknown mode, and a command from a user who may not run commands in containers. Only a user who may
+/// change volumes can state that a claim's volume was converted.
 pub struct VolumeBackup;
 
 impl Plugin for VolumeBackup {
@@ -39,6 +41,19 @@ impl Plugin for VolumeBackup {
         if changed(COMMAND).is_some() && context.authorizer.decide(a.identity(), &exec).is_err() {
             return Err(
                 a.forbidden(format!("{COMMAND} requires the permission to create pods/exec"))
+            );
+        }
+        let patch_volumes = authz::Attributes {
+            is_resource: true,
+            verb: "patch",
+            resource: "persistentvolumes",
+            ..authz::Attributes::default()
+        };
+        if is_conversion(&a.object, a.old)
+            && context.authorizer.decide(a.identity(), &patch_volumes).is_err()
+        {
+            return Err(
+                a.forbidden("use `rkubectl volume set-class` to change the class of a claim")
             );
         }
         Ok(())

@@ -89,6 +89,7 @@ fn permissions(
         }
         Action::Export
         | Action::Replace(_)
+        | Action::SetClass { .. }
         | Action::ExportDiverged(_)
         | Action::DiscardDiverged
         | Action::PlanPromotion

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use rkube_api::compose::{PROJECT, RECORD, REPLICA, SERVICE};
+pub use rkube_api::compose::{NAME, PROJECT, RECORD, REPLICA, SERVICE};
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
 pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
@@ -38,9 +38,6 @@ pub const ANONYMOUS: &str = "anonymous";
 pub const DANGLING: &str = "dangling";
 /// The claim that holds the source of a bind mount. `down -v` keeps it.
 pub const UPLOAD: &str = "upload";
-
-/// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
-pub const NAME: &str = "compose.rkube.dev/name";
 
 /// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
 pub const URL: &str = "compose.rkube.dev/url";

@@ -75,6 +75,7 @@ fn row(route: &Route, row: &Row) -> Markup {
                     a href=(route.link(&["objects", namespace, "persistentvolumeclaims", name])) { (name) }
                 }
                 @if row.lost { " " (ui::badge(Tone::Error, "Lost")) }
+                @if row.unreadable { " " (ui::badge(Tone::Error, "Unreadable")) }
             }
             td.muted { (namespace) }
             td { @if let Some(node) = node { a href=(route.link(&["objects", NO_NAMESPACE, "nodes", node])) { (node) } } }

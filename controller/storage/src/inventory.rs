@@ -231,7 +231,10 @@ impl Inventory {
     }
 
     pub fn class(&self, claim: &PersistentVolumeClaim) -> Result<&StorageClass> {
-        let name = claims::class_of_claim(claim).unwrap_or_default();
+        self.class_named(claims::class_of_claim(claim).unwrap_or_default())
+    }
+
+    pub fn class_named(&self, name: &str) -> Result<&StorageClass> {
         claims::find_class(name, |name| self.classes.get(name).map(Arc::as_ref))
             .with_context(|| format!("the StorageClass {name:?} does not exist"))
     }

@@ -6,6 +6,8 @@
 mod backup;
 mod catalog;
 mod cluster;
+mod convert;
+mod copier;
 mod generation;
 mod inventory;
 mod janitor;

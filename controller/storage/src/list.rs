@@ -69,6 +69,7 @@ fn of_claim(
         node: node.map(String::from),
         size: size.map(|size| size.to_string()),
         used_bytes: None,
+        unreadable: false,
         lost: node.is_some_and(|node| !inventory.has_node(node)),
         last_backup: status.last_time(),
         problem: status.verification.failure().or(status.problem()).map(String::from),
@@ -93,6 +94,7 @@ async fn measured(
             let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
             row.lost = !exists;
             row.used_bytes = node.run(Task::Measure { volume: local.volume_name() }).await?;
+            row.unreadable = exists && row.used_bytes.is_none();
             anyhow::Ok(())
         };
         let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;

@@ -81,6 +81,8 @@ pub struct Operation<'a> {
     id: String,
     /// By name, as the operation's plan assumes them.
     volumes: BTreeMap<String, &'a PersistentVolume>,
+    /// Whether it fails if a volume is expanded meanwhile.
+    depends_on_size: bool,
     /// What may have happened despite a failure. Set by [`Self::pass_point_of_no_return`].
     possible_effect: OnceLock<String>,
 }
@@ -128,7 +130,12 @@ impl<'a> Operation<'a> {
     ) -> Self {
         let volumes = volumes.into_iter().map(|volume| (volume.name_any(), volume)).collect();
         let id = format!("{}{:016x}", id_prefix(kind), rand::random::<u64>());
-        Operation { cluster, id, volumes, possible_effect: OnceLock::new() }
+        Operation { cluster, id, volumes, depends_on_size: false, possible_effect: OnceLock::new() }
+    }
+
+    /// For an operation that creates a volume of the present size.
+    pub fn depending_on_size(self) -> Self {
+        Operation { depends_on_size: true, ..self }
     }
 
     /// Acquires the volumes, runs `work` unless the user cancels it, and settles the operation.
@@ -216,7 +223,7 @@ impl<'a> Operation<'a> {
         let claim_uid = |volume| ClaimId::bound_to(volume).map(|claim| claim.uid);
         let was_moved =
             annotation(&current.metadata, LOCAL_NODE) != annotation(&assumed.metadata, LOCAL_NODE);
-        let was_expanded = capacity(current) != capacity(assumed);
+        let was_expanded = self.depends_on_size && capacity(current) != capacity(assumed);
         let was_deleted = claim_uid(current) != claim_uid(assumed)
             || current.metadata.deletion_timestamp != assumed.metadata.deletion_timestamp;
         ensure!(

@@ -28,6 +28,11 @@ pub async fn inspect(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Option<
     Ok(response.unwrap_or(Some(Inspection::default())))
 }
 
+/// For a volume that is about to be copied. If its data cannot be opened, the copy reports why.
+pub async fn has_small_blocks(cluster: &Cluster, local: LocalClaim<'_>) -> Result<bool> {
+    Ok(inspect(cluster, local).await?.is_some_and(|inspection| inspection.has_small_blocks))
+}
+
 /// The task that creates an empty replacement. `had_small_blocks` describes the volume whose files it gets.
 pub fn prepare(local: LocalClaim, limit: Option<u64>, had_small_blocks: bool) -> Task {
     let volume = local.volume_name();

@@ -8,7 +8,7 @@ use crate::selection::{Content, Selection, select};
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT};
 use crate::{janitor, placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
 use rkube_api::quantity::Quantity;
@@ -183,11 +183,19 @@ impl Item<'_> {
         let Some(size) = self.forgotten_size() else { return Ok(()) };
         let ClaimId { namespace, name, .. } = ClaimId::of(self.local.claim);
         let patch = json!({"spec": {"resources": {"requests": {"storage": size.to_string()}}}});
-        let outcome =
-            match update(&cluster.claims(namespace), name, |_| Ok(Some(patch.clone()))).await {
-                Ok(_) => "so its request was raised".into(),
-                Err(error) => format!("but raising its request failed: {}", describe(&error)),
-            };
+        let raise = async {
+            update(&cluster.claims(namespace), name, |_| Ok(Some(patch.clone()))).await?;
+            // The next operation would fail if the capacity changed under it.
+            let is_smaller = |volume: &PersistentVolume| claims::capacity(volume) < Some(size);
+            let expanded =
+                wait_while(cluster.volumes(), &self.local.volume_name(), WAIT_TIMEOUT, is_smaller)
+                    .await;
+            expanded.context("the volume was not expanded in time")
+        };
+        let outcome = match raise.await {
+            Ok(()) => "so its request was raised".into(),
+            Err(error) => format!("but raising its request failed: {}", describe(&error)),
+        };
         cluster.warn(format!("claim {name} had {size} at the time of its backup, {outcome}")).await
     }
 

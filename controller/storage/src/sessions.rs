@@ -4,7 +4,7 @@ use crate::cluster::{Cluster, User, describe};
 use crate::inventory::Inventory;
 use crate::member::Session;
 use crate::standby::{diverged, promote};
-use crate::{backup, catalog, list, previous, relocate, restore, verify};
+use crate::{backup, catalog, convert, list, previous, relocate, restore, verify};
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -77,6 +77,9 @@ async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) 
             json!(restore::replace(cluster, inventory, claim, source, from_user).await?)
         }
         Action::Move(node) => json!(relocate::relocate(cluster, inventory, claim, node).await?),
+        Action::SetClass { class, size } => {
+            json!(convert::set_class(cluster, inventory, claim, &class, size).await?)
+        }
         Action::PlanPromotion => json!(promote::plan(cluster, inventory, claim).await?),
         Action::Promote(plan) => json!(promote::by_user(cluster, inventory, claim, plan).await?),
         Action::ExportDiverged(time) => {

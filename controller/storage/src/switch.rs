@@ -66,7 +66,8 @@ impl<'a> Switch<'a> {
         kind: &str,
         group: Vec<LocalClaim<'a>>,
     ) -> Self {
-        let operation = Operation::new(cluster, kind, group.iter().map(|local| local.volume));
+        let operation = Operation::new(cluster, kind, group.iter().map(|local| local.volume))
+            .depending_on_size();
         let claims = group.iter().map(|local| local.name().to_owned()).collect();
         Switch { cluster, inventory, group, claims, operation }
     }

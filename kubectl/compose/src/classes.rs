@@ -59,10 +59,12 @@ pub async fn check(
             continue;
         }
         if has != wants {
+            let size = text(&new["spec"]["resources"]["requests"]["storage"]);
+            let size =
+                if requested.contains("size") { format!(" --size {size}") } else { String::new() };
             return Err(Error::msg(format!(
-                "volume {name} has the class {has}, which cannot change to {wants}. To keep its data, stop the \
-                 project, and run `rkubectl volume export -n {namespace} {name} >{name}.tar`. Then remove the project \
-                 with `compose down`, delete the claim, run `compose up --no-start`, and import the archive"
+                "volume {name} has the class {has} instead of {wants}. To convert it with its data, run `rkubectl volume \
+                 set-class -n {namespace} {name} {wants}{size}`, and then `up` again"
             )));
         }
         let [has, wants] =

@@ -78,7 +78,7 @@ impl Record {
         let file = home.join(FILE);
         let damaged = |why: String| {
             anyhow!(
-                "failed to read {}: {why}; restore it from a backup, or delete the claim",
+                "failed to read {}: {why}; restore it from a backup, or delete the claim, which deletes its data",
                 file.display()
             )
         };

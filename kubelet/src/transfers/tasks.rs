@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 /// How long a volume may stay mounted after its pods have been deleted.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LACKS_ATTRIBUTES: &str = "the file system cannot store the extended attributes";
 const NO_REPLACEMENT: &str = "there is no replacement";
 
 pub struct Tasks<'a> {
@@ -82,9 +83,7 @@ impl<'a> Tasks<'a> {
             Task::PrepareReplicated { volume, bytes } => {
                 self.keep(volumes.prepare_replicated(&volume, bytes)?)
             }
-            Task::Recall { volume, bytes, time } => {
-                self.keep(volumes.recall(&volume, bytes, time)?)
-            }
+            Task::Recall { volume, bytes, time } => self.keep(self.recall(&volume, bytes, time)?),
             Task::Receive { volume } => json!(self.receive(&volume)?),
             Task::Import { volume } => {
                 let data = self.replacement(&volume)?.open()?;
@@ -115,6 +114,34 @@ impl<'a> Tasks<'a> {
     fn keep(&mut self, replacement: Replacement<'a>) -> Value {
         self.replacements.insert(replacement.volume.clone(), replacement);
         Value::Null
+    }
+
+    /// Data from before a volume's conversion to a class with standby copies is converted too.
+    fn recall(
+        &self,
+        volume: &str,
+        bytes: Option<u64>,
+        time: Option<Timestamp>,
+    ) -> Result<Replacement<'a>> {
+        let session = self.session;
+        let volumes = &session.context.volumes;
+        let previous = volumes.recall(volume, bytes, time)?;
+        let has_role = session.context.replicas.entries().contains_key(volume);
+        if !has_role || volumes.subvolumes(&previous.name)?.is_some() {
+            return Ok(previous);
+        }
+        let converted =
+            volumes.prepare_replicated(volume, bytes.context("the volume has no size")?)?;
+        let mut meter = session.meter("copying");
+        for (from, to) in self.trees(&previous.name)?.iter().zip(self.trees(&converted.name)?) {
+            let mut mirror = Mirror::new(to);
+            Walker::default().pass(from, &mut |change, content| {
+                meter.count(&change)?;
+                mirror.apply(change, content)
+            })?;
+            ensure!(!mirror.lacks_attributes, LACKS_ATTRIBUTES);
+        }
+        Ok(converted)
     }
 
     fn replacement(&self, volume: &str) -> Result<&Replacement<'a>> {
@@ -183,10 +210,7 @@ impl<'a> Tasks<'a> {
         for root in [&data, &uploads_dir] {
             let mut mirror = Mirror::new(root.try_clone()?);
             wire::read(&mut from, &mut mirror).context("failed to write the copy")?;
-            ensure!(
-                !mirror.lacks_attributes,
-                "the file system cannot store the extended attributes"
-            );
+            ensure!(!mirror.lacks_attributes, LACKS_ATTRIBUTES);
             // Otherwise everything would be synced while the pods are stopped.
             root.sync_file_system()?;
         }

@@ -157,6 +157,11 @@ pub enum Action {
     Replace(Source),
     /// Moves the claim to this node, or to any other.
     Move(Option<String>),
+    /// Converts the claim's volume to another built-in class, and optionally to another size.
+    SetClass {
+        class: String,
+        size: Option<String>,
+    },
     /// Results in the [`Promotion`] that is possible.
     PlanPromotion,
     /// Continues with a standby copy, because the primary has failed.
@@ -207,6 +212,9 @@ pub struct Row {
     pub used_bytes: Option<u64>,
     /// Whether the node was deleted or does not have the volume.
     pub lost: bool,
+    /// Whether the node has the volume, and cannot open its data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unreadable: bool,
     pub last_backup: Option<Timestamp>,
     pub failure: Option<String>,
     /// What is wrong with the backups, although the last one succeeded.

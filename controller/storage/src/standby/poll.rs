@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use rkube_api::claims::{SWITCHING, class_of_volume, volume_name};
+use rkube_api::claims::{SWITCHING, class_of_claim, volume_name};
 use rkube_api::reachability::reported_by;
 use rkube_api::standby::{Policy, ROLES};
 use rkube_runtime::{Caches, Change, EventType};
@@ -47,7 +47,7 @@ impl Changes {
         self.added.notify_one();
     }
 
-    /// Collects the namespaces in which roles change or claims are bound, until the result is dropped.
+    /// Collects the namespaces in which roles or the specs of claims change, until the result is dropped.
     fn watch(caches: &Caches) -> Arc<Self> {
         let changes = Arc::new(Changes::default());
         let weak = Arc::downgrade(&changes);
@@ -64,7 +64,9 @@ impl Changes {
         let weak = Arc::downgrade(&changes);
         caches.store().on_change(move |change: &Change<PersistentVolumeClaim>| {
             let Some(changes) = weak.upgrade() else { return false };
-            if change.old.as_deref().map(volume_name) != change.new.as_deref().map(volume_name) {
+            let [old, new] =
+                [&change.old, &change.new].map(|claim| claim.as_ref().map(|claim| &claim.spec));
+            if old != new {
                 changes.add(&change.key.namespace);
             }
             true
@@ -138,10 +140,11 @@ impl Poller<'_> {
         let claims = self.caches.store::<PersistentVolumeClaim>().in_namespace(&self.namespace);
         let volumes = self.caches.store::<PersistentVolume>();
         let classes = self.caches.store::<StorageClass>();
-        claims.iter().filter_map(|claim| volumes.named("", volume_name(claim))).any(|volume| {
-            let policy =
-                classes.named("", class_of_volume(&volume)).and_then(|class| Policy::of(&class));
-            volume.annotations().contains_key(ROLES) || policy.is_some()
+        claims.iter().any(|claim| {
+            let Some(volume) = volumes.named("", volume_name(claim)) else { return false };
+            let class = class_of_claim(claim).and_then(|name| classes.named("", name));
+            let has_policy = class.is_some_and(|class| Policy::of(&class).is_some());
+            has_policy || volume.annotations().contains_key(ROLES)
         })
     }
 

@@ -98,9 +98,9 @@ pub async fn record(
 }
 
 /// Reports the claims whose class has standby copies, but whose volume has none. A member from before that feature
-/// ignores the class's parameters, and provisions a plain volume.
+/// ignores the class's parameters, and provisions a plain volume. An interrupted conversion has the same result.
 pub async fn record_plain_volumes(cluster: &Cluster, inventory: &Inventory) -> Result<()> {
-    const MESSAGE: &str = "its volume was created without standby copies; export the data, create the claim again, and import it";
+    const MESSAGE: &str = "its volume has no standby copies yet; `rkubectl volume set-class` with its class converts it";
     for local in inventory.locals() {
         if inventory.policy(local.claim).is_some() && local.roles().is_none() {
             let change = |status: &mut Status| {

@@ -229,6 +229,15 @@ async fn interrupted_return_from_a_move_switches_all_volumes_or_none() {
 }
 
 #[tokio::test]
+async fn interrupted_conversion_keeps_the_data() {
+    check_every_step("a", "a:old a:old", async |_| Action::SetClass {
+        class: "standby".into(),
+        size: None,
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn interrupted_promotion_switches_all_volumes_or_none() {
     let prepare = async |application: &Application| {
         application.replicate("copied").await;

@@ -252,6 +252,10 @@ impl Session {
                 self.replacements.insert(volume, (String::new(), None));
                 Value::Null
             }
+            Task::PrepareReplicated { volume, .. } => {
+                self.replacements.insert(volume, (String::new(), None));
+                Value::Null
+            }
             Task::Recall { volume, time, .. } => {
                 let time =
                     time.or(self.previous(&volume).pop()).context("there is no previous data")?;

@@ -1,6 +1,7 @@
 //! Which data a restore selects, and for which claims.
 
 use crate::site::{Application, CLAIMS, Site, restore};
+use kube::api::Patch;
 use rkube_report::volumes::{Action, Backup, Row, Source, Unclaimed};
 use serde_json::json;
 
@@ -171,10 +172,20 @@ async fn replacement_has_the_size_and_the_blocks_that_its_data_had() {
         tags.retain(|tag| !tag.starts_with("size="));
         tags.extend(["size=2Gi".into(), "small-blocks".into()]);
     });
-    assert_has(
-        &application.output("data", restore(&backup)).await,
-        "claim data had 2Gi at the time of its backup",
-    );
+    let expand_on_request = async {
+        let request = async || {
+            json!(application.claims().get("data").await.unwrap().spec)["resources"]["requests"]
+                .take()
+        };
+        while request().await["storage"] != "2Gi" {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        let expanded = Patch::Merge(json!({"spec": {"capacity": request().await}}));
+        site.volumes().patch(&volume, &Default::default(), &expanded).await.unwrap();
+    };
+    let (output, ()) =
+        tokio::join!(application.output("data", restore(&backup)), expand_on_request);
+    assert_has(&output, "claim data had 2Gi at the time of its backup, so its request was raised");
     let state = site.nodes.state.lock();
     assert_eq!(state.sizes[&volume], Some(2 << 30));
     assert!(state.small_blocks.contains(&volume));

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use rkube_api::claims::{LOCAL_NODE, LOCAL_PROVISIONER, PROVISIONED_BY, affinity_to};
-use rkube_api::standby::{Policy, ROLES, Roles};
+use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_report::volumes::settings::{Key, Settings, first_lineage};
 use rkube_report::volumes::{Action, Backup, Request, Source};
@@ -69,7 +69,11 @@ impl Site {
     pub async fn add_node(&self, name: &str, ready: &str) {
         let nodes = Api::<Node>::all(self.client.clone());
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-        create(nodes.clone(), json!({"metadata": {"name": name}, "status": status})).await;
+        create(
+            nodes.clone(),
+            json!({"metadata": {"name": name, "labels": {NODE_LABEL: "true"}}, "status": status}),
+        )
+        .await;
         let untainted = Patch::Merge(json!({"spec": {"taints": null}}));
         nodes.patch(name, &PatchParams::default(), &untainted).await.unwrap();
     }

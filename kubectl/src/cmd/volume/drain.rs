@@ -50,11 +50,11 @@ pub async fn move_away(
     pods: &[Info],
     (all, is_dry_run): (bool, bool),
 ) -> Result<bool> {
-    // The user may lack the permission to read volumes.
-    let claims = claims_on(ctx, node, pods).await.or_else(|error| match all {
-        true => Err(error),
-        false => Ok(BTreeMap::new()),
-    })?;
+    let claims = match claims_on(ctx, node, pods).await {
+        // A user who may not read volumes can still drain.
+        Err(error) if error.is_forbidden() && !all => BTreeMap::new(),
+        claims => claims?,
+    };
     let (moved, staying): (Vec<_>, Vec<_>) = claims.iter().partition(|(_, copied)| all || **copied);
     if !staying.is_empty() {
         let names = staying.iter().map(|((namespace, name), _)| format!("{namespace}/{name}"));

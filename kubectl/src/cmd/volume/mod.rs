@@ -2,6 +2,7 @@
 
 mod call;
 pub mod drain;
+mod names;
 mod restore;
 mod tables;
 
@@ -94,6 +95,19 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
+    /// Convert a claim to another built-in class with its data, for example to give it a standby copy
+    #[command(after_help = "Examples:
+  # Give a volume of the Compose project shop a standby copy
+  rkubectl volume set-class shop_data standby --size 2Gi")]
+    SetClass {
+        #[command(flatten)]
+        confirmed: Confirmed,
+        /// Name of the StorageClass
+        class: String,
+        /// New size, which may be smaller; defaults to the claim's
+        #[arg(long, value_name = "QUANTITY")]
+        size: Option<String>,
+    },
     /// Continue with the standby copy of a claim whose node has failed; writes since that copy are lost
     #[command(after_help = "Examples:
   # Promote the standby copy without confirmation
@@ -108,7 +122,7 @@ pub enum VolumeCommand {
 
 #[derive(clap::Args, Debug)]
 pub struct Claim {
-    /// Name of the PersistentVolumeClaim
+    /// Name of the PersistentVolumeClaim, or that of a Compose volume such as shop_data
     #[arg(value_name = "CLAIM", value_parser = claim_name)]
     name: String,
 }
@@ -127,8 +141,32 @@ fn claim_name(text: &str) -> Result<String, std::convert::Infallible> {
     Ok(name.unwrap_or(text).to_owned())
 }
 
-pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
-    let namespace = &*ctx.namespace().await?;
+impl VolumeCommand {
+    fn claim_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Self::List { .. } | Self::CheckLocation => None,
+            Self::Restore(args) => args.claim.as_mut(),
+            Self::Backup(claim)
+            | Self::Backups { claim, .. }
+            | Self::Verify { claim, .. }
+            | Self::Import { claim, .. }
+            | Self::Export { claim, .. }
+            | Self::Move { claim, .. }
+            | Self::SetClass { confirmed: Confirmed { claim, .. }, .. }
+            | Self::Promote(Confirmed { claim, .. })
+            | Self::DiscardDiverged(Confirmed { claim, .. }) => Some(&mut claim.name),
+        }
+    }
+}
+
+pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
+    let mut namespace = ctx.namespace().await?.to_string();
+    if let Some(name) = command.claim_mut()
+        && let Some(claim) = names::of_compose_volume(ctx, &namespace, name).await?
+    {
+        (namespace, *name) = claim;
+    }
+    let namespace = &*namespace;
     match command {
         VolumeCommand::List { all_namespaces, output } => {
             let within = if all_namespaces { "" } else { namespace };
@@ -189,6 +227,20 @@ pub async fn run(ctx: &Context, command: VolumeCommand) -> Result<()> {
                 confirm(ctx)?;
             }
             perform(ctx, namespace, &name, Action::DiscardDiverged).await?
+        }
+        VolumeCommand::SetClass {
+            confirmed: Confirmed { claim: Claim { name }, yes },
+            class,
+            size,
+        } => {
+            if !yes {
+                ctx.io.line(format!(
+                    "This gives {name} the class {class}. If its data must be copied for that, its pods are replaced, and \
+                     files outside their claims are lost."
+                ));
+                confirm(ctx)?;
+            }
+            perform(ctx, namespace, &name, Action::SetClass { class, size }).await?
         }
         VolumeCommand::Move { claim, to } => {
             perform(ctx, namespace, &claim.name, Action::Move(to)).await?

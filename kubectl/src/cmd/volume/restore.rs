@@ -11,9 +11,9 @@ use serde_json::Value;
 
 #[derive(clap::Args, Debug)]
 pub struct RestoreArgs {
-    /// Name of the PersistentVolumeClaim
+    /// Name of the PersistentVolumeClaim, or that of a Compose volume such as shop_data
     #[arg(required_unless_present = "lost", value_parser = claim_name)]
-    claim: Option<String>,
+    pub claim: Option<String>,
     /// ID of a backup or of previous data; defaults to the newest complete backup
     #[arg(long, value_name = "ID")]
     from: Option<String>,
@@ -219,7 +219,7 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
     let within = ctx.flags.namespace.as_deref().unwrap_or_default();
     let rows: Vec<Row> = call(ctx, within, "", Action::List).await?;
     let mut errors = Vec::new();
-    for Row { namespace, name, node, lost, used_bytes, .. } in &rows {
+    for Row { namespace, name, node, lost, unreadable, used_bytes, .. } in &rows {
         let is_claim = !name.contains('/');
         if !is_claim {
             continue;
@@ -230,6 +230,11 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
             {
                 errors.push(Error::msg(format!("{namespace}/{name}: {}", error.unprefixed())));
             }
+        } else if *unreadable {
+            ctx.io.warn(&format!(
+                "skipped {namespace}/{name}: its node has the volume, and cannot open it. `rkubectl volume restore -n \
+                 {namespace} {name}` replaces it with its last backup"
+            ));
         } else if let (Some(node), None) = (node, used_bytes) {
             ctx.io.warn(&format!(
                 "skipped {namespace}/{name}: node {node} did not report on it. If the node is permanently lost, delete it \

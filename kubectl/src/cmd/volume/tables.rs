@@ -25,6 +25,8 @@ fn status(row: &Row) -> String {
     let why = format!("see `rkubectl why pvc/{}`", row.name);
     if row.lost {
         "lost".into()
+    } else if row.unreadable {
+        "unreadable".into()
     } else if let Some(reason) = &row.not_covered {
         format!("not covered: {reason}")
     } else if row.failure.is_some() {

@@ -1,0 +1,169 @@
+//! Gives a claim another built-in class, by copying its volume into one of that class on the same node.
+//!
+//! The data switches first, and the objects follow while the pods are still stopped. If the operation ends in between, the
+//! volume works as a plain one, and the command can be repeated.
+
+use crate::cluster::Cluster;
+use crate::copier::Copier;
+use crate::inventory::{Inventory, LocalClaim};
+use crate::operation::Outcome;
+use crate::replacement;
+use crate::switch::Switch;
+use anyhow::{Context, Result, ensure};
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use rkube_api::claims::{self, CONVERTED_TO, LOCAL_PROVISIONER, OLD_CLASS};
+use rkube_api::quantity::Quantity;
+use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
+use rkube_report::volumes::tasks::Task;
+use rkube_runtime::EventType;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+const MIN_BYTES: i64 = 1 << 20;
+const BY_HAND: &str =
+    "stop its pods, export the data, create the claim again, and import the archive";
+
+struct Conversion<'a> {
+    cluster: &'a Cluster,
+    namespace: &'a str,
+    local: LocalClaim<'a>,
+    class: &'a str,
+    size: Quantity,
+    /// `None` if the class has no standby copies.
+    policy: Option<Policy>,
+    is_unlimited: bool,
+}
+
+/// Without `size`, the claim keeps its own.
+pub async fn set_class(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    name: &str,
+    class: &str,
+    size: Option<String>,
+) -> Result<Vec<String>> {
+    let local = inventory.local(name)?;
+    let definition = inventory.class_named(class)?;
+    ensure!(
+        definition.provisioner == LOCAL_PROVISIONER,
+        "the class {class} does not have built-in volumes; {BY_HAND}"
+    );
+    let present_size = replacement::size(local)?;
+    let size = match size {
+        Some(text) => Quantity::parse(&text).ok().filter(|size| size.value() >= MIN_BYTES),
+        None => Some(present_size),
+    };
+    let conversion = Conversion {
+        cluster,
+        namespace: &inventory.namespace,
+        local,
+        class,
+        size: size.context("expected a size of at least 1Mi, such as 5Gi")?,
+        policy: Policy::of(definition),
+        is_unlimited: claims::is_unlimited(definition),
+    };
+    let is_replicated = local.roles().is_some();
+    let needs_standby = conversion.policy.is_some();
+    ensure!(
+        needs_standby || !is_replicated,
+        "a volume with a standby copy cannot become a plain one; {BY_HAND}"
+    );
+    let has_class =
+        claims::class_of_volume(local.volume) == class && is_replicated == needs_standby;
+    let needs_copy = !is_replicated && !has_class;
+    ensure!(
+        needs_copy || conversion.size == present_size,
+        "its size cannot change in this way; to expand the volume, raise the claim's request"
+    );
+    conversion
+        .update_claim(&PatchParams::default().dry_run())
+        .await
+        .context("the claim cannot get that class")?;
+
+    let remark = if needs_copy {
+        conversion.copy(inventory).await?
+    } else {
+        conversion.update_objects().await?;
+        String::new()
+    };
+    let done = format!("has the class {class}");
+    cluster.event(local.claim, EventType::Normal, "Converted", &done);
+    Ok(vec![format!("persistentvolumeclaim/{name} {done}{remark}")])
+}
+
+impl Conversion<'_> {
+    /// Returns a remark on the previous data.
+    async fn copy(&self, inventory: &Inventory) -> Result<String> {
+        let local = self.local;
+        let node = local.node();
+        let switch = Switch::new(self.cluster, inventory, "conversion", vec![local]);
+        // This fails before the copy, if the pods cannot be stopped.
+        switch.pods(inventory)?;
+        let mut copier = Copier {
+            source: switch.connect(node).await?,
+            target: switch.connect(node).await?,
+            plain: vec![local.volume_name()],
+            replicated: Vec::new(),
+        };
+        let has_btrfs = inventory.nodes[node].labels().contains_key(NODE_LABEL);
+        ensure!(
+            has_btrfs || self.policy.is_none(),
+            "node {node} has no btrfs; run `rkube doctor` there"
+        );
+        let work = async {
+            copier.target.run::<()>(self.preparation().await?).await?;
+            copier.run(&switch).await?;
+            let mut remarks =
+                switch.commit(&mut copier.target, BTreeMap::new(), Outcome::Moved).await?;
+            self.update_objects()
+                .await
+                .context("repeat the command, because updating the claim failed")?;
+            Ok(remarks.remove(0))
+        };
+        switch.run(node, work).await
+    }
+
+    async fn preparation(&self) -> Result<Task> {
+        let bytes = self.size.value().unsigned_abs();
+        if self.policy.is_some() {
+            return Ok(Task::PrepareReplicated { volume: self.local.volume_name(), bytes });
+        }
+        let limit = if self.is_unlimited { None } else { Some(bytes) };
+        let has_small_blocks = replacement::has_small_blocks(self.cluster, self.local).await?;
+        Ok(replacement::prepare(self.local, limit, has_small_blocks))
+    }
+
+    async fn update_claim(&self, params: &PatchParams) -> Result<()> {
+        let patch = json!({
+            "metadata": {"uid": self.local.claim.uid(), "annotations": {CONVERTED_TO: self.class, OLD_CLASS: null}},
+            "spec": {"storageClassName": self.class, "resources": {"requests": {"storage": self.size.to_string()}}},
+        });
+        self.cluster
+            .claims(self.namespace)
+            .patch(self.local.name(), params, &Patch::Merge(patch))
+            .await?;
+        Ok(())
+    }
+
+    /// The claim comes first. While it requested more than the volume's capacity, the volume would be expanded.
+    async fn update_objects(&self) -> Result<()> {
+        let local = self.local;
+        let params = PatchParams::default();
+        self.update_claim(&params).await?;
+        let capacity = json!({"storage": self.size.to_string()});
+        let mut patch = json!({
+            "metadata": {"annotations": {OLD_CLASS: null}},
+            "spec": {"storageClassName": self.class, "capacity": capacity},
+        });
+        // Existing roles get the new policy from the leader.
+        if let (None, Some(policy)) = (local.roles(), self.policy) {
+            patch["metadata"]["annotations"][ROLES] =
+                Roles::new(local.node(), policy).text().into();
+        }
+        self.cluster.volumes().patch(&local.volume_name(), &params, &Patch::Merge(patch)).await?;
+        let status = Patch::Merge(json!({"status": {"capacity": capacity}}));
+        self.cluster.claims(self.namespace).patch_status(local.name(), &params, &status).await?;
+        Ok(())
+    }
+}
