@@ -48,8 +48,8 @@ sparse_files() {
     k delete pvc indexes
 }
 
-# The pack with the content of the file `cold`.
-large_pack() { find backups/volumes/*/default/archive/*/data -type f -size +1M; }
+# The packs with the content of the file `cold`.
+large_packs() { find backups/volumes/*/default/archive/*/data -type f -size +1M; }
 
 damaged_repository() {
     prints 'all 3 nodes' volume check-location
@@ -60,11 +60,12 @@ damaged_repository() {
     prints 'verified: .* 30Mi in 2 files' volume verify archive
     prints '^archive .* ago +[0-9a-z]+ ago +covered' volume list
 
-    # The volume still has the data, so the next backup uploads it again.
-    rm -f $(large_pack)
+    for pack in $(large_packs); do printf damage | dd of="$pack" bs=1 seek=1000 conv=notrunc; done
     rejects 'could not be restored' volume verify archive
     prints '^archive .* backup problem' volume list
     retry 'k why pvc/archive | grep "could not be restored"'
+    # The volume still has the data, so the next backup uploads it again.
+    rm -f $(large_packs)
     prints 'was damaged, and is intact again' volume backup archive
     volume verify archive
     prints '^archive .* covered' volume list
@@ -79,7 +80,7 @@ damaged_repository() {
     head -c 2M /dev/urandom >cold
     tar -c cold | volume import archive --yes
     volume backup archive
-    rm -f $(large_pack)
+    rm -f $(large_packs)
     put warm archive
     prints 'has lost data' volume backup archive
     retry 'k why pvc/archive | grep "has lost data"'

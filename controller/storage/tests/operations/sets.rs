@@ -182,9 +182,12 @@ async fn replacement_has_the_size_and_the_blocks_that_its_data_had() {
         }
         let expanded = Patch::Merge(json!({"spec": {"capacity": request().await}}));
         site.volumes().patch(&volume, &Default::default(), &expanded).await.unwrap();
+        std::future::pending().await
     };
-    let (output, ()) =
-        tokio::join!(application.output("data", restore(&backup)), expand_on_request);
+    let output = tokio::select! {
+        output = application.output("data", restore(&backup)) => output,
+        never = expand_on_request => never,
+    };
     assert_has(&output, "claim data had 2Gi at the time of its backup, so its request was raised");
     let state = site.nodes.state.lock();
     assert_eq!(state.sizes[&volume], Some(2 << 30));

@@ -178,6 +178,8 @@ impl Application<'_> {
                 "nodeAffinity": affinity_to(&metadata)},
         });
         create(self.site.volumes(), object).await;
+        let bound = Patch::Merge(json!({"status": {"phase": "Bound"}}));
+        self.claims().patch_status(name, &PatchParams::default(), &bound).await.unwrap();
         self.write_claim(name, "").await;
     }
 

@@ -93,6 +93,11 @@ pub async fn hand_over(site: &mut Site, from: &Machine, to: &Machine) -> Result<
             .await?,
         flags,
     };
+    // A directory that only `from` has would be created again on `to`, without the backups.
+    if setup.location.starts_with('/') {
+        let list = ["rkube", "backup", "list", "--", &setup.location];
+        to.run(&list).await?;
+    }
     setup.test(to).await?;
     setup.enable(site, to).await
 }

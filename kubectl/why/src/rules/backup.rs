@@ -34,7 +34,8 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
     }
     let verification = &status.verification;
     if let Some(failure) = verification.failure() {
-        let remedy = Remedy::new("correct what the message names, create a backup, and test it")
+        let remedy = Remedy::new("correct what the message names, create a backup, and test it. If restic names a damaged pack, first move that \
+             file out of the repository; earlier backups then lack its data, unless the volume still has it")
             .run(namespace(claim), "volume backup {}", &[name(claim)])
             .run(namespace(claim), "volume verify {}", &[name(claim)]);
         diagnosis
