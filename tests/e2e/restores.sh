@@ -107,7 +107,9 @@ conversion() {
     printf '%s\n' 'services: {web: {image: "registry.rkube.local/web:1", restart: always, stop_grace_period: 1s, volumes: [data:/data]}}' \
         'volumes:' '  data:' >grown.yaml
     site up -d --wait
-    site exec -T web sh -c 'echo first >/data/text'
+    site exec -T web sh -c 'echo first >/data/text; head -c 2000000 /dev/zero >/data/large'
+    rejects 'add --size' volume set-class grown_data standby --yes
+    rejects 'do not fit into 1Mi' volume set-class grown_data standby --size 1Mi --yes
     volume backup grown_data
     echo '    x-rkube: {class: standby, size: 50Mi}' >>grown.yaml
     rejects 'volume set-class -n grown data standby --size 50Mi' site up -d

@@ -6,6 +6,7 @@
 use crate::cluster::Cluster;
 use crate::copier::Copier;
 use crate::inventory::{Inventory, LocalClaim};
+use crate::node::Node;
 use crate::operation::Outcome;
 use crate::replacement;
 use crate::switch::Switch;
@@ -15,6 +16,7 @@ use kube::api::{Patch, PatchParams};
 use rkube_api::claims::{self, CONVERTED_TO, LOCAL_PROVISIONER, OLD_CLASS};
 use rkube_api::quantity::Quantity;
 use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
+use rkube_report::volumes::size_text;
 use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
 use serde_json::json;
@@ -50,6 +52,13 @@ pub async fn set_class(
         "the class {class} does not have built-in volumes; {BY_HAND}"
     );
     let present_size = replacement::size(local)?;
+    let is_unlimited = claims::is_unlimited(definition);
+    // The request of an unlimited claim says nothing about its data.
+    let gets_limit = !is_unlimited && inventory.class(local.claim).is_ok_and(claims::is_unlimited);
+    ensure!(
+        size.is_some() || !gets_limit,
+        "claim {name} has no size limit, and the class {class} needs one; add --size"
+    );
     let size = match size {
         Some(text) => Quantity::parse(&text).ok().filter(|size| size.value() >= MIN_BYTES),
         None => Some(present_size),
@@ -61,7 +70,7 @@ pub async fn set_class(
         class,
         size: size.context("expected a size of at least 1Mi, such as 5Gi")?,
         policy: Policy::of(definition),
-        is_unlimited: claims::is_unlimited(definition),
+        is_unlimited,
     };
     let is_replicated = local.roles().is_some();
     let needs_standby = conversion.policy.is_some();
@@ -111,6 +120,7 @@ impl Conversion<'_> {
             has_btrfs || self.policy.is_none(),
             "node {node} has no btrfs; run `rkube doctor` there"
         );
+        self.check_fit(&mut copier.source).await?;
         let work = async {
             copier.target.run::<()>(self.preparation().await?).await?;
             copier.run(&switch).await?;
@@ -122,6 +132,24 @@ impl Conversion<'_> {
             Ok(remarks.remove(0))
         };
         switch.run(node, work).await
+    }
+
+    /// The image of a volume with a standby copy would also take files that leave no space for its snapshots.
+    async fn check_fit(&self, node: &mut Node<'_>) -> Result<()> {
+        if self.is_unlimited {
+            return Ok(());
+        }
+        let used: Option<u64> =
+            node.run(Task::Measure { volume: self.local.volume_name() }).await?;
+        let used = used.context("the volume's data cannot be opened")?;
+        let fits = used <= self.size.value().unsigned_abs();
+        ensure!(
+            fits,
+            "the volume has {} of files, which do not fit into {}; raise --size",
+            size_text(used),
+            self.size
+        );
+        Ok(())
     }
 
     async fn preparation(&self) -> Result<Task> {

@@ -168,14 +168,16 @@ impl Item<'_> {
         Ok(())
     }
 
-    /// The size that this very claim had at its backup, if that is larger. A claim never shrinks, so the cluster was
-    /// then restored from objects that are older than the backup.
+    /// The size that this very claim had at its backup, if that is larger. A claim shrinks only when it changes its
+    /// class, so the cluster was then restored from objects that are older than the backup.
     fn forgotten_size(&self) -> Option<Quantity> {
         let Content::Backup { part, .. } = self.content else { return None };
         let is_same_claim = part.backup.claim_uid == ClaimId::of(self.local.claim).uid;
-        let then = Quantity::parse(&part.backup.template.as_ref()?.size).ok()?;
+        let template = part.backup.template.as_ref()?;
+        let has_same_class = claims::class_of_claim(self.local.claim) == Some(&template.class);
+        let then = Quantity::parse(&template.size).ok()?;
         let has_shrunk = claims::requested(self.local.claim).is_some_and(|now| now < then);
-        (is_same_claim && has_shrunk).then_some(then)
+        (is_same_claim && has_same_class && has_shrunk).then_some(then)
     }
 
     /// The restore has succeeded, so a failure is only a warning.

@@ -60,11 +60,9 @@ pub async fn check(
         }
         if has != wants {
             let size = text(&new["spec"]["resources"]["requests"]["storage"]);
-            let size =
-                if requested.contains("size") { format!(" --size {size}") } else { String::new() };
             return Err(Error::msg(format!(
                 "volume {name} has the class {has} instead of {wants}. To convert it with its data, run `rkubectl volume \
-                 set-class -n {namespace} {name} {wants}{size}`, and then `up` again"
+                 set-class -n {namespace} {name} {wants} --size {size}`, and then `up` again"
             )));
         }
         let [has, wants] =

@@ -104,7 +104,7 @@ pub enum VolumeCommand {
         confirmed: Confirmed,
         /// Name of the StorageClass
         class: String,
-        /// New size, which may be smaller; defaults to the claim's
+        /// New size, which may be smaller; defaults to the claim's, unless that has no limit
         #[arg(long, value_name = "QUANTITY")]
         size: Option<String>,
     },
