@@ -173,15 +173,20 @@ async fn replacement_has_the_size_and_the_blocks_that_its_data_had() {
         tags.extend(["size=2Gi".into(), "small-blocks".into()]);
     });
     let expand_on_request = async {
-        let request = async || {
-            json!(application.claims().get("data").await.unwrap().spec)["resources"]["requests"]
-                .take()
-        };
-        while request().await["storage"] != "2Gi" {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        for claim in CLAIMS {
+            let request = async || {
+                json!(application.claims().get(claim).await.unwrap().spec)["resources"]["requests"]
+                    .take()
+            };
+            while request().await["storage"] != "2Gi" {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+            let expanded = Patch::Merge(json!({"spec": {"capacity": request().await}}));
+            site.volumes()
+                .patch(&application.volume_name(claim), &Default::default(), &expanded)
+                .await
+                .unwrap();
         }
-        let expanded = Patch::Merge(json!({"spec": {"capacity": request().await}}));
-        site.volumes().patch(&volume, &Default::default(), &expanded).await.unwrap();
         std::future::pending().await
     };
     let output = tokio::select! {
