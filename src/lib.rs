@@ -56,13 +56,16 @@ fn try_main() -> Result<ExitCode> {
         Command::Up(args) => {
             // An invalid file fails here, before the cluster starts.
             scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
-            backup::Scheduled::of(&args.backup)?;
             Some(Launch::prepare(*args.clone())?)
         }
         _ => None,
     };
     let repeats = start_logging(&cli.log, cli.log_format)?;
     rkube_transport::crypto::install();
+    if let Command::Up(args) = &cli.command {
+        // The control plane would report errors and warnings only in its log file.
+        backup::Scheduled::of(&args.backup)?;
+    }
     let is_daemon = matches!(cli.command, Command::Server(_) | Command::Agent(_));
     if is_daemon && let Err(error) = descriptors::raise() {
         tracing::warn!(%error, "failed to raise the open file limit");
