@@ -17,7 +17,10 @@ pub async fn call<T: DeserializeOwned>(
     action: Action,
 ) -> Result<T> {
     let uploads = matches!(action, Action::Replace(Source::Archive));
-    let switches = matches!(action, Action::Replace(_) | Action::Move(_) | Action::Promote(_));
+    let switches = matches!(
+        action,
+        Action::Replace(_) | Action::Move(_) | Action::SetClass { .. } | Action::Promote(_)
+    );
     let request = json!(Request { namespace: namespace.into(), claim: claim.into(), action });
     let path = format!("{PATH}{}", query(&[("request", request.to_string())]));
     let (to, mut from) = match ctx.http().await?.upgrade(&path, PROTOCOL, PROTOCOL).await {
