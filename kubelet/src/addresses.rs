@@ -197,7 +197,8 @@ mod tests {
         };
         let cursor = dir.path().join("last_reserved_ip.0");
         fs::write(&cursor, "10.0.0.9").unwrap();
-        let (kept, other) = (pod("a"), Pod::default());
+        let kept = pod("a");
+        let other = Pod::default();
         addresses.remember(&kept, vec!["10.0.0.3".parse().unwrap()]).await.unwrap();
         let slow = async {
             fs::write(&cursor, "10.0.0.3").unwrap();

@@ -3,7 +3,7 @@
 use super::{AdminArgs, DataDir};
 use clap::{Args, Subcommand};
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The flags for scheduled backups.
 #[derive(Clone, Debug, Args)]
@@ -66,9 +66,16 @@ fn parse_verify_interval(text: &str) -> anyhow::Result<std::time::Duration> {
 }
 
 impl BackupSchedule {
+    /// `None` without scheduled backups. Each of the two flags requires the other.
+    pub fn location_and_passphrase_file(&self) -> Option<(&str, &Path)> {
+        let location = self.backup_to.as_deref()?;
+        let file = self.backup_passphrase_file.as_deref()?;
+        Some((location, file))
+    }
+
     /// The flags that pass these settings to a server.
     pub fn flags(&self) -> Vec<String> {
-        let (Some(location), Some(file)) = (&self.backup_to, &self.backup_passphrase_file) else {
+        let Some((location, file)) = self.location_and_passphrase_file() else {
             return Vec::new();
         };
         let mut flags = vec![

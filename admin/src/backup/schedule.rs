@@ -33,7 +33,7 @@ pub struct Scheduled {
 impl Scheduled {
     /// Returns `None` if scheduled backups are not configured.
     pub fn of(args: &BackupSchedule) -> Result<Option<Self>> {
-        let (Some(place), Some(file)) = (&args.backup_to, &args.backup_passphrase_file) else {
+        let Some((place, file)) = args.location_and_passphrase_file() else {
             return Ok(None);
         };
         let schedule = Self::schedule(args)?;
@@ -115,10 +115,10 @@ impl Scheduled {
             {
                 tokio::time::sleep(due.duration_since(now).unsigned_abs().min(MINUTE)).await;
             }
+            // The directory may have been unmounted during the wait.
+            self.check_mounted(&self.location.list().await?, statuses).await?;
         }
         let now = Timestamp::now();
-        // The directory may have been unmounted during the wait.
-        self.check_mounted(&self.location.list().await?, statuses).await?;
         let (name, keys) = (create::name(now, &creator), server.pki().shared_keys());
         create::backup(client, keys, Arc::clone(&self.passphrase), &self.location, &name).await?;
         tracing::info!("backed up to {}/{name}", self.location);

@@ -12,11 +12,10 @@ const OWN_CREDENTIALS: &str = "RKUBE_VOLUMES_";
 
 /// `None` without `--backup-volumes`. Publishing the settings adds the cluster, its lineage and a directory's marker.
 pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>> {
-    let (true, Some(location), Some(file)) =
-        (args.backup_volumes, &args.backup_to, &args.backup_passphrase_file)
-    else {
+    if !args.backup_volumes {
         return Ok(None);
-    };
+    }
+    let Some((location, file)) = args.location_and_passphrase_file() else { return Ok(None) };
     let (location, credentials) = match Location::parse(location)? {
         Location::Bucket(bucket) => (bucket.url, credentials(|name| std::env::var(name).ok())?),
         Location::Dir(dir) => (std::path::absolute(dir)?.display().to_string(), BTreeMap::new()),

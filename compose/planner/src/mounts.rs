@@ -194,7 +194,8 @@ impl Planner<'_> {
             key.at("size")
                 .reject("the default class has no size limit; set `class` to local or standby");
         }
-        if let (Some(class), Some(known)) = (class, &self.inputs.classes)
+        if let Some(class) = class
+            && let Some(known) = &self.inputs.classes
             && rkube_api::claims::find_class(class, |name| known.get(name)).is_none()
         {
             let hint = rkube_compose_loader::suggestion(class, known.iter().map(String::as_str));

@@ -197,10 +197,10 @@ pub async fn list(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Resu
 
 /// The names that have a repository and no claim. Only an administrator may restore these.
 pub async fn unclaimed(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Unclaimed>> {
-    let (true, Some(settings)) = (cluster.is_administrator(), settings::read(cluster).await?)
-    else {
+    if !cluster.is_administrator() {
         return Ok(Vec::new());
-    };
+    }
+    let Some(settings) = settings::read(cluster).await? else { return Ok(Vec::new()) };
     let namespaces = match &*inventory.namespace {
         "" => settings::list(cluster, &settings, &[]).await?,
         namespace => vec![namespace.to_owned()],

@@ -8,14 +8,14 @@ use crate::copier::Copier;
 use crate::inventory::{Inventory, LocalClaim};
 use crate::node::Node;
 use crate::operation::Outcome;
-use crate::replacement;
 use crate::switch::Switch;
-use anyhow::{Context, Result, ensure};
+use crate::{placement, replacement};
+use anyhow::{Context, Result, bail, ensure};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use rkube_api::claims::{self, CONVERTED_TO, LOCAL_PROVISIONER, OLD_CLASS};
 use rkube_api::quantity::Quantity;
-use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
+use rkube_api::standby::{Policy, ROLES, Roles};
 use rkube_report::volumes::size_text;
 use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
@@ -115,11 +115,11 @@ impl Conversion<'_> {
             plain: vec![local.volume_name()],
             replicated: Vec::new(),
         };
-        let has_btrfs = inventory.nodes[node].labels().contains_key(NODE_LABEL);
-        ensure!(
-            has_btrfs || self.policy.is_none(),
-            "node {node} has no btrfs; run `rkube doctor` there"
-        );
+        if self.policy.is_some()
+            && let Some(obstacle) = placement::obstacle_to_standby(&inventory.nodes[node])
+        {
+            bail!(obstacle);
+        }
         self.check_fit(&mut copier.source).await?;
         let work = async {
             copier.target.run::<()>(self.preparation().await?).await?;
@@ -185,7 +185,9 @@ impl Conversion<'_> {
             "spec": {"storageClassName": self.class, "capacity": capacity},
         });
         // Existing roles get the new policy from the leader.
-        if let (None, Some(policy)) = (local.roles(), self.policy) {
+        if local.roles().is_none()
+            && let Some(policy) = self.policy
+        {
             patch["metadata"]["annotations"][ROLES] =
                 Roles::new(local.node(), policy).text().into();
         }

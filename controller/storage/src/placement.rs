@@ -47,13 +47,19 @@ pub fn obstacle(inventory: &Inventory, claims: &BTreeSet<String>, name: &str) ->
     }
     let mut existing = claims.iter().filter_map(|claim| inventory.find_claim(claim));
     let needs_btrfs = existing.any(|claim| inventory.is_replicated(claim));
-    if needs_btrfs && !node.labels().contains_key(NODE_LABEL) {
-        return Some(format!("node {name} has no btrfs; run `rkube doctor` there"));
+    if needs_btrfs && let Some(obstacle) = obstacle_to_standby(node) {
+        return Some(obstacle);
     }
     inventory.users(claims).into_iter().find_map(|pod| {
         let reason = obstacle_of_pod(inventory, pod, node)?;
         Some(format!("pod {} cannot run on node {name} because of {reason}", pod.name_any()))
     })
+}
+
+/// Why a node cannot store volumes of a class with standby copies.
+pub fn obstacle_to_standby(node: &Node) -> Option<String> {
+    let has_btrfs = node.labels().contains_key(NODE_LABEL);
+    (!has_btrfs).then(|| format!("node {} has no btrfs; run `rkube doctor` there", node.name_any()))
 }
 
 fn obstacle_of_pod(inventory: &Inventory, pod: &Pod, node: &Node) -> Option<String> {

@@ -1,10 +1,11 @@
 //! Restores and imports: fills replacements on one node, stops the pods, and switches all volumes at once.
 
 use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
-use crate::inventory::{Inventory, LocalClaim, mode, standby_status};
+use crate::inventory::{Inventory, LocalClaim, mode};
 use crate::node::Node;
 use crate::operation::Outcome;
 use crate::selection::{Content, Selection, select};
+use crate::standby::diverged;
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT};
 use crate::{janitor, placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
@@ -158,10 +159,8 @@ impl Item<'_> {
              --only",
             requested.name()
         );
-        let diverged =
-            standby_status(self.local.claim).map_or_else(Vec::new, |status| status.diverged);
         ensure!(
-            diverged.iter().all(|diverged| diverged.node != target),
+            diverged::list(self.local).iter().all(|diverged| diverged.node != target),
             "the diverged data of claim {name} on node {target} would be replaced too; save it with `rkubectl volume \
              export {name} --diverged`, and run `rkubectl volume discard-diverged {name}`"
         );

@@ -123,7 +123,8 @@ impl View {
 
     fn with_next_backup(&self, claim: &PersistentVolumeClaim, now: Timestamp) -> Status {
         let is_excluded = mode(claim) == Mode::None;
-        let (Some(schedule), false) = (&self.schedule, is_excluded) else {
+        let schedule = if is_excluded { None } else { self.schedule.as_ref() };
+        let Some(schedule) = schedule else {
             return Status { due: None, ..backup_status(claim) };
         };
         let status = status_at(claim, &self.destination);

@@ -6,10 +6,11 @@ use crate::backup::{shortened, update_status};
 use crate::catalog::Catalog;
 use crate::cluster::{ClaimId, Cluster, describe};
 use crate::inventory::{Inventory, LocalClaim};
+use crate::member::ConnectError;
 use crate::node::{self, Node};
 use crate::operation::Operation;
 use crate::settings;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use rkube_report::volumes::settings::Settings;
@@ -54,7 +55,9 @@ pub async fn test_restore(
             .with_context(|| format!("claim {name} has no backup {id}"))?,
         None => newest.with_context(|| format!("claim {name} has no complete backup"))?,
     };
-    if let (None, Some(warning)) = (&id, warning) {
+    if id.is_none()
+        && let Some(warning) = warning
+    {
         cluster.warn(warning).await?;
     }
     let task = Task::Verify {
@@ -64,26 +67,23 @@ pub async fn test_restore(
     let verdict = run(cluster, local, &mut catalog.connect(name).await?, task).await?;
 
     let described = format!("backup {} of {:.0}", backup.id, backup.time);
-    let failure = match &verdict {
-        Verdict::Passed(_) => None,
-        Verdict::Failed(cause) => Some(format!("{described} could not be restored: {cause}")),
+    let outcome = match verdict {
+        Verdict::Passed(content) => Ok(format!("{described} restores {content}")),
+        Verdict::Failed(cause) => Err(format!("{described} could not be restored: {cause}")),
     };
+    let failure = outcome.as_ref().err();
     // The status describes the backup on which a recovery would depend.
     if newest.is_some_and(|newest| newest.id == backup.id) {
         let record = |status: &mut Status| {
-            status.verification.restore_failure = failure.as_deref().map(shortened);
+            status.verification.restore_failure = failure.map(|failure| shortened(failure));
             if failure.is_none() {
                 status.verification.verified = Some(Timestamp::now());
             }
         };
         update_status(cluster, &catalog.settings, local.claim, record).await?;
     }
-    match verdict {
-        Verdict::Passed(content) => Ok(vec![format!(
-            "persistentvolumeclaim/{name} verified: {described} restores {content}"
-        )]),
-        Verdict::Failed(cause) => bail!("{described} could not be restored: {cause}"),
-    }
+    let success = outcome.map_err(Error::msg)?;
+    Ok(vec![format!("persistentvolumeclaim/{name} verified: {success}")])
 }
 
 /// Reads the next part of a claim's repository, and schedules the one after it. `parts_read` is that of its status.
@@ -143,7 +143,7 @@ pub async fn check_location(cluster: &Cluster, inventory: &Inventory) -> Result<
         checks.push(async move {
             ensure!(inventory.is_ready(node), "node {node} is not ready");
             let response = node::query::<Vec<Snapshot>>(cluster, node, task).await?;
-            response.with_context(|| format!("node {node} is simulated or needs a newer rkube"))
+            response.with_context(|| ConnectError::Unsupported(node.clone()))
         });
     }
     let results: Vec<_> =

@@ -2,7 +2,7 @@
 //! claim that has never had a volume.
 
 use super::decide::reference;
-use super::objects::report_volume;
+use super::objects::await_removal;
 use super::session::{Session, annotation};
 use rkube_api::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
@@ -12,10 +12,9 @@ use rkube_compose_planner::{Model, labels};
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The classes that volumes may name: those that exist or that `up` creates, and those that the cluster's volumes have.
 /// `None` if no volume names a class, or if the user may not list them.
@@ -83,17 +82,9 @@ pub async fn delete_unbound(session: &Session<'_>, claims: &[Value]) -> Result<(
         let unchanged =
             json!({"preconditions": {"resourceVersion": claim["metadata"]["resourceVersion"]}});
         session.http.delete(&path, &unchanged).await?;
-        let start = Instant::now();
-        while session.get(kinds::CLAIM, name(claim)).await?.is_some() {
-            if start.elapsed() > DELETE_TIMEOUT {
-                return Err(Error::msg(format!(
-                    "pvc/{} is being deleted; try again when it is gone",
-                    name(claim)
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        report_volume(session, claim, "Removed");
+        let timed_out =
+            |name: &str| format!("pvc/{name} is being deleted; try again when it is gone");
+        await_removal(session, &[claim], DELETE_TIMEOUT, timed_out).await?;
     }
     Ok(())
 }

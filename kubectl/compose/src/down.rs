@@ -3,7 +3,7 @@
 use super::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use super::decide::{is_deletable_volume, reference, references};
 use super::lifecycle::Lifecycle;
-use super::objects::{SUPPORTING_KINDS, prune, report_volume};
+use super::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
 use super::order::{closure, dependencies};
 use super::project::{Deployed, active_services};
 use super::session::Session;
@@ -11,10 +11,10 @@ use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
 use rkube_api::kept::Rest;
 use rkube_api::kinds::{self};
-use rkube_api::object::{name, uid};
+use rkube_api::object::name;
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -167,20 +167,10 @@ pub async fn delete_volumes(
 ) -> Result<()> {
     let claims = unused(session, tracker, claims)?;
     session.delete_all(claims.iter().copied()).await?;
-    let remaining =
-        Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
-    for claim in claims {
-        let gone = remaining
-            .wait_for(|snapshot| snapshot.others.iter().all(|other| uid(other) != uid(claim)));
-        tokio::time::timeout(CLAIM_DELETION_TIMEOUT, gone).await.map_err(|_| {
-            Error::msg(format!(
-                "failed to delete the claim {}: a pod outside the project may use it",
-                name(claim)
-            ))
-        })??;
-        report_volume(session, claim, "Removed");
-    }
-    Ok(())
+    let timed_out = |name: &str| {
+        format!("failed to delete the claim {name}: a pod outside the project may use it")
+    };
+    await_removal(session, &claims, CLAIM_DELETION_TIMEOUT, timed_out).await
 }
 
 /// Stops sharing the images that were built for the services.

@@ -9,7 +9,7 @@ use super::state::pod_of;
 use super::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
-use rkube_api::object::{is_terminating, list, name};
+use rkube_api::object::{is_terminating, list, name, uid};
 use rkube_compose_planner::{External, external_claim, labels, names};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -17,6 +17,7 @@ use rkube_why::remedy::command;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The kinds of a project's objects that the tracker does not watch.
 pub const SUPPORTING_KINDS: [Kind; 5] =
@@ -202,6 +203,27 @@ fn split_routes(objects: &[Value]) -> (Vec<&Value>, Vec<&Value>) {
 
 pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
     session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
+}
+
+/// Waits for each of the project's deleted claims to disappear, and reports that. `timed_out` makes the error from the name
+/// of a claim that outlasts `timeout`.
+pub async fn await_removal(
+    session: &Session<'_>,
+    claims: &[&Value],
+    timeout: Duration,
+    timed_out: impl Fn(&str) -> String,
+) -> Result<()> {
+    let remaining =
+        Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
+    for claim in claims {
+        let gone = remaining
+            .wait_for(|snapshot| snapshot.others.iter().all(|other| uid(other) != uid(claim)));
+        tokio::time::timeout(timeout, gone)
+            .await
+            .map_err(|_| Error::msg(timed_out(name(claim))))??;
+        report_volume(session, claim, "Removed");
+    }
+    Ok(())
 }
 
 /// Deletes the objects that [`unused`] selects among `existing` and the tracker's Services.

@@ -5,8 +5,6 @@ use crate::site::{Application, CLAIMS, Call, Site, restore};
 use kube::ResourceExt;
 use rkube_api::claims::{OPERATION, SWITCHING};
 use rkube_report::volumes::{Action, Source};
-use rkube_runtime::{Caches, Metrics};
-use rkube_storage::ClaimMetrics;
 use std::time::Duration;
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -100,8 +98,6 @@ async fn settle(site: &Site) {
             let _ = site.leases().delete(&lease.name_any(), &params).await;
         }
     }
-    let caches = Caches::new(site.client.clone());
-    let _end = caches.end_on_drop();
     let is_settled = async || {
         let volumes = site.volumes().list(&Default::default()).await.unwrap();
         let mut keys = volumes.iter().flat_map(|volume| volume.annotations().keys());
@@ -114,11 +110,7 @@ async fn settle(site: &Site) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let (metrics, claim_metrics) = (Metrics::default(), ClaimMetrics::default());
-    tokio::select! {
-        () = rkube_storage::lead(site.cluster.clone(), &caches, &metrics, &claim_metrics) => unreachable!(),
-        result = tokio::time::timeout(SETTLE_TIMEOUT, settled) => result.expect("all operations are settled"),
-    }
+    site.lead_during(SETTLE_TIMEOUT, settled).await;
 }
 
 /// `prepare` returns the request for an application on `node`, after which a pod should find `after`.

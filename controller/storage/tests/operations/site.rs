@@ -14,7 +14,8 @@ use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
 use rkube_report::volumes::settings::{Key, Settings, first_lineage};
 use rkube_report::volumes::{Action, Backup, Request, Source};
-use rkube_storage::{Cluster, Session};
+use rkube_runtime::{Caches, Metrics};
+use rkube_storage::{ClaimMetrics, Cluster, Session};
 use rkube_streaming::link::{Frame, Receiver, Sender};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::task::JoinHandle;
 
 pub const CLAIMS: [&str; 2] = ["data", "log"];
@@ -98,6 +100,18 @@ impl Site {
 
     pub fn volumes(&self) -> Api<PersistentVolume> {
         Api::all(self.client.clone())
+    }
+
+    /// Runs the leader's controllers until `steps` have ended, which must take less than `limit`.
+    pub async fn lead_during(&self, limit: Duration, steps: impl Future<Output = ()>) {
+        let caches = Caches::new(self.client.clone());
+        let _end = caches.end_on_drop();
+        let metrics = Metrics::default();
+        let claim_metrics = ClaimMetrics::default();
+        tokio::select! {
+            () = rkube_storage::lead(self.cluster.clone(), &caches, &metrics, &claim_metrics) => unreachable!(),
+            result = tokio::time::timeout(limit, steps) => result.expect("the leader did its work in time"),
+        }
     }
 
     pub fn leases(&self) -> Api<Lease> {

@@ -2,8 +2,6 @@
 
 use crate::site::{Application, Site};
 use rkube_report::volumes::{Action, Row, Status, Verification};
-use rkube_runtime::{Caches, Metrics};
-use rkube_storage::ClaimMetrics;
 use serde_json::json;
 use std::time::Duration;
 
@@ -62,12 +60,7 @@ async fn claim_is_verified_once_all_parts_have_been_read() {
         site.nodes.state.lock().damage = None;
         assert_eq!(until(|verification| verification.verified.is_some()).await.read_failure, None);
     };
-    let caches = Caches::new(site.client.clone());
-    let (metrics, claim_metrics) = (Metrics::default(), ClaimMetrics::default());
-    tokio::select! {
-        () = rkube_storage::lead(site.cluster.clone(), &caches, &metrics, &claim_metrics) => unreachable!(),
-        result = tokio::time::timeout(Duration::from_secs(120), steps) => result.unwrap(),
-    }
+    site.lead_during(Duration::from_secs(120), steps).await;
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! `cluster backup`. Every member gets the settings, so that backups continue when one of them fails or is removed.
 
-use super::machine::{Machine, all, unchanged, words};
+use super::machine::{Machine, unchanged, words};
 use super::passphrase;
 use super::site::Site;
 use super::ssh::Login;
@@ -205,11 +205,5 @@ async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
             )));
         }
     }
-    let machines =
-        Machine::connect_all(login, names.iter().map(|name| site.destination(name))).await?;
-    all(machines
-        .iter()
-        .zip(names)
-        .map(|(machine, name)| machine.check_identity(name, &site.entry.authority)))?;
-    Ok(machines)
+    site.connect(login, &names).await
 }

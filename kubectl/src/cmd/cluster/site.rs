@@ -1,6 +1,6 @@
 //! A cluster, as one of its members reports it.
 
-use super::machine::{Machine, Role, is_same_cluster};
+use super::machine::{Machine, Role, all, is_same_cluster};
 use super::ssh::Login;
 use base64::Engine;
 use rkube_api::kinds::{self, CONFIG_MAP, Kind, NODE};
@@ -171,6 +171,15 @@ impl Site {
     pub fn destination<'a>(&'a self, name: &'a str) -> &'a str {
         let own = (name == self.entry.name).then_some(&*self.entry.ssh.destination);
         own.or(self.recorded(name)).unwrap_or(name)
+    }
+
+    /// Connects to machines of this cluster, and checks that each is the one with that name.
+    pub async fn connect(&self, login: &Login, names: &[&str]) -> Result<Vec<Machine>> {
+        let destinations = names.iter().map(|name| self.destination(name));
+        let machines = Machine::connect_all(login, destinations).await?;
+        let named = machines.iter().zip(names);
+        all(named.map(|(machine, name)| machine.check_identity(name, &self.entry.authority)))?;
+        Ok(machines)
     }
 
     pub async fn record(&mut self, name: &str, destination: Option<&str>) -> Result<()> {

@@ -66,13 +66,7 @@ async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
     names.sort_by_key(|name| {
         site.member(name).map_or(2, |member| u8::from(member["status"]["role"] == "leader"))
     });
-    let machines =
-        Machine::connect_all(login, names.iter().map(|name| site.destination(name))).await?;
-    all(machines
-        .iter()
-        .zip(names)
-        .map(|(machine, name)| machine.check_identity(name, &site.entry.authority)))?;
-    Ok(machines)
+    site.connect(login, &names).await
 }
 
 /// Lets the new version check the machine and its settings.

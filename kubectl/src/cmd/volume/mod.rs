@@ -11,7 +11,7 @@ use super::undo::confirm;
 use call::{call, perform};
 use jiff::Timestamp;
 use restore::RestoreArgs;
-use rkube_kubectl_core::client::escape;
+use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::volumes::{Action, Backup, Promotion, Row, Source};
@@ -264,12 +264,8 @@ async fn list_backups(ctx: &Context, namespace: &str, claim: &str, output: &Outp
     Ok(())
 }
 
-fn claims(namespace: &str) -> String {
-    format!("/api/v1/namespaces/{}/persistentvolumeclaims", escape(namespace))
-}
-
 async fn get(ctx: &Context, namespace: &str, claim: &str) -> Result<Value> {
-    ctx.http().await?.get(&format!("{}/{}", claims(namespace), escape(claim))).await
+    ctx.http().await?.get(&CLAIM.path(namespace, claim)).await
 }
 
 /// `claims` and `source` are phrases.

@@ -1,11 +1,11 @@
 //! `volume restore`.
 
 use super::call::{call, call_if_known, perform};
-use super::{claim_name, claims, effect, get};
+use super::{claim_name, effect, get};
 use crate::cmd::undo::confirm;
-use rkube_kubectl_core::client::escape;
+use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_report::volumes::{Action, Backup, Row, Source, Template, Unclaimed};
 use serde_json::Value;
 
@@ -83,11 +83,7 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
 }
 
 async fn find(ctx: &Context, namespace: &str, claim: &str) -> Result<Option<Value>> {
-    match get(ctx, namespace, claim).await {
-        Ok(claim) => Ok(Some(claim)),
-        Err(error) if error.is_not_found() => Ok(None),
-        Err(error) => Err(error),
-    }
+    found(get(ctx, namespace, claim).await)
 }
 
 /// Empty if the server is too old to list it.
@@ -180,7 +176,7 @@ async fn create(
             "there is no claim {name} in the namespace {namespace}, and its backup does not describe it; create it again first"
         ))
     })?;
-    ctx.http().await?.post(&claims(namespace), &template.claim(name)).await?;
+    ctx.http().await?.post(&CLAIM.collection(namespace), &template.claim(name)).await?;
     ctx.io.line(format!("persistentvolumeclaim/{name} created"));
     Ok(())
 }
@@ -202,7 +198,7 @@ async fn restore_into(
     let result = perform(ctx, namespace, new, Action::Replace(source)).await;
     if result.is_err() {
         // An empty claim under that name would look like a copy.
-        let path = format!("{}/{}", claims(namespace), escape(new));
+        let path = CLAIM.path(namespace, new);
         match ctx.http().await?.delete(&path, &Value::Object(Default::default())).await {
             Ok(_) => ctx.io.line(format!("persistentvolumeclaim/{new} deleted")),
             Err(error) => ctx.io.warn(&format!(
@@ -235,7 +231,9 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
                 "skipped {namespace}/{name}: its node has the volume, and cannot open it. `rkubectl volume restore -n \
                  {namespace} {name}` replaces it with its last backup"
             ));
-        } else if let (Some(node), None) = (node, used_bytes) {
+        } else if let Some(node) = node
+            && used_bytes.is_none()
+        {
             ctx.io.warn(&format!(
                 "skipped {namespace}/{name}: node {node} did not report on it. If the node is permanently lost, delete it \
                  and repeat this command"
