@@ -3,11 +3,15 @@
 //! Each key becomes a flag before those on the command line, unless its environment variable is set. The command line
 //! therefore overrides the environment, which overrides the file.
 
+use crate::args::DATA_DIR;
 use anyhow::{Context, Result, bail};
 use serde_yaml::Value;
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::path::Path;
 
+/// The configuration of the installed service.
+pub const SERVICE_FILE: &str = "/etc/rkube/config.yaml";
 /// The subcommands that take a configuration file.
 const CONFIGURABLE_SUBCOMMANDS: [&str; 3] = ["up", "server", "agent"];
 /// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
@@ -43,6 +47,32 @@ pub fn expand_for(
     let mut all = args;
     all.splice(at..at, from_file.into_iter().map(OsString::from));
     Ok(all)
+}
+
+/// The settings of the installed service, without its token. Null unless it uses this data directory.
+pub fn of_service(data_dir: &Path) -> Result<serde_json::Value> {
+    let read = || {
+        let bytes = match std::fs::read(SERVICE_FILE) {
+            // Only root can read the file, and the service runs as root.
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
+            {
+                return Ok(serde_json::Value::Null);
+            }
+            bytes => bytes?,
+        };
+        let text = rkube_api::text::decode(bytes)?;
+        anyhow::Ok(rkube_api::yaml::parse_value(&text)?)
+    };
+    let mut settings = read().with_context(|| format!("failed to read {SERVICE_FILE}"))?;
+    let service_dir = settings["data-dir"].as_str().unwrap_or(DATA_DIR);
+    if Path::new(service_dir) != std::path::absolute(data_dir)? {
+        return Ok(serde_json::Value::Null);
+    }
+    if let Some(all) = settings.as_object_mut() {
+        all.remove("token");
+    }
+    Ok(settings)
 }
 
 fn subcommand_index(args: &[OsString]) -> Option<usize> {

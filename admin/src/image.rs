@@ -2,7 +2,7 @@
 //!
 //! An image that is loaded onto all nodes is also shared ([`rkube_api::images`]), so that later nodes get it too.
 
-mod sharing;
+pub(crate) mod sharing;
 
 use crate::args::ImageCommand;
 use crate::{client, member};

@@ -6,12 +6,14 @@ use anyhow::{Context, Result, bail, ensure};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+use rkube_apiserver::membership::restoration::Restoration;
 use rkube_apiserver::membership::snapshot_file::{self, Summary};
 use rkube_apiserver::membership::store_setup::{self, REVISIONS_SKIPPED};
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_process::file::{PRIVATE, Replacement, sync_parent};
 use rkube_process::{dir, host};
+use rkube_report::backups::{FORMER_MEMBER_PREFIX, RESTORE_RECORD};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -74,25 +76,39 @@ fn create_private(path: &Path) -> Result<File> {
 /// Verifies a snapshot while writing its state to the given writer.
 type Extract<'a> = &'a dyn Fn(&mut dyn Write) -> Result<Summary>;
 
-fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
-    let extract: Extract<'_> = &|out| Ok(snapshot_file::extract(&args.file, out)?);
-    restore_from(extract, None, &args.data.data_dir, args.encryption_key_file.clone())
+/// What a cluster is restored from.
+pub struct Source<'a> {
+    pub extract: Extract<'a>,
+    /// The lost cluster's keys, if they were saved.
+    pub keys: Option<&'a SharedKeys>,
+    /// Changes the objects before the cluster is created.
+    pub edit: &'a mut dyn FnMut(&mut Restoration) -> Result<()>,
 }
 
-/// Creates a single-member cluster in a data directory, with the lost cluster's keys if they were saved.
+fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
+    let source = Source {
+        extract: &|out| Ok(snapshot_file::extract(&args.file, out)?),
+        keys: None,
+        edit: &mut |_| Ok(()),
+    };
+    print!("{}", restore_from(source, &args.data.data_dir, args.encryption_key_file.clone())?);
+    Ok(())
+}
+
+/// Creates a single-member cluster in a data directory. Returns the report for the user.
 pub fn restore_from(
-    extract: Extract<'_>,
-    saved_keys: Option<&SharedKeys>,
+    source: Source<'_>,
     data_dir: &Path,
     encryption_key: Option<PathBuf>,
-) -> Result<()> {
+) -> Result<String> {
     let mut config = ApiServerConfig::new(data_dir);
     config.member_name = host::name("");
     config.advertise_address = host::address();
     config.encryption_key = encryption_key;
-    let summary = extract(&mut std::io::sink())?;
+    let summary = (source.extract)(&mut std::io::sink())?;
     ensure_empty(&config)?;
     let present = rkube_apiserver::pki::ca_in(&config)?;
+    let saved_keys = source.keys;
     if let (Some(present), Some(saved)) = (&present, saved_keys) {
         let dir = config.pki_dir();
         ensure!(
@@ -101,40 +117,33 @@ pub fn restore_from(
             dir.display()
         );
     }
-    let keys = present.is_some() || saved_keys.is_some();
+    let has_keys = present.is_some() || saved_keys.is_some();
     let staged = Staged::new(&config)?;
-    let identity = staged.fill(extract, &config, keys)?;
+    let identity = staged.fill(source, &config, has_keys)?;
     if let Some(saved) = saved_keys {
         saved.save(&staged.0.join("pki"))?;
     }
     staged.commit(&config.store_dir())?;
-    print!("{}", format_summary(&summary));
-    println!(
-        "restored  into {} as cluster {}, from revision {} on",
-        config.data_dir.display(),
-        HexId(identity.cluster_id),
-        summary.revision + REVISIONS_SKIPPED
-    );
-    match keys {
-        true if present.is_none() => {
-            println!("The keys are restored too: agent certificates and kubeconfigs remain valid.")
-        }
-        true => {
-            println!("The existing keys are kept: agent certificates and kubeconfigs remain valid.")
-        }
-        false => println!(
-            "A snapshot holds no keys: new ones are generated at the first start. Agents must join again, \
-             and kubeconfigs of the lost cluster are no longer valid."
-        ),
-    }
-    println!(
-        "Start it: rkube server --data-dir {}. Other members join it with empty data directories.",
-        config.data_dir.display()
-    );
-    Ok(())
+
+    let about_keys = if present.is_some() {
+        "The existing keys are kept: agent certificates and kubeconfigs remain valid."
+    } else if has_keys {
+        "The keys are restored too: agent certificates and kubeconfigs remain valid."
+    } else {
+        "A snapshot holds no keys: new ones are generated at the first start. Agents must join again, \
+         and kubeconfigs of the lost cluster are no longer valid."
+    };
+    let dir = config.data_dir.display();
+    let cluster = HexId(identity.cluster_id);
+    let revision = summary.revision + REVISIONS_SKIPPED;
+    Ok(format!(
+        "{}restored  into {dir} as cluster {cluster}, from revision {revision} on\n{about_keys}\n\
+         Start it: rkube server --data-dir {dir}. Other members join it with empty data directories.\n",
+        format_summary(&summary)
+    ))
 }
 
-/// Fails if the data directory holds anything but keys and the files of this machine's node.
+/// Fails if the data directory holds anything but keys, former members and the files of this machine's node.
 fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
     let store = config.store_dir();
     if store_setup::member_in(config)?.is_some() {
@@ -144,7 +153,10 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
         );
     }
     for (dir, allowed) in [
-        (&config.data_dir, &["server", "server.restoring", "agent", "admin.kubeconfig"][..]),
+        (
+            &config.data_dir,
+            &["server", "server.restoring", "agent", "admin.kubeconfig", RESTORE_RECORD][..],
+        ),
         (&store, &["pki", "lock"][..]),
     ] {
         let entries = match std::fs::read_dir(dir) {
@@ -154,7 +166,8 @@ fn ensure_empty(config: &ApiServerConfig) -> Result<()> {
         };
         for entry in entries {
             let name = entry?.file_name();
-            if !allowed.iter().any(|m| name == *m) {
+            let is_former_member = name.to_string_lossy().starts_with(FORMER_MEMBER_PREFIX);
+            if !is_former_member && !allowed.iter().any(|allowed| name == *allowed) {
                 bail!(
                     "{} is not empty: it contains {}; only keys (server/pki) are allowed",
                     dir.display(),
@@ -184,21 +197,21 @@ impl Staged {
 
     fn fill(
         &self,
-        extract: Extract<'_>,
+        source: Source<'_>,
         config: &ApiServerConfig,
         nodes_stay: bool,
     ) -> Result<store_setup::Identity> {
         let state = self.0.join("state");
         let mut out = create_private(&state)?;
-        extract(&mut out)?;
+        (source.extract)(&mut out)?;
         drop(out);
-        let info = store_setup::member_info(config);
-        // Nodes that must rejoin need their names to be free, so their old Leases are dropped.
-        let mut gone = Vec::from_iter((!nodes_stay).then(store_setup::heartbeats));
-        gone.push(rkube_apiserver::membership::rotation::records());
-        let key = config.encryption_key.clone();
-        let identity = store_setup::restore(&state, &self.0, &info, key, &gone)
-            .context("failed to restore the snapshot")?;
+        let mut restoration = Restoration::read(&state).context("failed to read the snapshot")?;
+        if !nodes_stay {
+            restoration.release_node_names();
+        }
+        (source.edit)(&mut restoration)?;
+        let identity =
+            restoration.create(&self.0, config).context("failed to restore the snapshot")?;
         std::fs::remove_file(&state)?;
         copy_keys(&config.pki_dir(), &self.0.join("pki"))?;
         Ok(identity)

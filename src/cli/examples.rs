@@ -95,7 +95,10 @@ pub const BACKUP: &str = "Examples:
   rkube backup list https://s3.example.com/my-bucket/rkube
 
   # Restore one of the listed backups
-  rkube backup restore BACKUP --passphrase-file /root/passphrase";
+  rkube backup restore BACKUP --passphrase-file /root/passphrase
+
+  # Once the restored cluster runs, load its built and loaded images
+  rkube backup restore-images /srv/backups --passphrase-file /root/passphrase";
 
 pub const ROTATE: &str = "Examples:
   # Start a rotation of the CA

@@ -24,7 +24,7 @@ use systemd::{ENVIRONMENT_FILE, UNIT_FILE, systemctl};
 use tokio::net::TcpStream;
 
 const CONFIG_DIR: &str = "/etc/rkube";
-const CONFIG_FILE: &str = "/etc/rkube/config.yaml";
+const CONFIG_FILE: &str = rkube_admin::config_file::SERVICE_FILE;
 /// The configuration of a new installation. Making this the flag's default would break pods on existing nodes.
 const INITIAL_CONFIG: &str = "seccomp-default: true";
 /// Settings that are valid only together.

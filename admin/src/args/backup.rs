@@ -110,19 +110,23 @@ pub enum BackupCommand {
         #[arg(value_name = "LOCATION")]
         place: String,
     },
+    /// Verify a backup's objects, and print its time, CA and settings as JSON
+    Describe(BackupFile),
     /// Restore a backup as a single-member cluster; node credentials and kubeconfigs remain valid
-    Restore {
+    Restore(BackupRestoreArgs),
+    /// Load the built and loaded images that the nodes of a restored cluster lack
+    RestoreImages {
         #[command(flatten)]
-        data: DataDir,
-        /// File whose first line is the passphrase of the backup
+        admin: AdminArgs,
+        /// File whose first line is the passphrase of the backups
         #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
         passphrase_file: PathBuf,
-        /// Key file that encrypts the restored log and snapshots; defaults to a new key in the data
-        /// directory
-        #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
-        encryption_key_file: Option<PathBuf>,
-        /// Path or URL of the backup, as printed by `rkube backup list`
-        backup: String,
+        /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
+        #[arg(value_name = "LOCATION")]
+        place: String,
+        /// Print the result for each image as JSON, and succeed even if some have failed
+        #[arg(long, hide = true)]
+        json: bool,
     },
     /// Print the password of a claim's restic repository
     VolumePassword {
@@ -132,4 +136,37 @@ pub enum BackupCommand {
         /// Location of the repository, or its last part, which is the claim's UID
         repository: String,
     },
+}
+
+/// A backup and its passphrase.
+#[derive(Debug, Args)]
+pub struct BackupFile {
+    /// File whose first line is the passphrase of the backup
+    #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
+    pub passphrase_file: PathBuf,
+    /// Path or URL of the backup, as printed by `rkube backup list`
+    pub backup: String,
+}
+
+/// `rkube backup restore`
+#[derive(Debug, Args)]
+pub struct BackupRestoreArgs {
+    #[command(flatten)]
+    pub data: DataDir,
+    #[command(flatten)]
+    pub file: BackupFile,
+    /// Key file that encrypts the restored log and snapshots; defaults to a new key in the data
+    /// directory
+    #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
+    pub encryption_key_file: Option<PathBuf>,
+    /// Restore a copy that can run beside the original: without its nodes, notifications, ACME settings, virtual IPs and
+    /// network storage
+    #[arg(long)]
+    pub rehearse: bool,
+    /// Nodes that replace all former ones, and get no new pods until their taint rkube.dev/restoring is removed
+    #[arg(long, hide = true, value_delimiter = ',', value_name = "NAMES")]
+    pub machines: Option<Vec<String>>,
+    /// Print only what was left out, as JSON
+    #[arg(long, hide = true)]
+    pub json: bool,
 }

@@ -4,9 +4,10 @@
 //! "rkube-backup 1\n"  salt (16 bytes)  nonce (12)  sealed content  tag (16)
 //! ```
 //!
-//! The content is the cluster's keys as one line of JSON, followed by a gzipped snapshot. It is sealed as a whole with
+//! The content is the [`Head`] as one line of JSON, followed by a gzipped snapshot. It is sealed as a whole with
 //! ChaCha20-Poly1305, with the header as associated data. The key is derived with 600,000 rounds of PBKDF2-HMAC-SHA256.
 
+use crate::config_file;
 use anyhow::{Context, Result, anyhow, ensure};
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
@@ -16,8 +17,11 @@ use rkube_apiserver::membership::snapshot_file::{self, Summary};
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_report::backups::{ONLY_FIRST_LINE, derive_key, has_further_lines, passphrase_in};
 use rkube_report::volumes::settings::Key;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 
 const MAGIC: &[u8] = b"rkube-backup ";
 const FORMAT: &[u8] = b"1\n";
@@ -26,6 +30,27 @@ const HEADER_LEN: usize = MAGIC.len() + FORMAT.len() + size_of::<Salt>() + NONCE
 
 type Salt = [u8; 16];
 
+/// What a backup has besides the objects.
+#[derive(Deserialize, Serialize)]
+pub struct Head {
+    #[serde(flatten)]
+    pub keys: SharedKeys,
+    /// The configuration of the member that created it. Earlier versions neither write nor read it.
+    #[serde(default)]
+    pub settings: Value,
+}
+
+impl Head {
+    /// A configuration file that cannot be read must not prevent a backup. A restore reports that it has no settings.
+    pub fn new(keys: SharedKeys, data_dir: &Path) -> Self {
+        let settings = config_file::of_service(data_dir).unwrap_or_else(|error| {
+            tracing::warn!("failed to include the settings in the backup: {error:#}");
+            Value::Null
+        });
+        Head { keys, settings }
+    }
+}
+
 /// The passphrase that encrypts backups.
 pub struct Passphrase {
     text: String,
@@ -33,6 +58,7 @@ pub struct Passphrase {
     /// Shared by all backups sealed with this instance, so that the slow key derivation runs once.
     salt: Salt,
     derived: Mutex<Option<(Salt, [u8; 32])>>,
+    volume_key: OnceLock<Key>,
 }
 
 impl Passphrase {
@@ -59,12 +85,18 @@ impl Passphrase {
             "the passphrase, which is its first line, must have at least {MIN_PASSPHRASE_LEN} characters"
         );
         let has_further_lines = has_further_lines(content);
-        Ok(Passphrase { text, has_further_lines, salt: rand::random(), derived: Mutex::default() })
+        Ok(Passphrase {
+            text,
+            has_further_lines,
+            salt: rand::random(),
+            derived: Mutex::default(),
+            volume_key: OnceLock::new(),
+        })
     }
 
-    /// The key of the backups of volumes.
+    /// The key of the backups of volumes and images.
     pub fn volume_key(&self) -> Key {
-        Key::of(&self.text)
+        self.volume_key.get_or_init(|| Key::of(&self.text)).clone()
     }
 
     fn key(&self, salt: Salt) -> Result<LessSafeKey> {
@@ -77,18 +109,18 @@ impl Passphrase {
     }
 }
 
-/// Builds an encrypted backup from the keys and a snapshot.
-pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> Result<Vec<u8>> {
+/// Builds an encrypted backup from its head and a snapshot.
+pub fn seal(head: &Head, snapshot: impl Read, passphrase: &Passphrase) -> Result<Vec<u8>> {
     let nonce: [u8; NONCE_LEN] = rand::random();
     let mut file =
-        [MAGIC, FORMAT, &passphrase.salt, &nonce, &serde_json::to_vec(keys)?, b"\n"].concat();
+        [MAGIC, FORMAT, &passphrase.salt, &nonce, &serde_json::to_vec(head)?, b"\n"].concat();
     GzEncoder::new(snapshot, Compression::default())
         .read_to_end(&mut file)
         .context("failed to receive the snapshot")?;
-    let (head, content) = file.split_at_mut(HEADER_LEN);
+    let (header, content) = file.split_at_mut(HEADER_LEN);
     let tag = passphrase
         .key(passphrase.salt)?
-        .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(head), content)
+        .seal_in_place_separate_tag(Nonce::assume_unique_for_key(nonce), Aad::from(header), content)
         .map_err(|_| anyhow!("the snapshot is too large"))?;
     file.extend(tag.as_ref());
     Ok(file)
@@ -96,7 +128,7 @@ pub fn seal(keys: &SharedKeys, snapshot: impl Read, passphrase: &Passphrase) -> 
 
 /// A decrypted backup.
 pub struct DecryptedBackup {
-    pub keys: SharedKeys,
+    pub head: Head,
     gzipped_snapshot: Vec<u8>,
 }
 
@@ -107,9 +139,9 @@ impl DecryptedBackup {
             "the file is a snapshot, not a backup; use `rkube snapshot restore`"
         );
         ensure!(file.starts_with(MAGIC), "the file is not a backup");
-        let (head, content) =
+        let (header, content) =
             file.split_at_mut_checked(HEADER_LEN).context("the file is truncated")?;
-        let rest = head[MAGIC.len()..]
+        let rest = header[MAGIC.len()..]
             .strip_prefix(FORMAT)
             .context("the backup was written by a newer version of rkube")?;
         let (salt, nonce) = rest.split_at(size_of::<Salt>());
@@ -117,7 +149,7 @@ impl DecryptedBackup {
             .key(salt.try_into()?)?
             .open_in_place(
                 Nonce::assume_unique_for_key(nonce.try_into()?),
-                Aad::from(&head),
+                Aad::from(&header),
                 content,
             )
             .map_err(|_| anyhow!("the passphrase is wrong, or the file is damaged"))?;
@@ -125,10 +157,11 @@ impl DecryptedBackup {
             .iter()
             .position(|byte| *byte == b'\n')
             .context("the backup contains no keys")?;
-        let (keys, length) = (serde_json::from_slice(&content[..line])?, content.len());
+        let head = serde_json::from_slice(&content[..line])?;
+        let length = content.len();
         file.truncate(HEADER_LEN + length);
         file.drain(..=HEADER_LEN + line);
-        Ok(DecryptedBackup { keys, gzipped_snapshot: file })
+        Ok(DecryptedBackup { head, gzipped_snapshot: file })
     }
 
     /// Verifies the snapshot while writing its state to `out`.
@@ -164,9 +197,12 @@ mod tests {
         };
         let passphrase = Passphrase::new("twelve letters\r\nmore").unwrap();
         assert_eq!(passphrase.text, "twelve letters");
-        let file = seal(&keys, &b"state"[..], &passphrase).unwrap();
+        let head = Head { keys: keys.clone(), settings: serde_json::json!({"pod-mtu": 1300}) };
+        let file = seal(&head, &b"state"[..], &passphrase).unwrap();
         assert!(!String::from_utf8_lossy(&file).contains("private"));
-        assert!(DecryptedBackup::new(file.clone(), &passphrase).unwrap().keys == keys);
+        let opened = DecryptedBackup::new(file.clone(), &passphrase).unwrap().head;
+        assert!(opened.keys == keys);
+        assert_eq!(opened.settings, head.settings);
         // Skip the salt, because each different salt costs a key derivation.
         let salt = MAGIC.len() + FORMAT.len()..HEADER_LEN - NONCE_LEN;
         for at in 0..file.len() {

@@ -1,6 +1,6 @@
 //! Creates, names and verifies a single backup.
 
-use super::archive::{self, DecryptedBackup, Passphrase};
+use super::archive::{self, DecryptedBackup, Head, Passphrase};
 use super::location::Location;
 use crate::snapshot;
 use anyhow::{Context, Result, ensure};
@@ -9,7 +9,7 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use rkube_apiserver::pki::shared_keys::SharedKeys;
+use rkube_apiserver::membership::snapshot_file::Summary;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};
@@ -30,15 +30,15 @@ pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
 /// Writes a backup, then reads it back and verifies all of it. A backup that fails verification is deleted.
 pub async fn backup(
     client: &kube::Client,
-    keys: SharedKeys,
+    head: Head,
     passphrase: Arc<Passphrase>,
     location: &Location,
     name: &str,
-) -> Result<()> {
+) -> Result<Summary> {
     let body = snapshot::download(client).await?.into_data_stream().map_err(std::io::Error::other);
     let (snapshot, sealing) = (SyncIoBridge::new(StreamReader::new(body)), Arc::clone(&passphrase));
     location
-        .put(name, spawn_blocking(move || archive::seal(&keys, snapshot, &sealing)).await??)
+        .put(name, spawn_blocking(move || archive::seal(&head, snapshot, &sealing)).await??)
         .await?;
     let check = async {
         // A restore and the schedule need the listing. With the bucket's name in the host, all other requests work.
@@ -60,5 +60,5 @@ pub async fn backup(
     {
         tracing::warn!("failed to delete unverified backup: {error:#}");
     }
-    checked.map(drop)
+    checked
 }

@@ -3,7 +3,7 @@
 use super::s3::Bucket;
 use anyhow::{Context, Result, ensure};
 use http::Method;
-use rkube_apiserver::pki::write_file;
+use rkube_process::file;
 use std::fmt;
 use std::path::PathBuf;
 use tokio::task::spawn_blocking;
@@ -28,14 +28,26 @@ impl Location {
         Ok(Location::Bucket(Box::new(bucket.with_context(|| text.to_owned())?)))
     }
 
-    /// Writes a file atomically.
+    pub fn child(&self, path: &str) -> Self {
+        match self {
+            Location::Dir(dir) => Location::Dir(dir.join(path)),
+            Location::Bucket(bucket) => Location::Bucket(Box::new(bucket.child(path))),
+        }
+    }
+
+    /// Writes a file atomically, even if another machine writes it too.
     pub async fn put(&self, name: &str, content: Vec<u8>) -> Result<()> {
         let done = match self {
             Location::Dir(dir) => {
-                let (dir, path) = (dir.clone(), dir.join(name));
+                let dir = dir.clone();
+                let path = dir.join(name);
+                // The usual temporary name has the PID, which is unique only on one machine.
+                let unique = dir.join(format!(".{name}.{:016x}", rand::random::<u64>()));
                 spawn_blocking(move || {
                     std::fs::create_dir_all(dir)?;
-                    Ok(write_file(&path, &content, true)?)
+                    file::write(&unique, &content, file::PRIVATE)?;
+                    std::fs::rename(unique, &path)?;
+                    Ok(file::sync_parent(&path)?)
                 })
                 .await?
             }
@@ -52,9 +64,13 @@ impl Location {
         content.with_context(|| format!("failed to read {self}/{name}"))
     }
 
+    /// Succeeds if the file does not exist.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let done = match self {
-            Location::Dir(dir) => tokio::fs::remove_file(dir.join(name)).await.map_err(Into::into),
+            Location::Dir(dir) => match tokio::fs::remove_file(dir.join(name)).await {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+                removed => removed.map_err(Into::into),
+            },
             Location::Bucket(bucket) => {
                 bucket.object(Method::DELETE, name, Vec::new()).await.map(drop)
             }

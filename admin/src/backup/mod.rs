@@ -1,8 +1,12 @@
-//! Backups: a snapshot and the cluster's keys in one encrypted file, created by `rkube backup` or on a schedule.
+//! Backups: a snapshot and the cluster's keys in one encrypted file, created by `rkube backup` or on a schedule. The
+//! cluster's [`images`] are stored beside it.
 
 mod archive;
 mod create;
+mod images;
 mod location;
+mod new_machines;
+mod restore;
 mod s3;
 mod schedule;
 mod status;
@@ -11,10 +15,11 @@ pub mod volumes;
 pub use schedule::Scheduled;
 pub use status::Statuses;
 
-use crate::args::BackupCommand;
-use crate::{client, snapshot};
+use crate::args::{AdminArgs, BackupCommand};
+use crate::client;
 use anyhow::{Context, Result, ensure};
-use archive::{DecryptedBackup, Passphrase};
+use archive::{Head, Passphrase};
+use images::{ImageStore, Saving};
 use jiff::Timestamp;
 use location::Location;
 use rkube_apiserver::ApiServerConfig;
@@ -25,22 +30,9 @@ use std::sync::Arc;
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
         BackupCommand::Create { admin, passphrase_file, place } => {
-            let (place, passphrase) =
-                (Location::parse(&place)?, Passphrase::read_for_new_backups(&passphrase_file)?);
-            let keys = SharedKeys::load(&ApiServerConfig::new(&admin.data.data_dir).pki_dir())
-                .context(
-                    "failed to load the cluster keys; run this command on a control plane member",
-                )?;
-            let client = client::admin(&admin).await?;
-            let ca =
-                client.request_text(http::Request::get("/rkube/v1/ca").body(Vec::new())?).await?;
-            ensure!(
-                ca == keys.ca_certificate,
-                "the kubeconfig and the data directory belong to different clusters"
-            );
-            let name = create::name(Timestamp::now(), "manual");
-            create::backup(&client, keys, Arc::new(passphrase), &place, &name).await?;
-            println!("{place}/{name}");
+            let location = Location::parse(&place)?;
+            let passphrase = Arc::new(Passphrase::read_for_new_backups(&passphrase_file)?);
+            create_now(&admin, &location, &passphrase).await?;
         }
         BackupCommand::List { place } => {
             let place = Location::parse(&place)?;
@@ -54,19 +46,42 @@ pub async fn run(command: BackupCommand) -> Result<()> {
             ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
             println!("{}", Passphrase::read(&passphrase_file)?.volume_key().password(uid));
         }
-        BackupCommand::Restore { data, passphrase_file, encryption_key_file, backup } => {
+        BackupCommand::Describe(file) => restore::describe(&file).await?,
+        BackupCommand::Restore(args) => restore::objects(args).await?,
+        BackupCommand::RestoreImages { admin, passphrase_file, place, json } => {
             let passphrase = Passphrase::read(&passphrase_file)?;
-            let (place, name) = backup.rsplit_once('/').unwrap_or((".", &backup));
-            let sealed = Location::parse(&format!("{place}/"))?.get(name).await?;
-            let opened =
-                DecryptedBackup::new(sealed, &passphrase).with_context(|| backup.clone())?;
-            snapshot::restore_from(
-                &|out| opened.extract(out),
-                Some(&opened.keys),
-                &data.data_dir,
-                encryption_key_file,
-            )?;
+            restore::images(&admin, &Location::parse(&place)?, &passphrase, json).await?;
         }
     }
     Ok(())
+}
+
+async fn create_now(
+    admin: &AdminArgs,
+    location: &Location,
+    passphrase: &Arc<Passphrase>,
+) -> Result<()> {
+    let data_dir = &admin.data.data_dir;
+    let keys = SharedKeys::load(&ApiServerConfig::new(data_dir).pki_dir())
+        .context("failed to load the cluster keys; run this command on a control plane member")?;
+    let client = client::admin(admin).await?;
+    let ca = client.request_text(http::Request::get("/rkube/v1/ca").body(Vec::new())?).await?;
+    ensure!(
+        ca == keys.ca_certificate,
+        "the kubeconfig and the data directory belong to different clusters"
+    );
+    let name = create::name(Timestamp::now(), "manual");
+    let head = Head::new(keys, data_dir);
+    let summary = create::backup(&client, head, passphrase.clone(), location, &name).await?;
+    println!("{location}/{name}");
+
+    let save_images = async {
+        let in_use = images::in_use(&client).await?;
+        if in_use.is_empty() {
+            return Ok(());
+        }
+        let store = ImageStore::new(location, passphrase.volume_key(), summary.cluster_id)?;
+        Saving::begin(&client, &store, &name, in_use).await?.complete().await
+    };
+    save_images.await.context("the backup is incomplete")
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A key prefix in a bucket, with path-style addressing.
+#[derive(Clone)]
 pub struct Bucket {
     /// The URL as configured.
     pub url: String,
@@ -54,6 +55,12 @@ impl Bucket {
             secret: needed("AWS_SECRET_ACCESS_KEY")?,
             session: variable("AWS_SESSION_TOKEN"),
         })
+    }
+
+    /// `path` must need no escaping.
+    pub fn child(&self, path: &str) -> Self {
+        let url = format!("{}/{path}", self.url);
+        Bucket { url, prefix: format!("{}{path}/", self.prefix), ..self.clone() }
     }
 
     /// Puts, gets or deletes an object under the prefix.

@@ -1,8 +1,9 @@
 //! A member's scheduled backups. The next due time is derived from the existing backups, so the schedule survives
 //! restarts.
 
-use super::archive::Passphrase;
+use super::archive::{Head, Passphrase};
 use super::create;
+use super::images::{self, ImageStore, Saving};
 use super::location::Location;
 use super::status::Statuses;
 use crate::args::BackupSchedule;
@@ -14,6 +15,7 @@ use prometheus_client::registry::Registry;
 use rkube_api::cron::Schedule;
 use rkube_apiserver::{ApiServer, HexId};
 use rkube_report::backups::Status;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +28,7 @@ pub struct Scheduled {
     passphrase: Arc<Passphrase>,
     schedule: Schedule,
     keep: usize,
+    verify_interval: Duration,
     /// The creation time of the newest backup.
     newest: Gauge,
 }
@@ -42,6 +45,7 @@ impl Scheduled {
             passphrase: Arc::new(Passphrase::read_for_new_backups(file)?),
             schedule,
             keep: args.backup_keep.get(),
+            verify_interval: args.backup_verify_interval,
             newest: Gauge::default(),
         }))
     }
@@ -93,8 +97,8 @@ impl Scheduled {
         Ok(())
     }
 
-    /// Waits until a backup is due, creates it, and deletes the oldest ones. Only this member's backups count, so that
-    /// a recreated cluster does not delete the backups that could restore the lost one.
+    /// Completes the last backup, waits until the next is due, creates it, and deletes the oldest ones. Only this member's
+    /// backups count, so that a recreated cluster does not delete the backups that could restore the lost one.
     async fn next(
         &self,
         server: &ApiServer,
@@ -104,29 +108,104 @@ impl Scheduled {
         let creator = HexId(server.store().identity().member_id).to_string();
         let names = self.location.list().await?;
         self.check_mounted(&names, statuses).await?;
-        if let Some(&last) = creation_times(&names, &creator, Timestamp::now()).last() {
+        let last = creation_times(&names, &creator, Timestamp::now()).pop();
+        if let Some(last) = last {
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
-            statuses
-                .publish(Some(Status { due, failure: None, directory: self.directory() }))
-                .await;
+            let saved =
+                self.save_images(server, client, statuses, &create::name(last, &creator)).await;
+            let failure = saved.err().map(|error| rkube_client::chain(&*error));
+            let mut wake = due;
+            if let Some(failure) = &failure {
+                tracing::error!("failed to complete the last backup, will retry: {failure}");
+                wake = due.min(Timestamp::now() + MINUTE);
+            }
+            statuses.publish(Some(Status { due, failure, directory: self.directory() })).await;
             while let now = Timestamp::now()
-                && (last..due).contains(&now)
+                && (last..wake).contains(&now)
             {
-                tokio::time::sleep(due.duration_since(now).unsigned_abs().min(MINUTE)).await;
+                tokio::time::sleep(wake.duration_since(now).unsigned_abs().min(MINUTE)).await;
+            }
+            // A retry concerns only the images. A new backup each minute would displace the earlier ones.
+            if wake < due {
+                return Ok(());
             }
             // The directory may have been unmounted during the wait.
             self.check_mounted(&self.location.list().await?, statuses).await?;
         }
         let now = Timestamp::now();
-        let (name, keys) = (create::name(now, &creator), server.pki().shared_keys());
-        create::backup(client, keys, Arc::clone(&self.passphrase), &self.location, &name).await?;
+        let name = create::name(now, &creator);
+        let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
+        create::backup(client, head, Arc::clone(&self.passphrase), &self.location, &name).await?;
         tracing::info!("backed up to {}/{name}", self.location);
         let all = creation_times(&self.location.list().await?, &creator, now);
         for made in all.iter().rev().skip(self.keep) {
             self.location.delete(&create::name(*made, &creator)).await?;
         }
-        Ok(())
+        self.verify_images(server, statuses, last.unwrap_or(now)..now).await
+    }
+
+    async fn has_images(&self) -> Result<bool> {
+        Ok(self.location.list().await?.iter().any(|name| name == images::DIRECTORY))
+    }
+
+    async fn image_store(&self, server: &ApiServer) -> Result<ImageStore> {
+        let passphrase = Arc::clone(&self.passphrase);
+        let key = tokio::task::spawn_blocking(move || passphrase.volume_key()).await?;
+        ImageStore::new(&self.location, key, HexId(server.store().identity().cluster_id))
+    }
+
+    /// Saves the images of a backup, and deletes those that no backup needs.
+    async fn save_images(
+        &self,
+        server: &ApiServer,
+        client: &kube::Client,
+        statuses: &Statuses,
+        backup: &str,
+    ) -> Result<()> {
+        let in_use = images::in_use(client).await?;
+        if in_use.is_empty() && !self.has_images().await? {
+            return Ok(());
+        }
+        let store = self.image_store(server).await?;
+        let mut saving = Saving::begin(client, &store, backup, in_use).await?;
+        // All members are due at the same time, and would upload the same layers.
+        while !saving.is_complete().await? && defers_to_leader(server, statuses).await? {
+            tokio::time::sleep(MINUTE).await;
+            let is_leader_uploading = saving.refresh().await?;
+            if !is_leader_uploading {
+                break;
+            }
+        }
+        saving.complete().await?;
+        images::prune(&store, &self.location).await.context("failed to delete old images")
+    }
+
+    async fn verify_images(
+        &self,
+        server: &ApiServer,
+        statuses: &Statuses,
+        period: Range<Timestamp>,
+    ) -> Result<()> {
+        if !self.has_images().await? || defers_to_leader(server, statuses).await? {
+            return Ok(());
+        }
+        let store = self.image_store(server).await?;
+        images::verify(&store, period, self.verify_interval)
+            .await
+            .context("failed to verify the images")
+    }
+}
+
+/// Whether another member leads, and has scheduled backups too.
+async fn defers_to_leader(server: &ApiServer, statuses: &Statuses) -> Result<bool> {
+    let store = server.store();
+    let leader = store.leadership().borrow().leader;
+    match store.members().iter().find(|member| member.id == leader) {
+        Some(member) if leader != store.identity().member_id => {
+            statuses.has_backups(&member.info.name).await
+        }
+        _ => Ok(false),
     }
 }
 

@@ -28,6 +28,12 @@ impl Statuses {
         Ok(json.and_then(|json| serde_json::from_str(&json).ok()))
     }
 
+    /// Whether another member has scheduled backups.
+    pub async fn has_backups(&self, member: &str) -> Result<bool> {
+        let statuses = self.maps().get_opt(CONFIG_MAP.1).await?.and_then(|map| map.data);
+        Ok(statuses.is_some_and(|statuses| statuses.contains_key(member)))
+    }
+
     /// Keeps the directory of the last backup.
     pub async fn publish_failure(&self, due: Timestamp, failure: String) {
         let last = loop {

@@ -16,10 +16,7 @@ pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>>
         return Ok(None);
     }
     let Some((location, file)) = args.location_and_passphrase_file() else { return Ok(None) };
-    let (location, credentials) = match Location::parse(location)? {
-        Location::Bucket(bucket) => (bucket.url, credentials(|name| std::env::var(name).ok())?),
-        Location::Dir(dir) => (std::path::absolute(dir)?.display().to_string(), BTreeMap::new()),
-    };
+    let (location, credentials) = access(&Location::parse(location)?)?;
     let key = Passphrase::read(file)?.volume_key();
     Ok(Some(Settings {
         member: member.into(),
@@ -35,6 +32,16 @@ pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>>
             .filter(|seconds| *seconds > 0),
         former_root: None,
     }))
+}
+
+/// A location's URL or absolute path, and restic's variables for it.
+pub(super) fn access(location: &Location) -> Result<(String, BTreeMap<String, String>)> {
+    Ok(match location {
+        Location::Bucket(bucket) => {
+            (bucket.url.clone(), credentials(|name| std::env::var(name).ok())?)
+        }
+        Location::Dir(dir) => (std::path::absolute(dir)?.display().to_string(), BTreeMap::new()),
+    })
 }
 
 /// The sorted names in a directory or under a prefix of a bucket.

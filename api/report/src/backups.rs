@@ -1,4 +1,5 @@
-//! The passphrase of backups, and the state of the members' scheduled backups of the cluster's objects.
+//! Backups of the cluster's objects: their passphrase, the state of the members' schedules, and what `rkube backup`
+//! reports to `rkubectl cluster restore`.
 
 use jiff::Timestamp;
 use ring::pbkdf2;
@@ -44,4 +45,42 @@ pub struct Status {
     /// The directory that has the member's last backup, unless that is in a bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
+}
+
+/// The ConfigMap with the SSH destination of each machine, by its name.
+pub const MACHINES: (&str, &str) = ("kube-system", "rkube-machines");
+/// Keeps new pods off the nodes of a restored cluster, until all machines have joined and the images are there.
+pub const RESTORING_TAINT: &str = "rkube.dev/restoring";
+/// In the data directory of each machine that `rkubectl cluster restore` has set up.
+pub const RESTORE_RECORD: &str = "restore-1.json";
+/// In a data directory: the start of the name of a former member's state.
+pub const FORMER_MEMBER_PREFIX: &str = "server.removed-";
+
+/// The output of `rkube backup describe`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Description {
+    pub created: Timestamp,
+    /// The version of rkube that created it.
+    pub version: String,
+    pub objects: u64,
+    /// The cluster's CA in PEM format.
+    pub authority: String,
+    /// The content of the member's configuration file. Null if it had none, or in a backup of an earlier version.
+    pub settings: serde_json::Value,
+}
+
+/// What a restore on new machines has left out of a backup.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Omission {
+    pub what: String,
+    pub why: String,
+}
+
+/// An entry in the output of `rkube backup restore-images`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct RestoredImage {
+    /// Its names, or else its digest.
+    pub name: String,
+    /// Why no node has it.
+    pub failure: Option<String>,
 }

@@ -3,6 +3,7 @@
 pub(crate) mod members;
 pub(crate) mod node_claims;
 pub mod requests;
+pub mod restoration;
 pub mod rotation;
 pub(crate) mod snapshot;
 pub mod snapshot_file;

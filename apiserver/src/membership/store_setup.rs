@@ -7,10 +7,9 @@ use crate::pki::member_file::{ListedMember, MemberFile, State};
 use crate::start_error::StartError;
 use rkube_store::{Bootstrap, Retention, StoreConfig};
 
-pub use crate::membership::node_claims::heartbeats;
 pub use rkube_store::{
     Identity, LogEnd, Member, MemberInfo, REVISIONS_SKIPPED, Role, Store, add_key, check_key,
-    log_end, recover, restore,
+    log_end, recover,
 };
 
 /// The information that this member advertises to the others.

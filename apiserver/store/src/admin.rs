@@ -12,10 +12,11 @@ use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::lock::DirLock;
 use crate::member::{Identity, Member, MemberChange, MemberInfo};
-use crate::object::Scope;
+use crate::object::{Key, NewObject, Object, Scope};
 use crate::snapshot::{self, Snapshot, stream};
 use crate::splitmix;
 use crate::state::{Remembered, State};
+use crate::view::View;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 pub use rkube_api::generation::REVISIONS_SKIPPED;
 use std::path::{Path, PathBuf};
@@ -103,35 +104,53 @@ pub fn add_key(dir: &Path) -> Result<(), StoreError> {
     KeySource { file: None, random: random_bytes() }.add(&RealDisk, dir)
 }
 
-/// Creates a new single-member cluster from a snapshot file, in a directory that has no member. Objects in the scopes
-/// `gone` are left out. A crash may leave the directory incomplete, so the caller should use a temporary directory and
-/// rename it.
-///
-/// # Errors
-/// If the file is damaged, or the directory holds a member; nothing is changed then.
-pub fn restore(
-    file: &Path,
-    dir: &Path,
-    info: &MemberInfo,
-    key: Option<PathBuf>,
-    gone: &[Scope],
-) -> Result<Identity, StoreError> {
-    let snapshot = read_snapshot(file)?;
-    if let Some(member) = existing(dir)? {
-        let dir = dir.display();
-        return Err(StoreError::Members(format!("{dir} already contains {member}")));
+/// The state in a snapshot file, which can be changed before it becomes a new cluster.
+pub struct Restoration(State);
+
+impl Restoration {
+    /// # Errors
+    /// If the file is damaged.
+    pub fn read(file: &Path) -> Result<Self, StoreError> {
+        Ok(Restoration(read_snapshot(file)?.state))
     }
-    let identity = new_identity();
-    let mut state = snapshot.state;
-    for scope in gone {
-        let resource = state.root.resources.get(&scope.resource).cloned().unwrap_or_default();
-        for object in resource.range(scope, None) {
-            state.root.remove(&object.key);
+
+    pub fn view(&self) -> View {
+        View(Arc::new(self.0.root.clone()))
+    }
+
+    pub fn remove(&mut self, scope: &Scope) {
+        for object in self.view().range(scope, None) {
+            self.0.root.remove(&object.key);
         }
     }
-    state.roster = state.roster.single_member(0, identity.member_id, Some(info.clone()));
-    create_member(state, identity, dir, key)?;
-    Ok(identity)
+
+    /// Adds or replaces an object, at the snapshot's revision.
+    pub fn put(&mut self, key: Key, new: &NewObject) {
+        let revision = self.0.root.revision;
+        self.0.root.put(Arc::new(Object::place(key, new, revision, revision)));
+    }
+
+    /// Creates a single-member cluster in a directory that has no member. A crash may leave the directory incomplete, so
+    /// the caller should use a temporary directory and rename it.
+    ///
+    /// # Errors
+    /// If the directory holds a member; nothing is changed then.
+    pub fn create(
+        self,
+        dir: &Path,
+        info: &MemberInfo,
+        key: Option<PathBuf>,
+    ) -> Result<Identity, StoreError> {
+        if let Some(member) = existing(dir)? {
+            let dir = dir.display();
+            return Err(StoreError::Members(format!("{dir} already contains {member}")));
+        }
+        let identity = new_identity();
+        let mut state = self.0;
+        state.roster = state.roster.single_member(0, identity.member_id, Some(info.clone()));
+        create_member(state, identity, dir, key)?;
+        Ok(identity)
+    }
 }
 
 /// Where a member's log ends.

@@ -47,8 +47,8 @@ mod wal;
 mod watch;
 
 pub use admin::{
-    LogEnd, REVISIONS_SKIPPED, SnapshotInfo, SnapshotStream, add_key, check_key, existing,
-    inspect_snapshot, log_end, recover, restore,
+    LogEnd, REVISIONS_SKIPPED, Restoration, SnapshotInfo, SnapshotStream, add_key, check_key,
+    existing, inspect_snapshot, log_end, recover,
 };
 pub use codec::ENTRY_VERSION;
 pub use command::{Command, Outcome, Precondition, Write};

@@ -67,6 +67,17 @@ pub struct Status {
     pub companions: Vec<String>,
     #[serde(skip_serializing_if = "Verification::is_empty")]
     pub verification: Verification,
+    /// The last restore of one of its backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Restored>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Restored {
+    pub time: Timestamp,
+    pub backup_id: String,
+    pub backup_time: Timestamp,
 }
 
 /// The checks that read a claim's backups: test restores by users, and the scheduled reading of all data in parts.

@@ -3,8 +3,8 @@
 use crate::common::{apply, config, create, delete, pod, put, value_of};
 use rkube_store::{
     Bootstrap, Command, Identity, Key, LogEnd, MemberChange, MemberInfo, Outcome,
-    REVISIONS_SKIPPED, Role, Scope, SnapshotInfo, Store, StoreConfig, StoreError, existing,
-    inspect_snapshot, log_end, recover, restore,
+    REVISIONS_SKIPPED, Restoration, Role, Scope, SnapshotInfo, Store, StoreConfig, StoreError,
+    Write, existing, inspect_snapshot, log_end, recover,
 };
 use std::collections::BTreeMap;
 use std::fs;
@@ -102,6 +102,10 @@ async fn check_new_cluster(
 
 const REQUEST_ID: u128 = 77;
 
+fn restore(file: &Path, dir: &Path, key: Option<PathBuf>) -> Result<Identity, StoreError> {
+    Restoration::read(file)?.create(dir, &named("new"), key)
+}
+
 #[tokio::test]
 async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
     let temp = TempDir::new().unwrap();
@@ -123,7 +127,7 @@ async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
 
     let dir = temp.path().join("new");
     assert_eq!(existing(&dir).unwrap(), None);
-    let identity = restore(&file, &dir, &named("new"), None, &[]).unwrap();
+    let identity = restore(&file, &dir, None).unwrap();
     assert!(identity.cluster_id != old.cluster_id && identity.member_id != old.member_id);
     assert_eq!(existing(&dir).unwrap(), Some(identity));
     for bootstrap in [Bootstrap::Existing, Bootstrap::NewCluster] {
@@ -139,13 +143,13 @@ async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
     }
     // A restore into a directory that has a member is rejected.
     let before = files(&dir);
-    let rejected = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
+    let rejected = restore(&file, &dir, None).unwrap_err();
     assert!(matches!(rejected, StoreError::Members(_)), "{rejected}");
     assert!(files(&dir) == before);
 }
 
 #[tokio::test]
-async fn restore_omits_the_given_scopes() {
+async fn objects_can_be_removed_and_added_before_a_restore() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     apply(&store, put(&pod("y", "p1"), "stays")).await;
@@ -153,11 +157,18 @@ async fn restore_omits_the_given_scopes() {
     write_snapshot(&store, &file).await;
     let gone = Scope::namespace("pods", "x");
     assert_ne!(store.view().range(&gone, None).count(), 0);
-    restore(&file, &dir, &named("new"), None, std::slice::from_ref(&gone)).unwrap();
+    let mut restoration = Restoration::read(&file).unwrap();
+    restoration.remove(&gone);
+    let Write::Put(key, added) = put(&pod("z", "p1"), "added").writes.remove(0) else {
+        unreachable!()
+    };
+    restoration.put(key, &added);
+    restoration.create(&dir, &named("new"), None).unwrap();
     let restored = Store::open(config(&dir)).unwrap();
     let view = restored.view();
     assert_eq!(view.range(&gone, None).count(), 0);
     assert!(view.get(&pod("y", "p1")).is_some());
+    assert!(view.get(&pod("z", "p1")).unwrap().equals(&added));
     store.shutdown().await.unwrap();
     restored.shutdown().await.unwrap();
 }
@@ -171,7 +182,7 @@ async fn restore_uses_the_given_key_file() {
     let info = write_snapshot(&store, &file).await;
     fs::copy(temp.path().join("old/key"), &key).unwrap();
     let expected = objects(&store);
-    let identity = restore(&file, &dir, &named("new"), Some(key.clone()), &[]).unwrap();
+    let identity = restore(&file, &dir, Some(key.clone())).unwrap();
     assert!(!dir.join("key").exists());
     let without = Store::open(config(&dir)).err();
     assert!(matches!(without, Some(StoreError::Key { .. })), "{without:?}");
@@ -207,7 +218,7 @@ async fn a_damaged_snapshot_file_is_rejected() {
     rejected(&[&bytes[..], &[0]].concat(), "longer");
     rejected(&[&bytes[..], &bytes[..]].concat(), "twice");
     // A restore fails too, and creates nothing.
-    let error = restore(&file, &dir, &named("new"), None, &[]).unwrap_err();
+    let error = restore(&file, &dir, None).unwrap_err();
     assert!(matches!(error, StoreError::Corrupt { .. }) && !dir.exists(), "{error}");
     let missing = inspect_snapshot(&temp.path().join("none")).unwrap_err();
     assert!(matches!(missing, StoreError::Io { .. }), "{missing}");

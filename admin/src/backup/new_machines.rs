@@ -1,0 +1,180 @@
+//! Changes the objects of a backup for new machines, before the restored cluster first runs.
+//!
+//! The original may still be running, and its nodes trust the copy, which has the same keys. So the copy must not know
+//! their addresses: it would send them tasks for their volumes, and route to their pods.
+
+use super::location::Location;
+use super::volumes;
+use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rkube_api::object::{controller, list, name, namespace, text};
+use rkube_api::{acme, balancer, standby};
+use rkube_apiserver::membership::restoration::Restoration;
+use rkube_report::backups::{self, MACHINES, Omission, RESTORING_TAINT};
+use rkube_report::notifications;
+use rkube_report::volumes::SECRET;
+use rkube_report::volumes::settings::{FIELD, Key, Settings};
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+pub struct NewMachines {
+    /// The nodes that will join. They get the labels and taints of their namesakes, and [`RESTORING_TAINT`].
+    pub names: Vec<String>,
+    pub is_rehearsal: bool,
+    /// `None` if the backup's location has no volumes with its passphrase.
+    pub repositories: Option<Repositories>,
+}
+
+/// Where this machine finds the backups of volumes. The location may have been copied, and the credentials replaced.
+pub struct Repositories {
+    key: Key,
+    root: String,
+    credentials: BTreeMap<String, String>,
+}
+
+impl Repositories {
+    pub async fn find(location: &Location, key: Key) -> Result<Option<Self>> {
+        let (parent, credentials) = volumes::access(location)?;
+        let root = key.root_in(&parent);
+        let exists = !volumes::list(&root, &credentials).await?.is_empty();
+        Ok(exists.then_some(Repositories { key, root, credentials }))
+    }
+
+    fn write_to(&self, state: &mut Restoration) -> Result<()> {
+        let Some(mut secret) = state.get("secrets", SECRET)? else { return Ok(()) };
+        let json = STANDARD.decode(text(&secret["data"][FIELD]))?;
+        // The commands for volumes report an invalid Secret.
+        let Some(mut settings) = Settings::parse(&json) else { return Ok(()) };
+        if settings.key != self.key {
+            return Ok(());
+        }
+        if settings.root != self.root {
+            settings.root.clone_from(&self.root);
+            settings.marker = None;
+        }
+        settings.credentials.clone_from(&self.credentials);
+        secret["data"][FIELD] = STANDARD.encode(serde_json::to_vec(&settings)?).into();
+        Ok(state.put("secrets", secret)?)
+    }
+}
+
+fn omission(what: impl Into<String>, why: impl Into<String>) -> Omission {
+    Omission { what: what.into(), why: why.into() }
+}
+
+impl NewMachines {
+    pub fn apply(&self, state: &mut Restoration) -> Result<Vec<Omission>> {
+        let mut omissions = self.replace_nodes(state)?;
+        omissions.extend(self.pods_without_successor(state)?);
+        state.remove("configmaps", MACHINES)?;
+        if let Some(repositories) = &self.repositories {
+            repositories
+                .write_to(state)
+                .context("failed to update the settings of volume backups")?;
+        }
+        if self.is_rehearsal {
+            omissions.extend(disconnect(state)?);
+        }
+        Ok(omissions)
+    }
+
+    /// The pods that the cluster will delete with their nodes, and that nothing creates again.
+    fn pods_without_successor(&self, state: &Restoration) -> Result<Vec<Omission>> {
+        let mut omissions = Vec::new();
+        for pod in state.list("pods")? {
+            let Some(node) = pod["spec"]["nodeName"].as_str() else { continue };
+            let has_finished = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
+            let keeps_node = self.names.iter().any(|new| new == node);
+            if has_finished || keeps_node || controller(&pod).is_some() {
+                continue;
+            }
+            let what = format!("the pod {}/{}", namespace(&pod), name(&pod));
+            let why = format!("it has no controller, and no machine has the name {node}");
+            omissions.push(omission(what, why));
+        }
+        Ok(omissions)
+    }
+
+    fn replace_nodes(&self, state: &mut Restoration) -> Result<Vec<Omission>> {
+        let former = state.list("nodes")?;
+        let mut omissions = Vec::new();
+        state.release_node_names();
+        for node in &former {
+            state.remove("nodes", ("", name(node)))?;
+            let labels = custom_labels(node).into_iter();
+            let labels = labels.map(|(key, value)| format!("label {key}={}", text(&value)));
+            let taints = custom_taints(node).into_iter();
+            let taints = taints.map(|taint| format!("taint {}", text(&taint["key"])));
+            let marks = Vec::from_iter(labels.chain(taints));
+            let has_successor = self.names.iter().any(|new| new == name(node));
+            if !has_successor && !marks.is_empty() {
+                let what = format!("{} of node {}", marks.join(", "), name(node));
+                omissions.push(omission(what, "no machine has that name"));
+            }
+        }
+        for new in &self.names {
+            let namesake = former.iter().find(|node| name(node) == new).unwrap_or(&Value::Null);
+            let mut taints = custom_taints(namesake);
+            taints.push(json!({"key": RESTORING_TAINT, "effect": "NoSchedule"}));
+            let metadata = json!({"name": new, "labels": custom_labels(namesake)});
+            let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata,
+                "spec": {"taints": taints}, "status": {}});
+            state.put("nodes", node)?;
+        }
+        Ok(omissions)
+    }
+}
+
+/// Those that no agent sets by itself.
+fn custom_labels(node: &Value) -> Map<String, Value> {
+    let mut labels = node["metadata"]["labels"].as_object().cloned().unwrap_or_default();
+    labels.retain(|key, _| {
+        let is_standard =
+            ["kubernetes.io/", "beta.kubernetes.io/"].iter().any(|prefix| key.starts_with(prefix));
+        !is_standard && key != standby::NODE_LABEL
+    });
+    labels
+}
+
+/// Those that do not describe a state of the former machine.
+fn custom_taints(node: &Value) -> Vec<Value> {
+    let is_custom = |taint: &&Value| {
+        let key = text(&taint["key"]);
+        !key.starts_with("node.kubernetes.io/") && key != RESTORING_TAINT
+    };
+    list(&node["spec"]["taints"]).iter().filter(is_custom).cloned().collect()
+}
+
+/// Removes the objects through which the cluster itself would act on what the original uses.
+fn disconnect(state: &mut Restoration) -> Result<Vec<Omission>> {
+    let mut omissions = Vec::new();
+    state.remove("configmaps", backups::CONFIG_MAP)?;
+    state.remove("configmaps", notifications::OBJECTS)?;
+    if state.remove("secrets", notifications::OBJECTS)?.is_some() {
+        omissions.push(omission("the targets of notifications", "a rehearsal sends none"));
+    }
+    if state.remove("configmaps", acme::SETTINGS)?.is_some() {
+        omissions.push(omission("the settings of ACME", "a rehearsal orders no certificates"));
+    }
+    if state.remove("configmaps", balancer::SETTINGS)?.is_some() {
+        omissions.push(omission("the address pool", "the original cluster uses those addresses"));
+    }
+    // Nodes announce the virtual IPs that a Service's status has.
+    for mut service in state.list("services")? {
+        if service["spec"]["type"] == "LoadBalancer" {
+            service["status"] = json!({"loadBalancer": {}});
+            state.put("services", service)?;
+        }
+    }
+    for volume in state.list("persistentvolumes")? {
+        let is_on_a_node =
+            ["local", "hostPath"].iter().any(|source| volume["spec"][source].is_object());
+        if !is_on_a_node {
+            state.remove("persistentvolumes", ("", name(&volume)))?;
+            let what = format!("the PersistentVolume {}", name(&volume));
+            omissions.push(omission(what, "the original cluster uses that storage"));
+        }
+    }
+    Ok(omissions)
+}
