@@ -30,7 +30,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
+	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -415,6 +415,15 @@ soak-volumes:
 ## Fail a volume over to its standby copy ROUNDS times, which takes a minute each, and interrupt both sides of a move
 soak-standby:
 	RKUBE_VOLUME_ROUNDS=$(or $(ROUNDS),100) $(MAKE) e2e TEST=standby_volumes::
+
+## Do at random what an operator does with volumes, on fake nodes, for each of SEEDS (a count or a range; default 2000)
+soak-operator:
+	RKUBE_VOLUME_SEEDS=$(or $(SEEDS),2000) TMPDIR=/dev/shm tests/private-tmp.sh \
+		cargo test --release -p rkube-storage --test operations -- --nocapture random::
+
+## Do the same on real machines for MINUTES (default 120), starting at SEED. RELEASE=1 uses the optimized binaries
+soak-operator-machines:
+	RKUBE_SOAK_MINUTES=$(or $(MINUTES),120) RKUBE_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(MAKE) e2e TEST=random_volumes::
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

@@ -12,6 +12,7 @@ pub mod ports;
 pub mod run;
 pub mod seeds;
 pub mod traffic;
+pub mod volumes;
 
 use std::time::Duration;
 

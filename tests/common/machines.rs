@@ -4,7 +4,7 @@
 use crate::cluster::demo_images;
 use crate::run::{CommandOutput, eventually, run};
 use crate::traffic::Traffic;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ pub struct Outage {
     pub replicas: Duration,
 }
 
-/// The machines `a`, `b` and `c`.
+/// The machines `a`, `b` and `c`. Any further letter can be switched on as a node.
 pub struct Machines {
     dir: tempfile::TempDir,
     /// The directory of rkube and rkubectl.
@@ -95,15 +95,24 @@ impl Machines {
 
     /// Runs a script on a machine, with `PATH`, the data directory and the kubeconfig set.
     pub fn shell(&self, name: char, script: &str) -> CommandOutput {
-        let script = format!(
+        let script = self.with_environment(name, script);
+        let target = ["--target", &self.powered[&name].1];
+        run("nsenter", &[&target[..], &NAMESPACES, &["sh", "-ec", &script]].concat())
+    }
+
+    /// Runs a script outside all machines, where it can change the files of one that is off.
+    pub fn shell_on_host(&self, script: &str) -> CommandOutput {
+        run("sh", &["-ec", &self.with_environment('a', script)])
+    }
+
+    fn with_environment(&self, name: char, script: &str) -> String {
+        format!(
             "cd {}; export PATH={}:$PATH no_proxy='*' RKUBE_DATA_DIR=$PWD/{name} RKUBE_CGROUP_ROOT=/${{PWD##*/}}-{name} \
              KUBECONFIG=$PWD/{name}/admin.kubeconfig\n{}\n{script}",
             self.dir.path().display(),
             self.programs.display(),
             self.profile
-        );
-        let target = ["--target", &self.powered[&name].1];
-        run("nsenter", &[&target[..], &NAMESPACES, &["sh", "-ec", &script]].concat())
+        )
     }
 
     /// Repeats a script until it succeeds, and returns its output.
@@ -158,10 +167,20 @@ impl Machines {
         let address = Self::address(name);
         let first = format!("https://{}:6443 --token=$(cat token)", Self::address('a'));
         let role = match Self::ALL[..self.members].contains(&name) {
-            _ if name == 'a' => format!("server --advertise-address={address}"),
+            _ if name == 'a' => return self.start_server(name),
             true => format!("server --advertise-address={address} --join={first}"),
             false => format!("agent --server={first}"),
         };
+        self.start_as(name, &role);
+    }
+
+    /// Starts the first member of a cluster, which need not be that of the other machines.
+    pub fn start_server(&self, name: char) {
+        self.start_as(name, &format!("server --advertise-address={}", Self::address(name)));
+    }
+
+    fn start_as(&self, name: char, role: &str) {
+        let address = Self::address(name);
         let script = format!(
             "setsid -f rkube {role} --node-name={name} --node-ip={address} {} >>{name}.log 2>&1",
             self.flags
@@ -256,7 +275,8 @@ impl Machines {
 
 impl Drop for Machines {
     fn drop(&mut self) {
-        for name in Self::ALL {
+        let names = BTreeSet::from_iter(self.powered.keys().copied().chain(Self::ALL));
+        for name in names {
             if std::thread::panicking() {
                 let log = self.dir.path().join(format!("{name}.log")).display().to_string();
                 eprintln!("--- machine {name}\n{}", run("tail", &["-n", "40", &log]).stdout);

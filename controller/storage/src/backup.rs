@@ -40,6 +40,7 @@ pub fn status_at(claim: &PersistentVolumeClaim, destination: &str) -> Status {
         uid: status.uid,
         destination: destination.into(),
         companions: status.companions,
+        restored: status.restored,
         ..Status::default()
     }
 }

@@ -1,20 +1,21 @@
 //! Restores and imports: fills replacements on one node, stops the pods, and switches all volumes at once.
 
 use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
-use crate::inventory::{Inventory, LocalClaim, mode};
+use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
 use crate::node::Node;
 use crate::operation::Outcome;
 use crate::selection::{Content, Selection, select};
-use crate::standby::diverged;
+use crate::standby::status;
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT};
 use crate::{janitor, placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
 use rkube_api::quantity::Quantity;
 use rkube_report::volumes::tasks::{Snapshot, Task};
-use rkube_report::volumes::{Mode, Source};
+use rkube_report::volumes::{Mode, Restored, STATUS, Source, Status};
 use rkube_runtime::EventType;
 use rkube_streaming::link::Receiver;
 use serde_json::json;
@@ -37,6 +38,8 @@ struct Item<'a> {
     content: &'a Content,
     /// Whether its volume was created for this restore.
     is_new: bool,
+    /// Whether it is lost, on another node than the rest of its set.
+    is_lost_elsewhere: bool,
 }
 
 /// Replaces the data of a claim, and that of the other claims in its set.
@@ -62,16 +65,18 @@ pub async fn replace(
             local: inventory.local(claim)?,
             content,
             is_new: provisioned.contains(claim),
+            is_lost_elsewhere: false,
         });
     }
     let requested = inventory.local(name)?;
+    let origin = find_origin(cluster, inventory, requested, &mut items).await?;
     let node = match &selection.node {
         Some(node) => node,
-        None if inventory.has_node(requested.node()) => requested.node(),
+        None if inventory.has_node(origin) => origin,
         None => placement::choose_node(inventory, requested.claim, None)?,
     };
     for item in &items {
-        item.check(requested, node)?;
+        item.check_no_diverged_data(cluster, inventory, node).await?;
     }
     if !matches!(source, Source::Archive) {
         warn_of_other_claims(cluster, inventory, requested, &selection).await?;
@@ -83,6 +88,7 @@ pub async fn replace(
     let mut target = switch.connect(node).await?;
     let lines = switch.run(node, restore.execute(&mut target, from_user)).await?;
     for item in &items {
+        item.record(cluster).await?;
         item.raise_request(cluster).await?;
     }
     Ok(lines)
@@ -95,6 +101,40 @@ async fn is_lost(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>
     let mut node = Node::connect(cluster, local.node()).await?;
     let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
     Ok(!exists)
+}
+
+/// The node that has all data of the items that is not lost. Sorts the items of that node first.
+///
+/// A set is divided if its standby volumes were promoted without its other ones, or if a restored cluster has taken over
+/// their roles from a node.
+async fn find_origin<'a>(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    requested: LocalClaim<'a>,
+    items: &mut [Item<'a>],
+) -> Result<&'a str> {
+    if items.iter().all(|item| item.local.node() == requested.node()) {
+        return Ok(requested.node());
+    }
+    let mut present = Vec::new();
+    for item in items.iter() {
+        if !is_lost(cluster, inventory, item.local).await? {
+            present.push(item.local);
+        }
+    }
+    let anchor = present.first().copied().unwrap_or(requested);
+    if let Some(other) = present.iter().find(|other| other.node() != anchor.node()) {
+        bail!(
+            "claims {} and {} belong together, but are on different nodes; move one of them, or restore each with --only",
+            anchor.name(),
+            other.name()
+        );
+    }
+    for item in items.iter_mut() {
+        item.is_lost_elsewhere = item.local.node() != anchor.node();
+    }
+    items.sort_by_key(|item| item.is_lost_elsewhere);
+    Ok(anchor.node())
 }
 
 async fn warn_of_other_claims(
@@ -151,16 +191,16 @@ async fn provision(
 }
 
 impl Item<'_> {
-    fn check(&self, requested: LocalClaim, target: &str) -> Result<()> {
+    async fn check_no_diverged_data(
+        &self,
+        cluster: &Cluster,
+        inventory: &Inventory,
+        target: &str,
+    ) -> Result<()> {
         let name = self.local.name();
+        let diverged = status::refreshed(cluster, inventory, self.local).await.diverged;
         ensure!(
-            self.local.node() == requested.node(),
-            "claims {} and {name} belong together, but are on different nodes; move one of them, or restore each with \
-             --only",
-            requested.name()
-        );
-        ensure!(
-            diverged::list(self.local).iter().all(|diverged| diverged.node != target),
+            diverged.iter().all(|diverged| diverged.node != target),
             "the diverged data of claim {name} on node {target} would be replaced too; save it with `rkubectl volume \
              export {name} --diverged`, and run `rkubectl volume discard-diverged {name}`"
         );
@@ -177,6 +217,27 @@ impl Item<'_> {
         let then = Quantity::parse(&template.size).ok()?;
         let has_shrunk = claims::requested(self.local.claim).is_some_and(|now| now < then);
         (is_same_claim && has_same_class && has_shrunk).then_some(then)
+    }
+
+    /// Notes in the claim's status which backup it has got. The restore has succeeded, so a failure is only a warning.
+    async fn record(&self, cluster: &Cluster) -> Result<()> {
+        let Content::Backup { part, .. } = self.content else { return Ok(()) };
+        let restored = Restored {
+            time: Timestamp::now(),
+            backup_id: part.backup.id.clone(),
+            backup_time: part.backup.time,
+        };
+        let annotation = |latest: &PersistentVolumeClaim| {
+            json!(Status { restored: Some(restored.clone()), ..backup_status(latest) }).to_string()
+        };
+        let Err(error) = cluster.annotate(ClaimId::of(self.local.claim), STATUS, annotation).await
+        else {
+            return Ok(());
+        };
+        let name = self.local.name();
+        cluster
+            .warn(format!("failed to record the restore of claim {name}: {}", describe(&error)))
+            .await
     }
 
     /// The restore has succeeded, so a failure is only a warning.
@@ -227,13 +288,13 @@ impl Restore<'_> {
         from_user: &mut Receiver,
     ) -> Result<Vec<String>> {
         let mut conditions = Vec::new();
-        for Item { local, .. } in self.items {
-            let condition = self.condition(*local, target).await?;
+        for item in self.items {
+            let condition = self.condition(item, target).await?;
             if self.only_if_lost && condition != Condition::Lost {
                 bail!(
                     "claim {0} is part of the same backup, and still has data; `rkubectl volume restore {0}` replaces \
                      all of them, and --only restores one claim alone",
-                    local.name()
+                    item.local.name()
                 );
             }
             conditions.push(condition);
@@ -272,8 +333,9 @@ impl Restore<'_> {
         Ok(lines)
     }
 
-    async fn condition(&self, local: LocalClaim<'_>, target: &mut Node<'_>) -> Result<Condition> {
-        if !self.inventory.has_node(local.node()) {
+    async fn condition(&self, item: &Item<'_>, target: &mut Node<'_>) -> Result<Condition> {
+        let local = item.local;
+        if item.is_lost_elsewhere || !self.inventory.has_node(local.node()) {
             return Ok(Condition::Lost);
         }
         if local.node() != target.name {

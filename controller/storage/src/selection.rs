@@ -2,9 +2,10 @@
 
 use crate::catalog::{Catalog, Part, Set};
 use crate::cluster::{Cluster, describe};
-use crate::inventory::{Inventory, standby_status};
+use crate::inventory::Inventory;
 use crate::operation::PREVIOUS_NODE;
 use crate::previous;
+use crate::standby::status;
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use kube::ResourceExt;
@@ -117,7 +118,7 @@ async fn backup_set(
 
 /// The newest moment of which all claims of a set have a complete backup, unless anything newer may exist.
 async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<Selection> {
-    check_no_standby_copy(inventory, name)?;
+    check_no_standby_copy(cluster, inventory, name).await?;
     let catalog = Catalog::open(cluster, inventory).await?;
     let sets = catalog.sets(name, false).await?;
     let backups = Vec::from_iter(sets.iter().map(|set| &set.own.backup));
@@ -134,16 +135,16 @@ async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Res
     };
     check_no_later_claim(cluster, inventory, &catalog, name, newest.time).await?;
     for companion in newest.companions() {
-        check_no_standby_copy(inventory, &companion)?;
+        check_no_standby_copy(cluster, inventory, &companion).await?;
         check_no_later_claim(cluster, inventory, &catalog, &companion, newest.time).await?;
     }
     let set = sets.into_iter().find(|set| set.own.backup.id == newest.id).context(CHANGED)?;
     Ok(Selection::of_set(&catalog, set))
 }
 
-fn check_no_standby_copy(inventory: &Inventory, name: &str) -> Result<()> {
-    let has_copy =
-        standby_status(inventory.claim(name)?).is_some_and(|status| status.copied_at.is_some());
+async fn check_no_standby_copy(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<()> {
+    let Ok(local) = inventory.classify(inventory.claim(name)?) else { return Ok(()) };
+    let has_copy = status::refreshed(cluster, inventory, local).await.copied_at.is_some();
     ensure!(
         !has_copy,
         "claim {name} has a standby copy, which may be newer than its backup; run `rkubectl volume promote {name}`, or \

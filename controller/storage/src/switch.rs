@@ -11,7 +11,7 @@
 //!
 //! # Assumptions
 //!
-//! - All volumes are on one node.
+//! - All volumes that have data are on the node of the first one.
 //! - A node reads the PersistentVolume before each mount, and activates a replacement only while nothing has the volume
 //!   mounted. So a pod that this code misses delays or fails the switch, and cannot see a mixture.
 
@@ -344,7 +344,7 @@ impl<'a> Switch<'a> {
                 ..ObjectMeta::default()
             }),
         };
-        let retires_former = self.inventory.has_node(self.origin());
+        let retires_former = self.group.iter().all(|local| self.inventory.has_node(local.node()));
         self.operation.pass_point_of_no_return(format!(
             "the data may have switched to node {node}, which `rkubectl volume list` would show"
         ));

@@ -12,7 +12,7 @@ use rkube_runtime::EventType;
 use std::collections::BTreeSet;
 
 /// The oldest first. A user can write the claim's status, but the tasks concern only the claim's own volume.
-pub fn list(local: LocalClaim) -> Vec<Diverged> {
+fn list(local: LocalClaim) -> Vec<Diverged> {
     standby_status(local.claim).map_or_else(Vec::new, |status| status.diverged)
 }
 

@@ -6,4 +6,4 @@ pub mod diverged;
 pub mod group;
 pub mod poll;
 pub mod promote;
-mod status;
+pub mod status;

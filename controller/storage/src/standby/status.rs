@@ -1,10 +1,13 @@
 //! Records the state of standby copies on their claims, where users without access to volumes and nodes find it.
 
+use super::group::Group;
 use crate::cluster::{ClaimId, Cluster};
-use crate::inventory::{Inventory, standby_status};
+use crate::inventory::{Inventory, LocalClaim, standby_status};
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+use rkube_api::claims::SWITCHING;
 use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, STATUS, State, Status};
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
@@ -36,8 +39,26 @@ pub async fn update(
         .await
 }
 
+/// A claim's status with the copies and the diverged data that its nodes report now. In a restored cluster, the recorded
+/// ones may be those of machines that no longer exist.
+pub async fn refreshed(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>) -> Status {
+    let mut status = current(local.claim);
+    // A switch has exclusive control of the roles, which a request for reports would assign.
+    if local.roles().is_none() || local.volume.annotations().contains_key(SWITCHING) {
+        return status;
+    }
+    let group = Group::of(inventory, local);
+    let observed = group.observe(cluster, inventory).await;
+    for (name, volume) in group.names().iter().zip(&observed) {
+        if *name == local.volume_name() {
+            apply_reports(&mut status, inventory, volume);
+        }
+    }
+    status
+}
+
 /// What a node reported earlier stays while that node exists and does not respond.
-fn apply(status: &mut Status, inventory: &Inventory, view: &View, volume: &Observed) {
+fn apply_reports(status: &mut Status, inventory: &Inventory, volume: &Observed) {
     let Observed { roles, reports, .. } = volume;
     let is_unreachable = |node: &str| inventory.has_node(node) && !reports.contains_key(node);
     let has_same_standby = status.node == roles.standby;
@@ -48,7 +69,6 @@ fn apply(status: &mut Status, inventory: &Inventory, view: &View, volume: &Obser
     }
     status.primary = roles.primary.clone();
     status.node = roles.standby.clone();
-    (status.state, status.message) = assess(view, volume);
 
     let expired = Timestamp::now() - DIVERGED_TTL;
     status.diverged.retain(|old| is_unreachable(&old.node) && old.time > expired);
@@ -68,7 +88,10 @@ pub async fn record(
     view: &View,
     volume: &Observed,
 ) -> Result<()> {
-    let change = |status: &mut Status| apply(status, inventory, view, volume);
+    let change = |status: &mut Status| {
+        apply_reports(status, inventory, volume);
+        (status.state, status.message) = assess(view, volume);
+    };
     let old = current(claim);
     let new = changed(claim, &change);
     let warn = |reason, message: &str| cluster.event(claim, EventType::Warning, reason, message);

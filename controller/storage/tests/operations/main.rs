@@ -1,7 +1,13 @@
 //! The operations on volumes, with a real API server and fake nodes.
 
+mod activity;
+mod disk;
 mod faults;
 mod nodes;
+mod random;
+mod replication;
+#[path = "../../../../kubelet/src/transfers/retention.rs"]
+mod retention;
 mod sets;
 mod site;
 mod verification;

@@ -1,32 +1,30 @@
 //! Nodes and a backup location in memory. A volume's data is a text. Any task can fail, before or after its effect.
 
-use anyhow::{Context, Result, bail, ensure};
+use crate::disk::Disk;
+use crate::retention::{Retention, mark_partial_sets};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 use rkube_api::claims::SWITCHING;
-use rkube_report::volumes::standby::{Assignment, Checkpoint, Report};
+use rkube_report::volumes::standby::{Assignment, Report};
 use rkube_report::volumes::tasks::{
     Activated, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
 };
+use rkube_standby::replica::PROMOTION_TIMEOUT;
 use rkube_storage::{ConnectError, Member};
 use rkube_streaming::link::{self, Frame, Receiver, Sender};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
-#[derive(Default)]
-pub struct Disk {
-    pub volumes: BTreeMap<String, String>,
-    /// By volume and time.
-    pub previous: BTreeMap<(String, Timestamp), String>,
-    /// The standby copies.
-    pub copies: BTreeMap<String, String>,
-}
+const MISSING_PACK: &str = "a pack is missing";
 
 /// How a task continues once the test has been notified of it.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +38,15 @@ pub enum Response {
 pub struct State {
     /// By node.
     pub disks: BTreeMap<String, Disk>,
+    /// The nodes without power.
+    pub off: BTreeSet<String>,
+    /// The clock of all nodes, which only [`State::advance`] moves.
+    pub now: Duration,
     /// The snapshots with their data, by the repository's location.
     pub repositories: BTreeMap<String, Vec<(Snapshot, String)>>,
+    /// The data that a repository has lost, after its location. A backup of that data uploads it again.
+    pub missing_packs: BTreeSet<(String, String)>,
+    uploads: usize,
     /// A backup fails after uploading this many volumes.
     pub max_uploads: Option<usize>,
     /// What the next backups report.
@@ -60,10 +65,35 @@ pub struct State {
     breakpoint: Option<(usize, oneshot::Sender<oneshot::Sender<Response>>)>,
 }
 
+impl State {
+    /// The data of a snapshot.
+    pub fn download(&self, location: &str, id: &str) -> Result<String> {
+        let mut snapshots = self.repositories.get(location).into_iter().flatten();
+        let (_, data) = snapshots.find(|(one, _)| one.id == id).context("no such snapshot")?;
+        ensure!(!self.missing_packs.contains(&(location.into(), data.clone())), MISSING_PACK);
+        Ok(data.clone())
+    }
+
+    fn snapshots(&self, repository: &Repository) -> Vec<Snapshot> {
+        let stored = self.repositories.get(&location(repository)).into_iter().flatten();
+        stored.map(|(snapshot, _)| snapshot.clone()).collect()
+    }
+
+    /// Deletes snapshots, and returns what remains wrong with the repository.
+    fn tidy(&mut self, location: &str, obsolete: &[&str]) -> Option<String> {
+        let snapshots = self.repositories.get_mut(location)?;
+        snapshots.retain(|(snapshot, _)| !obsolete.contains(&&*snapshot.id));
+        let is_missing =
+            |data: &String| self.missing_packs.contains(&(location.into(), data.clone()));
+        snapshots.iter().any(|(_, data)| is_missing(data)).then(|| MISSING_PACK.into())
+    }
+}
+
 #[derive(Clone)]
 pub struct Nodes {
     pub state: Arc<Mutex<State>>,
     client: kube::Client,
+    cluster_id: String,
 }
 
 pub fn connection() -> [(Sender, Receiver); 2] {
@@ -72,8 +102,8 @@ pub fn connection() -> [(Sender, Receiver); 2] {
 }
 
 impl Nodes {
-    pub fn new(client: kube::Client) -> Self {
-        Nodes { state: Arc::default(), client }
+    pub fn new(state: Arc<Mutex<State>>, client: kube::Client, cluster_id: String) -> Self {
+        Nodes { state, client, cluster_id }
     }
 
     /// Holds the task with this index, until the test sends its response.
@@ -124,10 +154,13 @@ impl Nodes {
 #[async_trait]
 impl Member for Nodes {
     fn cluster_id(&self) -> String {
-        "0000000000000001".into()
+        self.cluster_id.clone()
     }
 
     async fn connect(&self, node: &str) -> Result<(Sender, Receiver), ConnectError> {
+        if self.state.lock().off.contains(node) {
+            return Err(ConnectError::Failed(anyhow!("node {node} is unreachable")));
+        }
         let [member, (to, from)] = connection();
         let session = Session {
             nodes: self.clone(),
@@ -218,7 +251,7 @@ impl Session {
             "unknown variant `{name}`"
         );
         Ok(match serde_json::from_value(task)? {
-            Task::Find { volume } => json!(self.read(&volume).is_ok()),
+            Task::Find { volume } => json!(self.disk(|disk| disk.has(&volume))),
             Task::Measure { volume } => json!(self.read(&volume).ok().map(|data| data.len())),
             Task::Inspect { volume } => {
                 let has_small_blocks = self.nodes.state.lock().small_blocks.contains(&volume);
@@ -227,23 +260,20 @@ impl Session {
             Task::ListPrevious { volumes } => {
                 json!(Vec::from_iter(volumes.iter().map(|volume| self.previous(volume))))
             }
-            Task::Snapshots(repository) => {
-                let state = self.nodes.state.lock();
-                let snapshots =
-                    state.repositories.get(&location(&repository)).into_iter().flatten();
-                json!(Vec::from_iter(snapshots.map(|(snapshot, _)| snapshot)))
+            Task::Snapshots(repository) => json!(self.nodes.state.lock().snapshots(&repository)),
+            Task::Backup { targets, scheduled, keep } => {
+                json!(self.back_up(&targets, scheduled, keep)?)
             }
-            Task::Backup { targets, .. } => json!(self.back_up(targets)?),
-            Task::Verify { .. } | Task::ReadData { .. } => {
+            Task::Verify { repository, id } => {
+                let data = self.nodes.state.lock().download(&location(&repository), &id);
                 json!(
-                    self.nodes
-                        .state
-                        .lock()
-                        .damage
-                        .clone()
-                        .map_or(Verdict::Passed("all".into()), Verdict::Failed)
+                    data.map_or_else(
+                        |error| Verdict::Failed(error.to_string()),
+                        |_| self.verdict()
+                    )
                 )
             }
+            Task::ReadData { .. } => json!(self.verdict()),
             Task::Prepare { volume, bytes, small_blocks } => {
                 let mut state = self.nodes.state.lock();
                 state.sizes.insert(volume.clone(), bytes);
@@ -264,10 +294,7 @@ impl Session {
                 Value::Null
             }
             Task::Restore { volume, repository, id } => {
-                let snapshots =
-                    self.nodes.state.lock().repositories[&location(&repository)].clone();
-                let (_, data) =
-                    snapshots.into_iter().find(|(snapshot, _)| snapshot.id == id).unwrap();
+                let data = self.nodes.state.lock().download(&location(&repository), &id)?;
                 self.fill(&volume, data)?
             }
             Task::Send { volume, last } => {
@@ -285,32 +312,62 @@ impl Session {
             }
             Task::Activate { volume } => json!(self.activate(vec![volume]).await?[0]),
             Task::ActivateAll { volumes } => json!(self.activate(volumes).await?),
-            Task::Retire { volume } => self.disk(|disk| {
-                if let Some(data) = disk.volumes.remove(&volume) {
-                    disk.previous.insert((volume, Timestamp::now()), data);
-                }
+            Task::Retire { volume } => {
+                self.disk(|disk| disk.retire(&volume, Timestamp::now()));
                 Value::Null
-            }),
+            }
             Task::Assign(assignments) => {
                 json!(Vec::from_iter(assignments.into_iter().map(|one| self.assign(one))))
             }
-            Task::Seal { volume, .. } => json!(Report { sealed: true, ..self.report(&volume) }),
+            Task::Seal { volume, epoch, min_silence } => {
+                json!(self.seal(&volume, epoch, min_silence))
+            }
+            Task::Replicate { volumes, last } => {
+                for volume in volumes.iter().filter(|_| last) {
+                    self.nodes.check_unused(&self.node, volume).await?;
+                }
+                json!(self.nodes.state.lock().replicate(&self.node, &volumes)?)
+            }
+            Task::DiscardDiverged { volume } => {
+                self.disk(|disk| disk.diverged.remove(&volume));
+                Value::Null
+            }
             _ => bail!("the fake does not implement this task"),
         })
     }
 
-    fn back_up(&self, targets: Vec<Target>) -> Result<Vec<Saved>> {
+    fn verdict(&self) -> Verdict {
+        let damage = self.nodes.state.lock().damage.clone();
+        damage.map_or(Verdict::Passed("all".into()), Verdict::Failed)
+    }
+
+    fn back_up(&self, targets: &[Target], is_scheduled: bool, keep: usize) -> Result<Vec<Saved>> {
         let time = Timestamp::now();
+        let contents = targets.iter().map(|target| self.read(&target.subject.volume));
+        let contents = contents.collect::<Result<Vec<_>>>()?;
+        let mut state = self.nodes.state.lock();
+        let earlier = Vec::from_iter(targets.iter().map(|one| state.snapshots(&one.repository)));
         let mut saved = Vec::new();
-        for Target { subject, repository, tags, .. } in targets {
-            let data = self.read(&subject.volume)?;
-            let mut state = self.nodes.state.lock();
+        for (Target { repository, tags, .. }, data) in zip(targets, contents) {
             ensure!(state.max_uploads != Some(saved.len()), "the bucket is unreachable");
-            let id = format!("{:08x}", state.repositories.values().flatten().count());
+            state.uploads += 1;
+            let id = format!("{:08x}", state.uploads);
+            let mut tags = tags.clone();
+            tags.extend(is_scheduled.then(|| Snapshot::SCHEDULED.into()));
             let snapshot =
                 Snapshot { id: id.clone(), time, tags, hostname: Some(repository.host.clone()) };
-            state.repositories.entry(location(&repository)).or_default().push((snapshot, data));
+            state.missing_packs.remove(&(location(repository), data.clone()));
+            state.repositories.entry(location(repository)).or_default().push((snapshot, data));
             saved.push(Saved { id, time, fingerprint: None, problem: state.problem.clone() });
+        }
+        let claims = targets.iter().map(|target| target.subject.claim.as_str());
+        let set = BTreeMap::from_iter(zip(claims, earlier.iter().map(Vec::as_slice)));
+        for (Target { subject, repository, .. }, saved) in zip(targets, &mut saved) {
+            let retention =
+                Retention { host: &repository.host, is_scheduled, is_complete: true, keep };
+            let earlier = mark_partial_sets(set[&*subject.claim], &set);
+            let problem = state.tidy(&location(repository), &retention.obsolete(&earlier));
+            saved.problem = problem.or(saved.problem.take());
         }
         Ok(saved)
     }
@@ -328,30 +385,31 @@ impl Session {
                 if let Some(time) = recalled {
                     disk.previous.remove(&(volume.clone(), time));
                 }
-                let old = disk.volumes.insert(volume.clone(), data);
-                old.map(|old| disk.previous.insert((volume.clone(), now), old)).is_some()
+                disk.replace(&self.node, &volume, data, now)
             });
             activated.push(Activated { path: format!("/{}/{volume}", self.node), replaced });
         }
         Ok(activated)
     }
 
-    fn assign(&self, Assignment { volume, roles, .. }: Assignment) -> Report {
-        Report { roles: Some(roles), ..self.report(&volume) }
+    fn assign(&self, assignment: Assignment) -> Report {
+        let volume = assignment.volume.clone();
+        let now = self.nodes.state.lock().now;
+        self.disk(|disk| {
+            disk.assign(&self.node, assignment, now);
+            disk.settle(&self.node, &volume);
+            disk.report(&self.node, &volume, now)
+        })
     }
 
-    fn report(&self, volume: &str) -> Report {
-        let has_copy = self.disk(|disk| disk.copies.contains_key(volume));
-        let copy = Checkpoint {
-            snapshot: "1".into(),
-            time: Timestamp::UNIX_EPOCH,
-            epoch: 0,
-            standby: self.node.clone(),
-        };
-        Report {
-            path: format!("/{}/{volume}", self.node),
-            copy: has_copy.then_some(copy),
-            ..Report::default()
+    /// The time passes here for which the member would wait after a seal.
+    fn seal(&self, volume: &str, epoch: u64, min_silence: Duration) -> Report {
+        let mut state = self.nodes.state.lock();
+        let now = state.now;
+        if let Some(replica) = state.disks.get_mut(&self.node).unwrap().replicas.get_mut(volume) {
+            replica.seal(epoch, min_silence, now);
         }
+        state.advance(PROMOTION_TIMEOUT);
+        state.disks[&self.node].report(&self.node, volume, state.now)
     }
 }

@@ -2,7 +2,8 @@
 
 use crate::site::{Application, CLAIMS, Site, restore};
 use kube::api::Patch;
-use rkube_report::volumes::{Action, Backup, Row, Source, Unclaimed};
+use rkube_api::claims::LOCAL_NODE;
+use rkube_report::volumes::{Action, Backup, Row, Source, Unclaimed, standby};
 use serde_json::json;
 
 const LOST: Action = Action::Replace(Source::BackupIfLost);
@@ -244,4 +245,44 @@ async fn directory_that_is_not_mounted_gets_no_new_marker() {
     site.publish(location.to_str().unwrap()).await;
     assert!(!location.exists());
     assert_has(&application.output("data", Action::Backups).await, "mount the backup directory");
+}
+
+#[tokio::test]
+async fn recovery_ignores_recorded_copies_that_no_node_has() {
+    let site = Site::start().await;
+    let application = site.application("a").await;
+    application.back_up("saved").await;
+    application.replicate("copied").await;
+    let uid = application.claims().get("data").await.unwrap().metadata.uid;
+    let time = jiff::Timestamp::now();
+    let status = json!({"uid": uid, "node": "b", "copiedAt": time, "diverged": [{"node": "a", "time": time}]});
+    let patch =
+        Patch::Merge(json!({"metadata": {"annotations": {standby::STATUS: status.to_string()}}}));
+    application.claims().patch("data", &Default::default(), &patch).await.unwrap();
+    lose_all(&application).await;
+    let recover = || application.output("data", LOST);
+    assert_has(&recover().await, "has a standby copy");
+
+    site.nodes.state.lock().disks.clear();
+    assert_has(&recover().await, "restored from backup");
+    assert_eq!(application.read().await, "a:saved a:saved");
+}
+
+#[tokio::test]
+async fn restore_unites_a_set_whose_other_part_is_lost_on_another_node() {
+    let site = Site::start().await;
+    let application = site.application("a").await;
+    let backup = application.back_up("saved").await;
+    let moved = Patch::Merge(json!({"metadata": {"annotations": {LOCAL_NODE: "b"}}}));
+    site.volumes()
+        .patch(&application.volume_name("log"), &Default::default(), &moved)
+        .await
+        .unwrap();
+    application.write("newer").await;
+    assert_has(&application.output("data", restore(&backup)).await, "are on different nodes");
+
+    application.lose("data").await;
+    application.run("data", restore(&backup)).await;
+    assert_eq!(application.read().await, "b:saved b:saved");
+    assert!(application.has_kept("log", "newer"));
 }

@@ -1,18 +1,22 @@
 //! A cluster with the nodes a and b, and applications that have two claims each.
 
-use crate::nodes::{Nodes, connection};
+use crate::activity::Activity;
+use crate::nodes::{Nodes, State, connection};
 use anyhow::Result;
 use futures::StreamExt;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ServiceAccount,
 };
+use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
-use rkube_api::claims::{LOCAL_NODE, LOCAL_PROVISIONER, PROVISIONED_BY, affinity_to};
+use parking_lot::Mutex;
+use rkube_api::claims::{LOCAL_FREE, LOCAL_NODE, LOCAL_PROVISIONER, PROVISIONED_BY, affinity_to};
 use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
-use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};
+use rkube_apiserver::{ApiServer, ApiServerConfig, HexId};
 use rkube_report::volumes::settings::{Key, Settings, first_lineage};
+use rkube_report::volumes::standby::{Assignment, Checkpoint};
 use rkube_report::volumes::{Action, Backup, Request, Source};
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::{ClaimMetrics, Cluster, Session};
@@ -26,75 +30,87 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-pub const CLAIMS: [&str; 2] = ["data", "log"];
+pub use rkube_testing::volumes::CLAIMS;
+
+pub const LOCATION: &str = "https://bucket/site";
 
 pub struct Site {
     pub client: kube::Client,
     pub cluster: Cluster,
     pub nodes: Nodes,
+    pub activity: Arc<Activity>,
+    pub server: Arc<ApiServer>,
     applications: AtomicUsize,
-    _server: Arc<ApiServer>,
     _dir: tempfile::TempDir,
 }
 
-async fn create<K>(api: Api<K>, object: Value) -> K
+pub async fn create<K>(api: Api<K>, object: Value) -> K
 where
     K: Resource + Clone + DeserializeOwned + serde::Serialize + Debug,
 {
     api.create(&Default::default(), &serde_json::from_value(object).unwrap()).await.unwrap()
 }
 
+/// No backup or verification is due during a test, unless it takes ten minutes.
+pub fn settings(location: &str) -> Settings {
+    let key = Key([0; 32]);
+    Settings {
+        member: "a".into(),
+        cluster: None,
+        lineage: first_lineage(),
+        root: key.root_in(location),
+        key,
+        credentials: BTreeMap::new(),
+        marker: None,
+        schedule: Some("0 0 29 2 *".into()),
+        keep: 2,
+        verify_interval_seconds: None,
+        former_root: None,
+    }
+}
+
 impl Site {
     pub async fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
-        let client =
-            kube::Client::new(server.local(Identity::component("rkube-volumes")), "default");
-        let nodes = Nodes::new(client.clone());
-        let cluster = Cluster::new(client.clone(), Arc::new(nodes.clone()));
-        let site = Site {
-            client,
-            cluster,
-            nodes,
-            applications: AtomicUsize::new(0),
-            _server: server,
-            _dir: dir,
-        };
+        let site = Site::open(tempfile::tempdir().unwrap(), Arc::default()).await;
         for name in ["a", "b"] {
             site.add_node(name, "True").await;
         }
         site.add_node("down", "Unknown").await;
-        site.publish("https://bucket/site").await;
+        site.publish(LOCATION).await;
         site
     }
 
+    /// Starts the cluster in a data directory, which may be empty.
+    pub async fn open(dir: tempfile::TempDir, state: Arc<Mutex<State>>) -> Self {
+        let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
+        let activity = Arc::<Activity>::default();
+        let client = activity.client(&server);
+        let id = HexId(server.store().identity().cluster_id).to_string();
+        let nodes = Nodes::new(state, client.clone(), id);
+        let cluster = Cluster::new(client.clone(), Arc::new(nodes.clone()));
+        let applications = AtomicUsize::new(0);
+        Site { client, cluster, nodes, activity, server, applications, _dir: dir }
+    }
+
+    pub fn node_objects(&self) -> Api<Node> {
+        Api::all(self.client.clone())
+    }
+
     pub async fn add_node(&self, name: &str, ready: &str) {
-        let nodes = Api::<Node>::all(self.client.clone());
+        let free_bytes = (1_u64 << 40).to_string();
+        let metadata = json!({"name": name, "labels": {NODE_LABEL: "true"}, "annotations": {LOCAL_FREE: free_bytes}});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-        create(
-            nodes.clone(),
-            json!({"metadata": {"name": name, "labels": {NODE_LABEL: "true"}}, "status": status}),
-        )
-        .await;
+        create(self.node_objects(), json!({"metadata": metadata, "status": status})).await;
         let untainted = Patch::Merge(json!({"spec": {"taints": null}}));
-        nodes.patch(name, &PatchParams::default(), &untainted).await.unwrap();
+        self.node_objects().patch(name, &PatchParams::default(), &untainted).await.unwrap();
     }
 
     pub async fn publish(&self, location: &str) {
-        let key = Key([0; 32]);
-        let settings = Settings {
-            member: "a".into(),
-            cluster: None,
-            lineage: first_lineage(),
-            root: key.root_in(location),
-            key,
-            credentials: BTreeMap::new(),
-            marker: None,
-            schedule: Some("0 0 29 2 *".into()),
-            keep: 2,
-            verify_interval_seconds: Some(10),
-            former_root: None,
-        };
+        self.publish_settings(Settings { verify_interval_seconds: Some(10), ..settings(location) })
+            .await;
+    }
+
+    pub async fn publish_settings(&self, settings: Settings) {
         rkube_storage::publish(self.cluster.clone(), "a".into(), Some(settings)).await;
     }
 
@@ -120,6 +136,16 @@ impl Site {
 
     /// An application in a new namespace, whose pod runs on `node`.
     pub async fn application(&self, node: &str) -> Application<'_> {
+        let application = self.namespace().await;
+        for claim in CLAIMS {
+            application.create_claim(claim, node, "1Gi").await;
+        }
+        application.start_pod().await;
+        application
+    }
+
+    /// An application without claims and pods.
+    pub async fn namespace(&self) -> Application<'_> {
         let namespace = format!("n{}", self.applications.fetch_add(1, Ordering::Relaxed));
         create(
             Api::<Namespace>::all(self.client.clone()),
@@ -132,12 +158,7 @@ impl Site {
             json!({"metadata": {"name": "default"}, "automountServiceAccountToken": false}),
         )
         .await;
-        let application = Application { site: self, namespace };
-        for claim in CLAIMS {
-            application.create_claim(claim, node, "1Gi").await;
-        }
-        application.start_pod().await;
-        application
+        Application { site: self, namespace }
     }
 }
 
@@ -171,7 +192,7 @@ impl Application<'_> {
         Api::namespaced(self.site.client.clone(), &self.namespace)
     }
 
-    fn pods(&self) -> Api<Pod> {
+    pub fn pods(&self) -> Api<Pod> {
         Api::namespaced(self.site.client.clone(), &self.namespace)
     }
 
@@ -180,17 +201,25 @@ impl Application<'_> {
     }
 
     pub async fn create_claim(&self, name: &str, node: &str, size: &str) {
+        self.create_claim_of_class("local", name, node, size).await;
+    }
+
+    pub async fn create_claim_of_class(&self, class: &str, name: &str, node: &str, size: &str) {
         let volume = self.volume_name(name);
-        let spec = json!({"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "volumeName": volume,
+        let spec = json!({"storageClassName": class, "accessModes": ["ReadWriteOnce"], "volumeName": volume,
             "resources": {"requests": {"storage": size}}});
         let claim = create(self.claims(), json!({"metadata": {"name": name}, "spec": spec})).await;
         let metadata = serde_json::from_value(json!({"name": node})).unwrap();
-        let object = json!({
+        let mut object = json!({
             "metadata": {"name": volume, "annotations": {PROVISIONED_BY: LOCAL_PROVISIONER, LOCAL_NODE: node}},
-            "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": size},
+            "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "capacity": {"storage": size},
                 "claimRef": claim.object_ref(&()), "local": {"path": format!("/{node}/{volume}")},
                 "nodeAffinity": affinity_to(&metadata)},
         });
+        let class = Api::<StorageClass>::all(self.site.client.clone()).get(class).await.unwrap();
+        if let Some(policy) = Policy::of(&class) {
+            object["metadata"]["annotations"][ROLES] = Roles::new(node, policy).text().into();
+        }
         create(self.site.volumes(), object).await;
         let bound = Patch::Merge(json!({"status": {"phase": "Bound"}}));
         self.claims().patch_status(name, &PatchParams::default(), &bound).await.unwrap();
@@ -219,29 +248,48 @@ impl Application<'_> {
                 .patch(&self.volume_name(claim), &PatchParams::default(), &patch)
                 .await
                 .unwrap();
+            let volume = self.volume_name(claim);
+            let copy = Checkpoint {
+                snapshot: "1".into(),
+                time: jiff::Timestamp::UNIX_EPOCH,
+                epoch: roles.epoch,
+                standby: "b".into(),
+            };
+            let assignment = Assignment {
+                volume: volume.clone(),
+                roles,
+                bytes: 0,
+                address: None,
+                group: String::new(),
+                release: false,
+            };
             let mut state = self.site.nodes.state.lock();
-            state
-                .disks
-                .entry("b".into())
-                .or_default()
-                .copies
-                .insert(self.volume_name(claim), data.into());
+            let now = state.now;
+            let disk = state.disks.entry("b".into()).or_default();
+            disk.assign("b", assignment, now);
+            disk.replicas.get_mut(&volume).unwrap().copy = Some(copy);
+            disk.copies.insert(volume, data.into());
         }
     }
 
-    /// Replaces the pod, as its controller would. It has no grace period, so that it needs no kubelet.
+    /// Replaces the pod, as its controller would.
     pub async fn start_pod(&self) {
         self.stop_pod().await;
+        self.create_pod(Some(&self.node("data").await)).await;
+    }
+
+    /// The pod has no grace period, so that it needs no kubelet.
+    pub async fn create_pod(&self, node: Option<&str>) -> Pod {
         let owner = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "1", "controller": true});
         let volumes = CLAIMS
             .map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}));
-        let spec = json!({"nodeName": self.node("data").await, "terminationGracePeriodSeconds": 0, "volumes": volumes,
+        let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "volumes": volumes,
             "containers": [{"name": "c", "image": "db"}]});
         create(
             self.pods(),
             json!({"metadata": {"name": "db-0", "ownerReferences": [owner]}, "spec": spec}),
         )
-        .await;
+        .await
     }
 
     pub async fn stop_pod(&self) {

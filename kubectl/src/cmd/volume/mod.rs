@@ -14,7 +14,7 @@ use restore::RestoreArgs;
 use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::volumes::{Action, Backup, Promotion, Row, Source};
+use rkube_report::volumes::{Action, Backup, Promotion, Row, Source, Unclaimed};
 use serde_json::Value;
 use std::io::IsTerminal;
 
@@ -26,6 +26,9 @@ pub enum VolumeCommand {
         /// List the volumes of all namespaces
         #[arg(short = 'A', long)]
         all_namespaces: bool,
+        /// List the names that have backups, but no claim, instead; only an administrator sees them
+        #[arg(long)]
+        unclaimed: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -168,13 +171,15 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
     }
     let namespace = &*namespace;
     match command {
-        VolumeCommand::List { all_namespaces, output } => {
+        VolumeCommand::List { all_namespaces, unclaimed, output } => {
             let within = if all_namespaces { "" } else { namespace };
-            output.volumes(
-                ctx,
-                &call::<Vec<Row>>(ctx, within, "", Action::List).await?,
-                all_namespaces,
-            );
+            if unclaimed {
+                let names: Vec<Unclaimed> = call(ctx, within, "", Action::ListUnclaimed).await?;
+                output.unclaimed(ctx, &names);
+            } else {
+                let rows: Vec<Row> = call(ctx, within, "", Action::List).await?;
+                output.volumes(ctx, &rows, all_namespaces);
+            }
         }
         VolumeCommand::Backups { claim, output } => {
             list_backups(ctx, namespace, &claim.name, &output).await?

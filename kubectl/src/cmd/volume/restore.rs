@@ -26,8 +26,8 @@ pub struct RestoreArgs {
     /// Return to the data that the last restore, import or move replaced, which stays for a day
     #[arg(long, conflicts_with_all = ["from", "into"])]
     previous: bool,
-    /// Restore every claim whose node was deleted or lacks the data, in all namespaces unless -n is given
-    #[arg(long, conflicts_with_all = ["claim", "from", "into", "only", "previous"])]
+    /// Restore only data whose node was deleted or lacks it; without a claim, in all namespaces unless -n is given
+    #[arg(long, conflicts_with_all = ["from", "into", "only", "previous"])]
     lost: bool,
     /// Proceed without confirmation
     #[arg(short, long)]
@@ -36,6 +36,9 @@ pub struct RestoreArgs {
 
 pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()> {
     let Some(name) = &args.claim else { return restore_lost(ctx).await };
+    if args.lost {
+        return perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await;
+    }
     if args.previous {
         if !args.yes {
             let claims = format!("{name}, and of the claims that were replaced or moved with it,");

@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use rkube_api::registry::human_duration;
 use rkube_kubectl_core::context::Context;
 use rkube_report::volumes::standby::{State, Status};
-use rkube_report::volumes::{Backup, Row, size_text};
+use rkube_report::volumes::{Backup, Row, Unclaimed, size_text};
 
 pub fn age(ctx: &Context, time: Timestamp) -> String {
     human_duration(ctx.now().duration_since(time).as_secs().max(0))
@@ -64,6 +64,11 @@ impl Output {
         let cells =
             |row: &Row| shown.iter().map(|(.., cell)| cell(row).unwrap_or("-".into())).collect();
         self.print(ctx, "volumes", rows, &header, cells);
+    }
+
+    pub fn unclaimed(&self, ctx: &Context, names: &[Unclaimed]) {
+        let cells = |one: &Unclaimed| vec![one.namespace.clone(), one.name.clone()];
+        self.print(ctx, "backups without a claim", names, &["NAMESPACE", "NAME"], cells);
     }
 
     pub fn backups(&self, ctx: &Context, backups: &[Backup]) {

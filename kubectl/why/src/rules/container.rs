@@ -153,6 +153,13 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         .find(|v| message.contains(&format!("volume {}", v["name"])))
         .unwrap_or(&Value::Null);
     let (name, host_path) = (text(&volume["name"]), &volume["hostPath"]);
+    let what = if name.is_empty() { "a volume".into() } else { format!("volume {name}") };
+    let cause = format!("{what} cannot be mounted on node {node}");
+    let finding = Finding::error("MountFailed", workload, cause).part(name).evidence(message);
+    let lacks_data = message.contains("is not on this node") && !message.contains(", but on ");
+    if lacks_data && let Some(claim) = volume["persistentVolumeClaim"]["claimName"].as_str() {
+        return Some(lost_data(case, claim, finding));
+    }
     let remedy = match text(&host_path["type"]) {
         kind @ ("Directory" | "File") => {
             let path = text(&host_path["path"]);
@@ -168,9 +175,24 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         }
         _ => workload.edit("correct the volume, or repair the storage behind it"),
     };
-    let what = if name.is_empty() { "a volume".into() } else { format!("volume {name}") };
-    let cause = format!("{what} cannot be mounted on node {node}");
-    Some(Finding::error("MountFailed", workload, cause).part(name).evidence(message).remedy(remedy))
+    Some(finding.remedy(remedy))
+}
+
+/// Adds the remedies for a claim whose node does not have its data.
+fn lost_data(case: &Case, claim: &str, finding: Finding) -> Finding {
+    let within = case.namespace();
+    let restore = Remedy::new(
+        "if the data is permanently gone, restore its newest backup; later changes are lost",
+    )
+    .run(within, "volume restore --lost {}", &[claim]);
+    let give_up =
+        Remedy::new("if it has no backup, give the data up: delete the claim, and create it again")
+            .run(within, "delete persistentvolumeclaim/{} --wait=false", &[claim])
+            .run(within, "delete pod {}", &[rkube_api::object::name(case.pod)]);
+    finding
+        .remedy(Remedy::new("mount the disk that has the node's volumes"))
+        .remedy(restore)
+        .remedy(give_up)
 }
 
 /// Explains the message with which a node rejects a field of the pod's spec.

@@ -336,6 +336,15 @@ fn mount_faults_are_explained() {
         "MountFailed",
         &["DirectoryOrCreate"],
     );
+    let claimed = mounting(json!({}), json!({"persistentVolumeClaim": {"claimName": "data"}}));
+    let message = "MountVolume.SetUp failed for volume \"v\" : volume pvc-1 is not on this node: directory /d does not exist";
+    let lost = event("Pod", "p", "FailedMount", message);
+    let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "status": {"phase": "Bound"}});
+    assert_finds(
+        &why(&app(&claimed, waiting("ContainerCreating", ""), [lost, claim])),
+        "MountFailed",
+        &["volume restore --lost data", "give the data up"],
+    );
     let file = mounting(json!({"subPath": "app.cnf"}), json!({"configMap": {"name": "c"}}));
     let map = json!({"kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"app.conf": ""}});
     assert_finds(
