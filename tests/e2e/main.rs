@@ -51,11 +51,13 @@ mod pod_network;
 mod policies;
 mod pool;
 mod prober;
+mod random_volumes;
 mod readme;
 mod recoveries;
 mod runtime;
 mod shared_images;
 mod shop;
+mod site_restore;
 mod standby_volumes;
 mod subnets;
 mod usage;
@@ -128,6 +130,7 @@ const SHARDS: &[Shard] = &[
         groups: &[
             ("standby_volumes", OnMachines(standby_volumes::LEDGER)),
             ("recoveries", OnMachines(recoveries::TESTS)),
+            ("random_volumes", Standalone(random_volumes::TESTS)),
         ],
     },
     Shard {
@@ -136,6 +139,7 @@ const SHARDS: &[Shard] = &[
             ("acme", Standalone(acme::TESTS)),
             ("failover", Standalone(failover::TESTS)),
             ("operators", Standalone(operators::TESTS)),
+            ("site_restore", Standalone(site_restore::TESTS)),
         ],
     },
     Shard {

@@ -9,7 +9,7 @@ pub const TESTS: &[StandaloneTest] = &[("users, notifications and ssh", site)];
 
 fn site() {
     let mut machines =
-        start_with("operators.sh", 3, &format!("ROOT={}", env!("CARGO_MANIFEST_DIR")));
+        start_with("ssh.sh operators.sh", 3, &format!("ROOT={}", env!("CARGO_MANIFEST_DIR")));
     let leader = machines.leader();
     let other = if leader == 'b' { 'c' } else { 'b' };
     step(
@@ -19,7 +19,7 @@ fn site() {
     );
     step(&machines, other, "users");
     for name in Machines::ALL {
-        step(&machines, name, &format!("start_sshd {name}"));
+        step(&machines, name, &format!("serve_running_machine {name}"));
     }
     step(&machines, other, &format!("over_ssh {other}"));
     step(&machines, other, "faults");

@@ -1,4 +1,4 @@
-# The steps of operators.rs, which use the functions of volume_backups.sh.
+# The steps of operators.rs, which use the functions of volume_backups.sh and ssh.sh.
 
 start_hook() {
     setsid -f python3 "$ROOT/tests/common/hook.py" "$1" 8090 requests >hook.log 2>&1
@@ -47,18 +47,6 @@ users() {
     prints 'ann +view in all namespaces .* expired' k user list
 }
 
-# Makes the machine look as if rkube were its service.
-start_sshd() {
-    mkdir -p /run/etc/upper /run/etc/work /var/empty /run/systemd/system
-    mount -t overlay -o lowerdir=/etc,upperdir=/run/etc/upper,workdir=/run/etc/work overlay /etc
-    mkdir -p /etc/rkube /etc/systemd/system
-    echo "ExecStart=$(command -v rkube) server" >/etc/systemd/system/rkube.service
-    echo "{node-name: $1, data-dir: $RKUBE_DATA_DIR}" >/etc/rkube/config.yaml
-    grep -q ^sshd: /etc/passwd || echo 'sshd:x:65533:65533::/var/empty:/bin/false' >>/etc/passwd
-    [ -e key ] || "$ROOT/target/openssh/bin/ssh-keygen" -qt ed25519 -N '' -f key
-    "$ROOT/target/openssh/bin/sshd" -f /dev/null -h "$PWD/key" -o "AuthorizedKeysFile $PWD/key.pub" -o 'StrictModes no' -o 'PidFile none'
-}
-
 # The primary a loses the data of a volume whose standby is to be removed.
 keeps_last_copy() {
     k cordon b c
@@ -75,12 +63,7 @@ keeps_last_copy() {
 }
 
 over_ssh() {
-    printf 'Host %s\nHostName 10.8.0.%s\n' a 97 b 98 c 99 >ssh_config
-    printf '%s\n' 'Host *' "IdentityFile $PWD/key" 'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' >>ssh_config
-    mkdir -p bin
-    printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$ROOT/target/openssh/bin/ssh" "$PWD/ssh_config" >bin/ssh
-    chmod +x bin/ssh
-    export PATH=$PWD/bin:$PATH HOME=$PWD/home KUBECONFIG=
+    become_laptop
     k config set-context other --cluster other
     rejects 'already has an entry other' k cluster kubeconfig a --name other
     prints 'context is now a' k cluster kubeconfig a

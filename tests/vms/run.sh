@@ -3,6 +3,7 @@
 # run.sh ssh MACHINE      opens a shell on one of the VMs
 # run.sh test             also runs the rest of the manual's commands, and failure tests
 # run.sh standby          runs only the tests of standby volumes
+# run.sh disaster         runs only the backup of a site, and its recovery on new machines
 # run.sh tutorial         runs the tutorial and the other `rkubectl cluster` commands
 # run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
 # Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
@@ -10,7 +11,9 @@ set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 image=$root/target/vms/image
 work=$root/target/vms/run
-if [ "${1:?play, ssh, test, standby, tutorial or node}" = ssh ]; then
+static=$root/target/static/$(dpkg --print-architecture)
+laptop=192.168.77.1
+if [ "${1:?play, ssh, test, standby, disaster, tutorial or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The VMs can reach only each other, and terminate with this process.
@@ -34,6 +37,27 @@ run_page() {
         line=${line//https:\/\/HOST\/BUCKET\/PREFIX/http://192.168.77.1:9000/bucket/site}
         on "${line%%\$*}" "set -o pipefail; export DEBIAN_FRONTEND=noninteractive ${credentials:-}; ${line#*\$ }" </dev/null | tee -a "$work/printed"
     done 3< <(sed -n "${2:-}p" "$root/docs/$1.md" | grep '^ *[abc]\$ ')
+}
+
+# run_on_laptop PAGE ADDRESS: runs the lines of a part of a page that begin with the laptop's prompt, in this namespace.
+run_on_laptop() {
+    local line
+    while read -r line <&3; do
+        log "$line"
+        line=${line//https:\/\/HOST\/BUCKET\/PREFIX/http://$laptop:9000/bucket/site}
+        line=${line//https:\/\/ntfy.sh\/TOPIC/http://$laptop:8090/alerts}
+        line=${line//accept-terms=true/accept-terms=true --from-literal=directory=https://$laptop:14000/dir --from-file=ca=$work/ca.pem}
+        eval "${line#*\$ }" </dev/null >"$work/printed" || { cat "$work/printed"; return 1; }
+        cat "$work/printed"
+    done 3< <(sed -n "$2p" "$root/docs/$1.md" | grep '^ *laptop\$ ')
+}
+
+# become_laptop SSH_CONFIG: gives this shell the packaged rkubectl, a kubeconfig of its own, and that file for `ssh`.
+become_laptop() {
+    mkdir -p "$work/bin" "$work/home"
+    printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$1" >"$work/bin/ssh"
+    chmod +x "$work/bin/ssh"
+    export no_proxy='*' NO_PROXY='*' HOME=$work/home KUBECONFIG= PATH=$work/bin:$static:$PATH
 }
 
 # Lists the host state that rkube may change.
@@ -81,5 +105,12 @@ if [ "$1" = play ]; then
     log "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C stops and deletes the VMs"
     sleep infinity
 fi
-if [ "$1" = standby ]; then . "$root/tests/vms/standby.sh"; else . "$root/tests/vms/trials.sh"; fi
+case $1 in
+standby) . "$root/tests/vms/standby.sh" ;;
+disaster)
+    run_page backup '1,/^## Create a backup manually/'
+    . "$root/tests/vms/disaster.sh"
+    ;;
+*) . "$root/tests/vms/trials.sh" ;;
+esac
 log "passed"

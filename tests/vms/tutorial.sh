@@ -1,12 +1,10 @@
 # Runs the tutorial's second part from this namespace, which is the laptop, and then the other `cluster` commands.
 # Sourced by run.sh. The machines have no rkube yet. The laptop also stands for the CA, the bucket, Docker Hub and ntfy.
 
-laptop=192.168.77.1
 cd "$work"
-mkdir -p bin home/.ssh store/bucket checkout/manifests
+mkdir -p home/.ssh store/bucket checkout/manifests
 cp -r "$root/manifests/counter" checkout/manifests
 # The packages of the next version have the same code, and name another commit.
-static=$root/target/static/$(dpkg --print-architecture)
 cp -r "$static" binaries
 LC_ALL=C sed -i "s/$("$static/rkube" --version | grep -Eo '[0-9a-f]{12}')/abcabcabcabc/g" binaries/rkube
 "$root/packaging/build.sh" next binaries "$(uname -m)-unknown-linux-gnu"
@@ -22,7 +20,7 @@ echo "{version: 0.1, storage: {filesystem: {rootdirectory: $work/hub}}, http: {a
     docker-registry serve hub.yaml &
     python3 "$root/tests/common/hook.py" $laptop 8090 requests &
 } >services.log 2>&1
-export no_proxy='*' NO_PROXY='*' HOME=$work/home KUBECONFIG= PATH=$work/bin:$static:$PATH
+become_laptop "$work/ssh_config"
 within 30 skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/web_1" docker://$laptop:5000/library/busybox
 within 30 curl -sf --cacert ca.pem -o root.pem https://$laptop:15000/roots/0
 
@@ -34,9 +32,6 @@ done
 on b "useradd -mG sudo -s /bin/bash ann && echo 'ann:open sesame' | chpasswd && cp -r .ssh ~ann && chown -R ann ~ann &&
     echo 'printf Welcome' >~ann/.bashrc"
 printf '%s\n' 'Host b' 'User ann' 'Host c' 'ProxyJump a' 'Host *' | cat - ssh >ssh_config
-printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$work/ssh_config" >bin/ssh
-chmod +x bin/ssh
-hash -r
 rkubectl config set-context other --cluster other
 
 # rejects PATTERN ARGUMENT...
@@ -63,20 +58,9 @@ rkubectl cluster create a b c >created &
 within 600 grep 'b: starting' created
 kill -KILL $! || true
 
-# run_laptop ADDRESS: runs the lines of a part of the tutorial.
-run_laptop() {
-    while read -r line <&3; do
-        log "$line"
-        line=${line//https:\/\/HOST\/BUCKET\/PREFIX/http://$laptop:9000/bucket/site}
-        line=${line//https:\/\/ntfy.sh\/TOPIC/http://$laptop:8090/alerts}
-        line=${line//accept-terms=true/accept-terms=true --from-literal=directory=https://$laptop:14000/dir --from-file=ca=$work/ca.pem}
-        eval "${line#*\$ }" </dev/null >"$work/printed"
-        cat "$work/printed"
-    done 3< <(sed -n "$1p" "$root/docs/tutorial.md" | grep '^ *laptop\$ ')
-}
 curl() { command curl --cacert "$work/root.pem" --resolve "shop.example.com:443:$(address "${survivor:-a}")" "$@"; }
 cd checkout
-run_laptop '1,/^## Switch off/'
+run_on_laptop tutorial '1,/^## Switch off/'
 rkubectl config get-contexts other
 within 60 rkubectl volume backup -n counter data
 visit=$(date +%s)
@@ -88,7 +72,7 @@ survivor=$(tr abc bca <<<"$victim")
 log "$victim loses power"
 power_off "$victim"
 failure=$SECONDS
-run_laptop '/^## Switch off/,$'
+run_on_laptop tutorial '/^## Switch off/,$'
 grep 'Hello, visitor 2' "$work/printed"
 echo "the site responds $((SECONDS - failure)) s after the failure"
 within 300 has_message "^error: node/$victim: its agent has stopped reporting"

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use rkube_api::object::text;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::backups::FORMER_MEMBER_PREFIX;
 use rkube_why::object::plain;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -28,7 +29,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "N")]
     members: Option<usize>,
     #[command(flatten)]
-    context: ContextArgs,
+    pub context: ContextArgs,
 }
 
 #[derive(clap::Args, Debug)]
@@ -58,39 +59,71 @@ fn wanted(text: &str) -> Result<(String, Option<IpAddr>), std::net::AddrParseErr
 }
 
 /// A machine that has not joined yet.
-struct Joiner {
-    machine: Machine,
-    role: Role,
-    flags: Vec<String>,
+pub struct Joiner {
+    pub machine: Machine,
+    pub role: Role,
+    pub flags: Vec<String>,
+}
+
+impl CreateArgs {
+    pub fn flags(&self) -> &[String] {
+        &self.common.flags
+    }
+
+    pub fn packages(&self) -> &Packages {
+        &self.common.packages
+    }
+
+    /// The members come first.
+    pub async fn connect(&self, login: &Login) -> Result<Vec<Joiner>> {
+        let count = self.common.machines.len();
+        let members = self.members.unwrap_or(if count < 3 { 1 } else { 3 });
+        if !(1..=count).contains(&members) {
+            return Err(Error::msg("--members must be from 1 to the number of machines"));
+        }
+        let role = |index| {
+            if index < members { (Role::Server, self.flags()) } else { (Role::Agent, &[][..]) }
+        };
+        connect(login, &self.common, role).await
+    }
 }
 
 pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<()> {
-    let Common { machines, packages, flags } = &args.common;
-    let members = args.members.unwrap_or(if machines.len() < 3 { 1 } else { 3 });
-    if !(1..=machines.len()).contains(&members) {
-        return Err(Error::msg("--members must be from 1 to the number of machines"));
-    }
     let check = async {
-        let role = |index| {
-            if index < members { (Role::Server, &flags[..]) } else { (Role::Agent, &[][..]) }
-        };
-        let mut joiners = connect(login, &args.common, role).await?;
-        let (first, mut site) = (&joiners[0].machine, None);
+        let mut joiners = args.connect(login).await?;
+        let first = &joiners[0].machine;
         let name = args.context.name_for(ctx, first)?;
-        all(joiners
-            .iter()
-            .map(|one| one.machine.check_identity(&one.machine.name, &first.authority)))?;
-        // The first machine is installed again unless it responds.
-        if first.role() == Some(Role::Server) {
-            site = Site::of(Machine::connect(login, &first.ssh.destination).await?).await.ok();
-        }
+        all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, first)))?;
+        let mut site = responding_site(login, first).await?;
         if let Some(site) = &mut site {
+            check_names_are_free(site, &joiners)?;
             joiners = remaining(site, joiners).await?;
         }
         Ok((name, site, joiners))
     };
     let (name, site, joiners) = check.await.map_err(unchanged)?;
-    let mut staged = prepare(joiners, packages, site.as_ref()).await?.into_iter();
+    let packages = upload(&joiners, args.packages(), site.as_ref()).await?;
+    let staged = prepare(joiners, packages, site.as_ref()).await?;
+    let site = start_all(ctx, login, site, staged).await?;
+    args.context.select(ctx, &site, &name).await
+}
+
+/// `None` means that the first machine is to be installed, perhaps again.
+pub async fn responding_site(login: &Login, first: &Machine) -> Result<Option<Site>> {
+    if first.role() != Some(Role::Server) {
+        return Ok(None);
+    }
+    Ok(Site::of(Machine::connect(login, &first.ssh.destination).await?).await.ok())
+}
+
+/// Without a `site`, the first machine starts one.
+pub async fn start_all(
+    ctx: &Context,
+    login: &Login,
+    site: Option<Site>,
+    staged: Vec<(Joiner, Staged)>,
+) -> Result<Site> {
+    let mut staged = staged.into_iter();
     let mut site = match site {
         Some(site) => site,
         None => {
@@ -104,7 +137,7 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
         }
     };
     join(ctx, &mut site, staged).await?;
-    args.context.select(ctx, &site, &name).await
+    Ok(site)
 }
 
 pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
@@ -112,10 +145,12 @@ pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
     let check = async {
         let mut site = Site::open(ctx, login, "").await?;
         let joiners = connect(login, &args.common, |_| (role, &args.common.flags)).await?;
+        check_names_are_free(&site, &joiners)?;
         Ok((remaining(&mut site, joiners).await?, site))
     };
     let (joiners, mut site) = check.await.map_err(unchanged)?;
-    let staged = prepare(joiners, &args.common.packages, Some(&site)).await?;
+    let packages = upload(&joiners, &args.common.packages, Some(&site)).await?;
+    let staged = prepare(joiners, packages, Some(&site)).await?;
     join(ctx, &mut site, staged).await?;
     update_members(ctx, &site).await
 }
@@ -155,19 +190,22 @@ async fn connect<'a>(
     ))
 }
 
-/// Drops the machines that have joined already, and records how they were reached.
-async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>> {
-    all(joiners.iter().map(|Joiner { machine: Machine { name, authority, ssh, .. }, .. }| {
-        match authority.is_empty() && site.node(name).is_some() {
-            true => Err(ssh.error(&format!(
+/// A machine without data must not take the name of an existing node.
+fn check_names_are_free(site: &Site, joiners: &[Joiner]) -> Result<()> {
+    let check = |Joiner { machine: Machine { name, authority, ssh, .. }, .. }: &Joiner| {
+        if authority.is_empty() && site.node(name).is_some() {
+            return Err(ssh.error(&format!(
                 "the cluster has another node {name}; see `rkubectl cluster remove --lost`"
-            ))),
-            false => Ok(()),
+            )));
         }
-    }))?;
-    all(joiners
-        .iter()
-        .map(|one| one.machine.check_identity(&one.machine.name, &site.entry.authority)))?;
+        Ok(())
+    };
+    all(joiners.iter().map(check)).map(drop)
+}
+
+/// Drops the machines that have joined already, and records how they were reached.
+pub async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>> {
+    all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, &site.entry)))?;
     let mut remaining = Vec::new();
     for joiner in joiners {
         let Machine { name, ssh, .. } = &joiner.machine;
@@ -181,33 +219,52 @@ async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>>
     Ok(remaining)
 }
 
-/// Checks all machines, installs their packages, and checks them again with the programs that the packages added.
-async fn prepare(
-    joiners: Vec<Joiner>,
+/// Reports the failure of a check, and removes the uploaded packages.
+pub async fn abandon(joiners: &[Joiner], error: Error) -> Error {
+    package::clean(joiners.iter().map(|joiner| &joiner.machine)).await;
+    unchanged(error)
+}
+
+/// Uploads each machine's package, which must have the version of the `site`.
+pub async fn upload(
+    joiners: &[Joiner],
     packages: &Packages,
     site: Option<&Site>,
-) -> Result<Vec<(Joiner, Staged)>> {
-    let check = async |joiner: &Joiner| {
-        let staged = packages.stage(&joiner.machine).await?;
-        let running = site.and_then(|site| site.version(&site.entry.name));
-        if let Some(running) = running.filter(|running| *running != staged.version) {
+) -> Result<Vec<Staged>> {
+    let running = site.and_then(|site| site.version(&site.entry.name));
+    let upload = async |Joiner { machine, .. }: &Joiner| {
+        let staged = packages.stage(machine).await?;
+        if let Some(running) = &running
+            && *running != staged.version
+        {
             let why = format!(
                 "the package is {}, and the cluster runs {running}; upgrade it first",
                 staged.version
             );
-            return Err(joiner.machine.ssh.error(&why));
+            return Err(machine.ssh.error(&why));
         }
-        // Warnings are shown by the second check.
-        let script = joiner.check_script(&staged, site, staged.has_dependencies());
-        joiner.machine.ssh.run(&script).await.map(|_| staged)
+        Ok(staged)
     };
-    let staged = match all(join_all(joiners.iter().map(check)).await) {
-        Ok(staged) => Vec::from_iter(joiners.into_iter().zip(staged)),
-        Err(error) => {
-            package::clean(joiners.iter().map(|joiner| &joiner.machine)).await;
-            return Err(unchanged(error));
-        }
+    match all(join_all(joiners.iter().map(upload)).await) {
+        Ok(staged) => Ok(staged),
+        Err(error) => Err(abandon(joiners, error).await),
+    }
+}
+
+/// Checks all machines, installs their packages, and checks them again with the programs that the packages added.
+pub async fn prepare(
+    joiners: Vec<Joiner>,
+    packages: Vec<Staged>,
+    site: Option<&Site>,
+) -> Result<Vec<(Joiner, Staged)>> {
+    // Warnings are shown by the second check.
+    let check = async |(joiner, staged): (&Joiner, &Staged)| {
+        joiner.machine.ssh.run(&joiner.check_script(staged, site, staged.has_dependencies())).await
     };
+    if let Err(error) = all(join_all(joiners.iter().zip(&packages).map(check)).await) {
+        return Err(abandon(&joiners, error).await);
+    }
+    let staged = Vec::from_iter(joiners.into_iter().zip(packages));
     let install = async |(joiner, staged): &(Joiner, Staged)| {
         staged.install(&joiner.machine).await?;
         joiner.machine.ssh.show(&joiner.check_script(staged, site, false)).await
@@ -238,6 +295,9 @@ async fn join(
         ];
         if site.member(&joiner.machine.name).is_none() {
             joiner.set_former_member_aside().await?;
+        }
+        if let Some(record) = &site.entry.restore {
+            joiner.machine.write_record(record).await?;
         }
         joiner.start(&staged, &flags, &site.entry.run(&create).await?).await?;
         joiner.settle(site).await?;
@@ -270,10 +330,13 @@ impl Joiner {
     }
 
     /// A member that was removed cannot rejoin with its state. The data of its node, with the volumes, stays in use.
-    async fn set_former_member_aside(&self) -> Result<()> {
-        let state = format!("{}/server", self.machine.data_dir());
-        let aside =
-            format!("{state}.removed-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ"));
+    pub async fn set_former_member_aside(&self) -> Result<()> {
+        let dir = self.machine.data_dir();
+        let state = format!("{dir}/server");
+        let aside = format!(
+            "{dir}/{FORMER_MEMBER_PREFIX}{}",
+            jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")
+        );
         let notice = words([format!("moved its state as a former member to {aside}")]);
         let [state, aside] = [state, aside].map(|path| words([path]));
         let stop = if self.machine.service.is_some() { "systemctl stop rkube;" } else { "" };
@@ -295,12 +358,14 @@ impl Joiner {
         ssh.feed(&script, token.as_bytes()).await.map(drop)
     }
 
+    pub fn has_node(&self) -> bool {
+        !has_flag(&self.flags, "no-agent") && self.machine.settings["no-agent"] != true
+    }
+
     async fn settle(&self, site: &mut Site) -> Result<()> {
         let Machine { name, ssh, .. } = &self.machine;
-        let has_node = !self.flags.iter().any(|flag| flag == "--no-agent")
-            && self.machine.settings["no-agent"] != true;
         let unregistered = |site: &Site| {
-            (has_node && site.node(name).is_none()).then(|| format!("{name} has no node"))
+            (self.has_node() && site.node(name).is_none()).then(|| format!("{name} has no node"))
         };
         site.wait(|site| site.trouble(name).or_else(|| unregistered(site))).await?;
         site.record(name, Some(&ssh.destination)).await?;
@@ -310,19 +375,23 @@ impl Joiner {
     }
 }
 
-/// The flags for those settings of a member that all machines should share, unless they are among `own`.
-fn inherited(settings: &Value, role: Role, own: &[String]) -> Vec<String> {
+/// Whether all machines with this role should have the same value for a setting.
+pub fn is_shared(key: &str, role: Role) -> bool {
     let shared = [NODE_SETTINGS, if role == Role::Server { MEMBER_SETTINGS } else { "" }];
-    let is_shared = |key: &str| {
-        shared.iter().flat_map(|all| all.split_whitespace()).any(|one| key.starts_with(one))
-    };
-    let is_own =
-        |key: &str| own.iter().any(|flag| flag.split('=').next() == Some(&format!("--{key}")));
+    shared.iter().flat_map(|all| all.split_whitespace()).any(|prefix| key.starts_with(prefix))
+}
+
+pub fn has_flag(flags: &[String], key: &str) -> bool {
+    flags.iter().any(|flag| flag.split('=').next() == Some(&format!("--{key}")))
+}
+
+/// The flags for those settings of a member that all machines should share, unless they are among `own`.
+pub fn inherited(settings: &Value, role: Role, own: &[String]) -> Vec<String> {
     let settings = settings
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(key, _)| is_shared(key) && !is_own(key));
+        .filter(|(key, _)| is_shared(key, role) && !has_flag(own, key));
     let flags = settings.flat_map(|(key, value)| {
         let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
         values.filter_map(move |value| match value {

@@ -14,6 +14,8 @@ use rkube_kubectl_core::kubeconfig::{self, Kubeconfig, SECTIONS, named_entry};
 use serde_json::{Value, json};
 use std::time::Duration;
 
+/// The default name of a rehearsal's entries.
+const REHEARSAL: &str = "rehearsal";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Debug)]
@@ -89,13 +91,23 @@ fn set_addresses(cluster: &mut Value, (servers, ssh): &(Vec<String>, Value)) {
 
 impl ContextArgs {
     pub fn name_for(&self, ctx: &Context, member: &Machine) -> Result<String> {
+        self.name_for_cluster(ctx, member, &member.authority, member.rehearsal().is_some())
+    }
+
+    /// A rehearsal has the CA of its original, and must not take that one's entry.
+    pub fn name_for_cluster(
+        &self,
+        ctx: &Context,
+        member: &Machine,
+        authority: &str,
+        is_rehearsal: bool,
+    ) -> Result<String> {
         let config = Kubeconfig::load_own(&ctx.flags)?;
-        choose_name(
-            &config,
-            self.name.as_deref(),
-            (&member.name, &member.ssh.destination),
-            &member.authority,
-        )
+        let machine = (&*member.name, &*member.ssh.destination);
+        if is_rehearsal {
+            return choose_name(&config, self.name.as_deref(), machine, "", REHEARSAL);
+        }
+        choose_name(&config, self.name.as_deref(), machine, authority, &member.name)
     }
 
     /// Writes the entries of this name, and makes their context the current one.
@@ -147,25 +159,26 @@ fn choose_name(
     wanted: Option<&str>,
     (member, destination): (&str, &str),
     authority: &str,
+    default: &str,
 ) -> Result<String> {
-    let is_own = |name: &&str| {
-        let cluster = config.entry("clusters", name).unwrap_or(&Value::Null);
-        let (known, members) =
-            (kubeconfig::authority(cluster).unwrap_or_default(), &extension(cluster)["members"]);
-        members.is_object()
-            && (members[member] == destination
-                || is_same_cluster(&String::from_utf8_lossy(&known), authority))
+    let cluster = |name: &str| config.entry("clusters", name).unwrap_or(&Value::Null);
+    let has_machine = |name: &&str| extension(cluster(name))["members"][member] == destination;
+    let has_authority = |name: &&str| {
+        let known = kubeconfig::authority(cluster(name)).unwrap_or_default();
+        extension(cluster(name))["members"].is_object()
+            && is_same_cluster(&String::from_utf8_lossy(&known), authority)
     };
     let existing =
-        rkube_api::object::list(&config.value["clusters"]).iter().map(|one| text(&one["name"]));
-    let name = wanted.or(existing.clone().find(is_own)).unwrap_or(member);
-    match is_own(&name) || SECTIONS.iter().all(|(section, _)| config.entry(section, name).is_none())
-    {
-        true => Ok(name.into()),
-        false => Err(Error::msg(format!(
-            "your kubeconfig already has an entry {name}; choose another with --name"
-        ))),
+        || rkube_api::object::list(&config.value["clusters"]).iter().map(|one| text(&one["name"]));
+    let of_original = || existing().filter(|name| *name != REHEARSAL).find(has_authority);
+    let name = wanted.or(existing().find(has_machine)).or_else(of_original).unwrap_or(default);
+    let is_unused = SECTIONS.iter().all(|(section, _)| config.entry(section, name).is_none());
+    if is_unused || has_machine(&name) || has_authority(&name) {
+        return Ok(name.into());
     }
+    Err(Error::msg(format!(
+        "your kubeconfig already has an entry {name}; choose another with --name"
+    )))
 }
 
 #[cfg(test)]
@@ -178,7 +191,9 @@ mod tests {
             json!({"extensions": [{"name": EXTENSION, "extension": {"members": {"a": "ann@a"}}}]});
         let value = json!({"clusters": [{"name": "site", "cluster": ours}], "users": [{"name": "b", "user": {}}]});
         let config = Kubeconfig { value, files: Vec::new() };
-        let name = |wanted, machine| choose_name(&config, wanted, machine, "").ok();
+        let name = |wanted, machine: (&str, &str)| {
+            choose_name(&config, wanted, machine, "", machine.0).ok()
+        };
         assert_eq!(name(None, ("a", "ann@a")).as_deref(), Some("site"));
         assert_eq!(name(None, ("a", "other")).as_deref(), Some("a"));
         assert_eq!(name(Some("site"), ("a", "other")), None);

@@ -1,9 +1,12 @@
 //! What a machine has installed, and the commands that run on it.
 
+use super::restore_record::RestoreRecord;
 use super::ssh::{Login, Ssh};
 use rkube_api::authority::ca_hashes;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::backups::RESTORE_RECORD;
 use rkube_why::remedy::quote;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 const PROBE: &str = r#"uname -m; uname -n; if [ -d /run/systemd/system ]; then echo systemd; else echo; fi; \
@@ -37,6 +40,8 @@ pub struct Machine {
     pub settings: Value,
     /// The CAs of the cluster whose data it has.
     pub authority: String,
+    /// `None` unless its cluster stems from `cluster restore`.
+    pub restore: Option<RestoreRecord>,
 }
 
 /// Joins the words of a command for the shell.
@@ -113,15 +118,41 @@ impl Machine {
             architecture: architecture.into(),
             package_manager: manager.into(),
             authority: String::new(),
+            restore: None,
             service,
             settings,
             ssh,
         };
         let dir = quote(machine.data_dir());
-        let read =
-            format!("cat {dir}/server/pki/ca.crt {dir}/agent/pki/ca.crt 2>/dev/null || true");
-        machine.authority = machine.ssh.run(&read).await?;
+        let read = format!(
+            "cat {dir}/{RESTORE_RECORD} 2>/dev/null || true; echo; cat {dir}/server/pki/ca.crt {dir}/agent/pki/ca.crt 2>/dev/null || true"
+        );
+        let output = machine.ssh.run(&read).await?;
+        let (record, authority) = output.split_once('\n').unwrap_or_default();
+        machine.authority = authority.into();
+        if !record.is_empty() {
+            let invalid =
+                |error| machine.ssh.error(&format!("{dir}/{RESTORE_RECORD} is invalid: {error}"));
+            machine.restore = Some(serde_json::from_str(record).map_err(invalid)?);
+        }
         Ok(machine)
+    }
+
+    pub async fn write_record(&self, record: &RestoreRecord) -> Result<()> {
+        let dir = quote(self.data_dir());
+        let file = format!("{dir}/{RESTORE_RECORD}");
+        let content = serde_json::json!(record).to_string();
+        // An interrupted connection also ends the input.
+        let script = format!(
+            "umask 077; mkdir -p {dir}; cat >{file}.new; [ $(wc -c <{file}.new) = {} ]; sync {file}.new; mv {file}.new {file}",
+            content.len()
+        );
+        self.ssh.feed(&script, content.as_bytes()).await.map(drop)
+    }
+
+    /// The ID of the rehearsal to which it belongs.
+    pub fn rehearsal(&self) -> Option<&str> {
+        self.restore.as_ref().filter(|record| record.is_rehearsal).map(|record| &*record.id)
     }
 
     pub fn data_dir(&self) -> &str {
@@ -134,8 +165,12 @@ impl Machine {
 
     /// The script that runs the installed `rkube` or `rkubectl`, which is the first word.
     pub fn command(&self, command: &[&str]) -> String {
-        let (programs, data) =
-            (self.service.as_ref().map_or("/usr/bin", |(dir, _)| dir), quote(self.data_dir()));
+        self.command_in(self.service.as_ref().map_or("/usr/bin", |(dir, _)| dir), command)
+    }
+
+    /// Like [`Self::command`], with the programs in another directory.
+    pub fn command_in(&self, programs: &str, command: &[&str]) -> String {
+        let data = quote(self.data_dir());
         format!(
             "env RKUBE_DATA_DIR={data} KUBECONFIG={data}/admin.kubeconfig {}/{}",
             quote(programs),
@@ -147,19 +182,34 @@ impl Machine {
         self.ssh.run(&self.command(command)).await
     }
 
-    /// Fails unless this is the machine of that name in that cluster. An address may have passed to another one.
-    pub fn check_identity(&self, name: &str, authority: &str) -> Result<()> {
+    /// Parses the JSON that a command has printed.
+    pub fn parse<T: DeserializeOwned>(&self, output: &str) -> Result<T> {
+        serde_json::from_str(output)
+            .map_err(|error| self.ssh.error(&format!("unexpected output of a command: {error}")))
+    }
+
+    /// Fails unless this is the machine of that name in a member's cluster. An address may have passed to another one.
+    pub fn check_identity(&self, name: &str, member: &Machine) -> Result<()> {
         if self.name != name {
             return Err(self.ssh.error(&format!(
                 "its name is {}, not {name}; if only its host name has changed, set node-name in /etc/rkube/config.yaml",
                 self.name
             )));
         }
-        match self.authority.is_empty() || is_same_cluster(&self.authority, authority) {
-            true => Ok(()),
-            false => {
-                Err(self.ssh.error(&format!("{} has the data of another cluster", self.data_dir())))
-            }
+        if self.authority.is_empty() {
+            return Ok(());
         }
+        let dir = self.data_dir();
+        if !is_same_cluster(&self.authority, &member.authority) {
+            return Err(self.ssh.error(&format!("{dir} has the data of another cluster")));
+        }
+        if self.rehearsal() != member.rehearsal() {
+            let owner =
+                if self.rehearsal().is_some() { "a rehearsal" } else { "the original cluster" };
+            return Err(self
+                .ssh
+                .error(&format!("{dir} has the data of {owner}, which is another cluster")));
+        }
+        Ok(())
     }
 }

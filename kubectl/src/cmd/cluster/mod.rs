@@ -1,8 +1,9 @@
-//! `cluster`: installs, extends and upgrades a cluster over the system's `ssh`.
+//! `cluster`: installs, extends, upgrades and restores a cluster over the system's `ssh`.
 //!
 //! These commands never use the API directly: they run `rkube` and `rkubectl` on the machines, so they also work through
 //! a jump host. Each derives its remaining steps from what it finds, so it can be repeated after an interruption.
 
+mod access;
 mod backup;
 mod join;
 mod kubeconfig;
@@ -10,6 +11,8 @@ mod machine;
 mod package;
 mod passphrase;
 mod remove;
+mod restore;
+mod restore_record;
 mod site;
 mod ssh;
 mod upgrade;
@@ -47,6 +50,14 @@ pub enum ClusterCommand {
   # Back up to a bucket, with the AWS_* credentials of this shell
   rkubectl cluster backup https://s3.example.com/bucket/site --passphrase-file passphrase")]
     Backup(backup::BackupArgs),
+    /// Install rkube on new machines, and restore a cluster's objects, volumes and images from its backups
+    #[command(after_help = "Examples:
+  # Recover a site from a bucket, with the AWS_* credentials of this shell
+  rkubectl cluster restore https://s3.example.com/bucket/site a b c --passphrase-file passphrase
+
+  # Test the backups on a spare machine, while the site runs
+  rkubectl cluster restore https://s3.example.com/bucket/site x --passphrase-file passphrase --rehearse")]
+    Restore(restore::RestoreArgs),
     /// Add a cluster to your kubeconfig, or renew its administrator's certificate there
     #[command(after_help = "Examples:
   # Get access to the cluster of which a is a member
@@ -62,6 +73,7 @@ pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {
         ClusterCommand::Remove(args) => remove::run(ctx, login, &args).await,
         ClusterCommand::Upgrade(args) => upgrade::run(ctx, login, &args).await,
         ClusterCommand::Backup(args) => backup::run(ctx, login, &args).await,
+        ClusterCommand::Restore(args) => restore::run(ctx, login, &args).await,
         ClusterCommand::Kubeconfig(args) => kubeconfig::run(ctx, login, &args).await,
     }
 }

@@ -141,7 +141,11 @@ pub async fn clean<'a>(machines: impl IntoIterator<Item = &'a Machine>) {
 impl Staged {
     /// The uploaded `rkube`, for checks.
     pub fn unpacked(&self) -> String {
-        format!("{STAGE}/usr/bin/rkube")
+        format!("{}/rkube", self.unpacked_dir())
+    }
+
+    pub fn unpacked_dir(&self) -> String {
+        format!("{STAGE}/usr/bin")
     }
 
     /// Whether [`Self::install`] also installs containerd and the other programs.

@@ -1,10 +1,10 @@
 //! `cluster remove`.
 
-use super::backup;
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
 use super::site::{Site, is_healthy_voter};
 use super::ssh::Login;
+use super::{access, backup};
 use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::kinds::{CLAIM, NODE, VOLUME};
@@ -232,7 +232,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
     {
         machine.ssh.say("uninstalling");
         machine.run(&["rkube", "uninstall", "--delete-data"]).await?;
-        if backup::has_backups(machine) && backup::delete_secrets(machine).await? {
+        if backup::has_backups(machine) && access::delete_secrets(machine).await? {
             machine.ssh.say(&format!(
                 "keeps its passphrase file {}",
                 machine.settings["backup-passphrase-file"]
@@ -309,7 +309,7 @@ async fn check(
     let hint =
         |error| Error::Plain(format!("{error}\nIf the machine is permanently gone, add --lost."));
     let machine = Machine::connect(login, site.destination(name)).await.map_err(hint)?;
-    machine.check_identity(name, &site.entry.authority)?;
+    machine.check_identity(name, &site.entry)?;
     if machine.service.is_none() && site.trouble(name).is_none() {
         return Err(machine.ssh.error("rkube is not installed as a service"));
     }

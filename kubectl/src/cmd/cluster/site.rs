@@ -10,15 +10,14 @@ use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::kubeconfig::authority;
 use rkube_report::backups;
 use rkube_report::volumes::settings::{FIELD, Settings};
-use rkube_report::volumes::{Row, SECRET};
+use rkube_report::volumes::{Row, SECRET, Unclaimed};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// In a kubeconfig's cluster: the SSH destinations of the `members`, and the `endpoint` that the user has chosen.
 pub const EXTENSION: &str = "rkube.dev/ssh.v1";
-/// In kube-system: the ConfigMap with the SSH destination of each machine, by its name.
-const DESTINATIONS: &str = "rkube-machines";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -96,15 +95,23 @@ impl Site {
 
     /// The volumes of all namespaces, which their nodes measure for this call.
     pub async fn volume_rows(&self) -> Result<Vec<Row>> {
-        let command = ["rkubectl", "volume", "list", "--all-namespaces", "--output=json"];
-        serde_json::from_str(&self.entry.run(&command).await?)
-            .map_err(|error| self.entry.ssh.error(&format!("failed to list the volumes: {error}")))
+        self.list_volumes(&[]).await
+    }
+
+    pub async fn unclaimed_backups(&self) -> Result<Vec<Unclaimed>> {
+        self.list_volumes(&["--unclaimed"]).await
+    }
+
+    async fn list_volumes<T: DeserializeOwned>(&self, flags: &[&str]) -> Result<Vec<T>> {
+        let command =
+            [&["rkubectl", "volume", "list", "--all-namespaces", "--output=json"], flags].concat();
+        self.entry.parse(&self.entry.run(&command).await?)
     }
 
     pub async fn refresh(&mut self) -> Result<()> {
         self.members = list(&self.get("/apis/rkube.dev/v1/members").await?["items"]).into();
         self.nodes = self.list(NODE).await?;
-        self.destinations = self.data_of(CONFIG_MAP, ("kube-system", DESTINATIONS)).await?;
+        self.destinations = self.data_of(CONFIG_MAP, backups::MACHINES).await?;
         Ok(())
     }
 
@@ -178,18 +185,19 @@ impl Site {
         let destinations = names.iter().map(|name| self.destination(name));
         let machines = Machine::connect_all(login, destinations).await?;
         let named = machines.iter().zip(names);
-        all(named.map(|(machine, name)| machine.check_identity(name, &self.entry.authority)))?;
+        all(named.map(|(machine, name)| machine.check_identity(name, &self.entry)))?;
         Ok(machines)
     }
 
     pub async fn record(&mut self, name: &str, destination: Option<&str>) -> Result<()> {
+        let (namespace, map) = backups::MACHINES;
         let patch = json!({"data": {name: destination}}).to_string();
         let [create, patch] = [
-            &["create", "configmap", DESTINATIONS][..],
-            &["patch", "configmap", DESTINATIONS, "--type=merge", "--patch", &patch],
+            &["create", "configmap", map][..],
+            &["patch", "configmap", map, "--type=merge", "--patch", &patch],
         ]
         .map(|command| {
-            self.entry.command(&[&["rkubectl", "--namespace=kube-system"], command].concat())
+            self.entry.command(&[&["rkubectl", "--namespace", namespace], command].concat())
         });
         self.entry.ssh.run(&format!("{create} 2>/dev/null || true; {patch}")).await?;
         self.refresh().await

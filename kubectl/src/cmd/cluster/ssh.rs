@@ -171,6 +171,18 @@ impl Ssh {
         self.exchange(&script, tokio::io::empty(), |line| self.say(line)).await
     }
 
+    /// Like [`Self::show`], but returns the line with which rkubectl reports an error, instead of showing it.
+    pub async fn show_progress(&self, script: &str) -> Result<()> {
+        let script = format!("exec 2>&1; {script}");
+        let mut reported = None;
+        let on_line = |line: &str| match line.strip_prefix("error: ") {
+            Some(message) => reported = Some(Error::msg(message)),
+            None => self.say(line),
+        };
+        let result = self.exchange(&script, tokio::io::empty(), on_line).await;
+        result.map_err(|error| reported.unwrap_or(error))
+    }
+
     async fn exchange(
         &self,
         script: &str,

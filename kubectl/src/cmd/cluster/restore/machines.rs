@@ -1,0 +1,95 @@
+//! Decides whether machines may be used. The original cluster may still run on them, or they may have its last data.
+
+use super::{RestoreArgs, file_name};
+use crate::cmd::cluster::access::ENVIRONMENT;
+use crate::cmd::cluster::backup::has_backups;
+use crate::cmd::cluster::join::Joiner;
+use crate::cmd::cluster::machine::{Machine, all, is_same_cluster};
+use crate::cmd::cluster::restore_record::RestoreRecord;
+use rkube_kubectl_core::error::Result;
+
+/// The record of the restore that an earlier command has started on the first machine.
+///
+/// # Errors
+/// If rkube is installed on a machine for anything else.
+pub fn begun_restore(joiners: &[Joiner], args: &RestoreArgs) -> Result<Option<RestoreRecord>> {
+    let first = &joiners[0].machine;
+    let begun = first.restore.as_ref().filter(|_| first.service.is_some());
+    let check = |Joiner { machine, .. }: &Joiner| {
+        let is_part =
+            machine.restore.as_ref().zip(begun).is_some_and(|(own, begun)| own.id == begun.id);
+        if machine.service.is_none() || is_part {
+            return Ok(());
+        }
+        Err(machine.ssh.error(&format!("rkube is installed here. {}", how_to_free(machine, args))))
+    };
+    all(joiners.iter().map(check))?;
+    let Some(begun) = begun else { return Ok(None) };
+    let name = file_name(&begun.backup);
+    let is_same_location =
+        begun.backup == format!("{}/{name}", args.location.trim_end_matches('/'));
+    let is_same_backup = args.from.as_deref().is_none_or(|wanted| file_name(wanted) == name);
+    if is_same_location && is_same_backup && begun.is_rehearsal == args.rehearse {
+        return Ok(Some(begun.clone()));
+    }
+    let what = if begun.is_rehearsal { "a rehearsal with" } else { "a cluster from" };
+    Err(first.ssh.error(&format!("it runs {what} {}. {}", begun.backup, how_to_free(first, args))))
+}
+
+fn how_to_free(machine: &Machine, args: &RestoreArgs) -> &'static str {
+    if machine.rehearsal().is_some() {
+        "To end that rehearsal and delete its data, run `rkube uninstall --delete-data` on its machines"
+    } else if args.rehearse {
+        "A rehearsal needs spare machines"
+    } else {
+        "If its cluster is lost, run `rkube uninstall` there, which stops its containers and keeps its volumes"
+    }
+}
+
+/// The volumes on a machine of the original are adopted, but never by a rehearsal, and never those of a rehearsal.
+pub async fn check_data(joiners: &[Joiner], record: &RestoreRecord) -> Result<()> {
+    let mut results = Vec::new();
+    for Joiner { machine, .. } in joiners {
+        results.push(check_owner(machine, record));
+        if record.is_rehearsal {
+            results.push(check_has_no_backups(machine).await);
+        }
+    }
+    all(results).map(drop)
+}
+
+fn check_owner(machine: &Machine, record: &RestoreRecord) -> Result<()> {
+    let owner = if machine.authority.is_empty() {
+        return Ok(());
+    } else if !is_same_cluster(&machine.authority, &record.description.authority) {
+        "another cluster"
+    } else if machine.rehearsal().is_some() == record.is_rehearsal {
+        return Ok(());
+    } else if record.is_rehearsal {
+        "the original cluster"
+    } else {
+        "a rehearsal"
+    };
+    Err(machine.ssh.error(&format!("{} has the data of {owner}", machine.data_dir())))
+}
+
+async fn check_has_no_backups(machine: &Machine) -> Result<()> {
+    let variables = machine
+        .ssh
+        .run(&format!("[ ! -e {ENVIRONMENT} ] || sed -n '/^ *RKUBE_BACKUP_TO=/p' {ENVIRONMENT}"))
+        .await?;
+    if has_backups(machine) || !variables.is_empty() {
+        return Err(machine
+            .ssh
+            .error("its settings in /etc/rkube enable backups, which a rehearsal must not write"));
+    }
+    Ok(())
+}
+
+/// A machine of the original keeps its settings. With them it would back up an incomplete cluster, perhaps to another location.
+pub async fn drop_former_backup_settings(machine: &Machine) -> Result<()> {
+    if machine.service.is_none() && has_backups(machine) {
+        machine.ssh.run("sed -i '/^backup-/d' /etc/rkube/config.yaml").await?;
+    }
+    Ok(())
+}

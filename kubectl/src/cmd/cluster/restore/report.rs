@@ -1,0 +1,62 @@
+//! What a restore ends with: what it has restored, and what it has not.
+
+use super::settings;
+use crate::cmd::cluster::restore_record::RestoreRecord;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::backups::Omission;
+
+pub struct Report {
+    restored: Vec<String>,
+    /// What applications need, and do not have.
+    failures: Vec<Omission>,
+    /// What is left out by design.
+    omissions: Vec<Omission>,
+}
+
+impl Report {
+    /// `typed` has the user's flags for the members.
+    pub fn new(record: &RestoreRecord, typed: &[String]) -> Self {
+        let backup = &record.description;
+        Report {
+            restored: vec![format!("the objects, from {:.0}", backup.created)],
+            failures: Vec::new(),
+            omissions: [record.omissions.clone(), settings::omissions(&backup.settings, typed)]
+                .concat(),
+        }
+    }
+
+    pub fn restored(&mut self, what: String) {
+        self.restored.push(what);
+    }
+
+    pub fn failed(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        self.failures.push(Omission { what: what.into(), why: why.into() });
+    }
+
+    pub fn omitted(&mut self, what: String, why: impl Into<String>) {
+        self.omissions.push(Omission { what, why: why.into() });
+    }
+
+    /// Prints the report, and fails if anything has failed.
+    pub fn finish(self, ctx: &Context) -> Result<()> {
+        let lines = |all: &[Omission]| {
+            Vec::from_iter(all.iter().map(|Omission { what, why }| format!("{what}: {why}")))
+        };
+        for (heading, lines) in [
+            ("Restored", self.restored),
+            ("Not restored", lines(&self.omissions)),
+            ("Failed", lines(&self.failures)),
+        ] {
+            if !lines.is_empty() {
+                ctx.io.line(format!("\n{heading}:\n  {}", lines.join("\n  ")));
+            }
+        }
+        if self.failures.is_empty() {
+            return Ok(());
+        }
+        Err(Error::msg(
+            "the cluster runs without what has failed; the same command tries that again",
+        ))
+    }
+}
