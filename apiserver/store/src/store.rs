@@ -332,7 +332,7 @@ impl Store {
         self.handle.shared.removed.read().contains(&id)
     }
 
-    /// A snapshot of the current state, to be written to a file for [`crate::restore`].
+    /// A snapshot of the current state, to be written to a file for [`crate::Restoration`].
     ///
     /// # Errors
     /// If the store has stopped.

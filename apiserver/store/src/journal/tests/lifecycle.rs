@@ -83,7 +83,8 @@ async fn a_recovery_is_a_gap_and_a_restore_starts_a_new_journal() {
     let (store, file) = (open(&first), dir.path().join("snapshot"));
     fs::write(&file, store.snapshot().await.unwrap().flatten().collect::<Vec<u8>>()).unwrap();
     store.shutdown().await.unwrap();
-    crate::restore(&file, &second, &MemberInfo::default(), None, &[]).unwrap();
+    let restoration = crate::Restoration::read(&file).unwrap();
+    restoration.create(&second, &MemberInfo::default(), None).unwrap();
     let (coverage, revisions) = reopen(&second).await;
     assert_eq!((coverage.start.reason, revisions.len()), (Some(GapReason::Restored), 1));
 }
