@@ -4,7 +4,7 @@
 
 use crate::StandaloneTest;
 use crate::volume_backups::start_with;
-use anyhow::{Result, ensure};
+use anyhow::{Error, Result, ensure};
 use rkube_testing::machines::Machines;
 use rkube_testing::volumes::{
     CLAIMS, CONTROL_PLANE, Class, Contents, Failover, Fate, MACHINES, Machine, Observation,
@@ -65,7 +65,7 @@ struct RealWorld {
     /// Until when the status of standby volumes may not show the last change of a machine.
     status_is_old_until: Instant,
     /// By application: the digest of its repositories, and what this cluster has read from them.
-    backups: BTreeMap<usize, (String, Contents)>,
+    backups: BTreeMap<usize, (String, [Result<String, String>; 2])>,
 }
 
 fn name(application: usize) -> String {
@@ -287,16 +287,14 @@ impl World for RealWorld {
     /// Each read takes seconds, so unchanged repositories are read once.
     fn read_backups(&mut self, application: usize) -> [Result<String>; 2] {
         let digest = self.run_in(application, "repository_digest");
-        if let Some((known, contents)) = self.backups.get(&application)
-            && *known == digest
-        {
-            return contents.clone().map(Ok);
+        let is_known = self.backups.get(&application).is_some_and(|(known, _)| *known == digest);
+        if !is_known {
+            let read =
+                |claim| self.read_backup(application, claim).map_err(|error| error.to_string());
+            let results = [0, 1].map(read);
+            self.backups.insert(application, (digest, results));
         }
-        let results = [0, 1].map(|claim| self.read_backup(application, claim));
-        if let [Ok(first), Ok(second)] = &results {
-            self.backups.insert(application, (digest, [first.clone(), second.clone()]));
-        }
-        results
+        self.backups[&application].1.clone().map(|result| result.map_err(Error::msg))
     }
 
     fn write(&mut self, application: usize, version: &str) {

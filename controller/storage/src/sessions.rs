@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, User, describe};
 use crate::inventory::Inventory;
 use crate::member::Session;
-use crate::standby::{diverged, promote};
+use crate::standby::{diverged, opening, promote};
 use crate::{backup, catalog, convert, list, previous, relocate, restore, verify};
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
@@ -76,12 +76,20 @@ async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) 
         Action::Replace(source) => {
             json!(restore::replace(cluster, inventory, claim, source, from_user).await?)
         }
-        Action::Move(node) => json!(relocate::relocate(cluster, inventory, claim, node).await?),
+        Action::Move(node) => {
+            let lines = relocate::relocate(cluster, inventory, claim, node).await?;
+            opening::wait(cluster, inventory, claim).await?;
+            json!(lines)
+        }
         Action::SetClass { class, size } => {
             json!(convert::set_class(cluster, inventory, claim, &class, size).await?)
         }
         Action::PlanPromotion => json!(promote::plan(cluster, inventory, claim).await?),
-        Action::Promote(plan) => json!(promote::by_user(cluster, inventory, claim, plan).await?),
+        Action::Promote(plan) => {
+            let lines = promote::by_user(cluster, inventory, claim, plan).await?;
+            opening::wait(cluster, inventory, claim).await?;
+            json!(lines)
+        }
         Action::ExportDiverged(time) => {
             json!(diverged::export(cluster, inventory, claim, time).await?)
         }

@@ -124,6 +124,11 @@ impl Application {
         self.may_be_lost = false;
     }
 
+    /// A promotion returns once the new primary has the data.
+    pub fn promote(&mut self) {
+        self.may_be_lost = false;
+    }
+
     pub fn damage(&mut self, claim: usize) {
         self.has_unnoticed_damage[claim] = true;
         for backup in &mut self.backups {

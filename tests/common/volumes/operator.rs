@@ -119,7 +119,7 @@ impl<'a> Operator<'a> {
             Step::RestoreOlder(index) => self.restore_backup(index, 1),
             Step::RestorePrevious(index) => self.restore_previous(index),
             Step::RestoreLost => self.restore_lost(),
-            Step::Promote(index) => _ = self.command(|world| world.promote(index)),
+            Step::Promote(index) => _ = self.promote(index),
             Step::DamagePack { application, claim } => {
                 self.world.damage_pack(application, claim);
                 self.model.applications[application].damage(claim);
@@ -271,6 +271,12 @@ impl<'a> Operator<'a> {
         application.previous = leaves_previous.then(|| application.version());
     }
 
+    fn promote(&mut self, index: usize) -> Result<String> {
+        let output = self.command(|world| world.promote(index))?;
+        self.model.applications[index].promote();
+        Ok(output)
+    }
+
     fn drain(&mut self, machine: Machine) {
         let result = self.command(|world| world.drain(machine));
         let mut is_possible = self.model.powered.len() > 1;
@@ -361,7 +367,7 @@ impl<'a> Operator<'a> {
             return;
         }
         if has_error(&result, HAS_COPY) && self.model.applications[index].can_fail_over() {
-            if self.command(|world| world.promote(index)).is_ok() {
+            if self.promote(index).is_ok() {
                 return;
             }
             assert!(!self.model.are_all_nodes_on(), "the advised promotion failed");

@@ -4,6 +4,7 @@
 mod choice;
 pub mod diverged;
 pub mod group;
+pub mod opening;
 pub mod poll;
 pub mod promote;
 pub mod status;

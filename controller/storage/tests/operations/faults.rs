@@ -170,6 +170,8 @@ async fn await_release(application: &Application<'_>) {
     while is_running().await {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    // A promotion sends further tasks after it has released its volumes.
+    site.activity.await_idle().await;
 }
 
 #[tokio::test]

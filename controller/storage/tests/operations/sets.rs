@@ -286,3 +286,14 @@ async fn restore_unites_a_set_whose_other_part_is_lost_on_another_node() {
     assert_eq!(application.read().await, "b:saved b:saved");
     assert!(application.has_kept("log", "newer"));
 }
+
+#[tokio::test]
+async fn promoted_volumes_are_readable_without_a_poll_of_the_leader() {
+    let site = Site::start().await;
+    let application = site.application("down").await;
+    application.replicate("copied").await;
+    let plan = application.call("data", Action::PlanPromotion).await;
+    application.run("data", Action::Promote(plan)).await;
+    let rows: Vec<Row> = application.call("", Action::List).await;
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| row.used_bytes)), [Some(6), Some(6)]);
+}

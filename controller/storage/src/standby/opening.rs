@@ -1,0 +1,62 @@
+//! Waits until a new primary has turned its copies into volumes, which it does after it has learned its role.
+
+use super::group::Group;
+use crate::cluster::{Cluster, describe};
+use crate::inventory::Inventory;
+use crate::node::Node;
+use crate::switch::WAIT_TIMEOUT;
+use anyhow::{Result, bail, ensure};
+use kube::ResourceExt;
+use rkube_api::claims::SWITCHING;
+use rkube_report::volumes::tasks::Task;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Until then, the next command would find the data of the claim's group unreadable. The switch has succeeded, so a
+/// failure is only a warning.
+///
+/// The group is that of the inventory from `before` the switch, which has deleted the pods that tie it together.
+pub async fn wait(cluster: &Cluster, before: &Inventory, claim: &str) -> Result<()> {
+    for local in Group::of(before, before.local(claim)?).locals() {
+        let name = local.name();
+        if let Err(error) = poll(cluster, &before.namespace, name).await {
+            let cause = describe(&error);
+            let warning =
+                format!("failed to confirm that the new node has opened claim {name}: {cause}");
+            return cluster.warn(warning).await;
+        }
+    }
+    Ok(())
+}
+
+async fn poll(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
+    let start = Instant::now();
+    while !is_open(cluster, &Inventory::read(cluster, namespace).await?, claim).await? {
+        ensure!(start.elapsed() < WAIT_TIMEOUT, "timed out; see `rkubectl why pvc/{claim}`");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn is_open(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<bool> {
+    let group = Group::of(inventory, inventory.local(claim)?);
+    // A later switch has exclusive control of the roles.
+    let is_switching =
+        group.locals().any(|local| local.volume.annotations().contains_key(SWITCHING));
+    ensure!(!is_switching, "another operation has started");
+    let observed = group.observe(cluster, inventory).await;
+    for (volume, observed) in group.volumes.iter().zip(observed) {
+        if let Some(report) = observed.primary()
+            && report.lost
+        {
+            bail!("{}", report.error.as_deref().unwrap_or("it is lost"));
+        }
+        let mut node = Node::connect(cluster, &volume.roles.primary).await?;
+        let used_bytes: Option<u64> = node.run(Task::Measure { volume: volume.name() }).await?;
+        if used_bytes.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
