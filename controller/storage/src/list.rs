@@ -5,19 +5,22 @@ use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of, standby_status};
 use crate::node::Node;
 use crate::settings;
+use crate::standby::opening;
 use anyhow::Result;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use rkube_api::claims::{capacity, is_unlimited};
+use rkube_api::claims::{LOCAL_NODE, SWITCHING, annotation, capacity, is_unlimited};
 use rkube_report::volumes::settings::Settings;
 use rkube_report::volumes::tasks::Task;
 use rkube_report::volumes::{Mode, Row, unclaimed_data};
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MAX_MEASUREMENTS: usize = 4;
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node gets to turn a promoted copy into the volume.
+const OPENING_TIME: Duration = Duration::from_secs(5);
 
 pub async fn rows(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Row>> {
     let settings = settings::read(cluster).await?;
@@ -89,17 +92,42 @@ async fn measured(
 ) -> Row {
     let Ok(local) = inventory.classify(claim) else { return row };
     if inventory.is_ready(local.node()) {
-        let measure = async {
-            let mut node = Node::connect(cluster, local.node()).await?;
-            let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
-            row.lost = !exists;
-            row.used_bytes = node.run(Task::Measure { volume: local.volume_name() }).await?;
-            row.unreadable = exists && row.used_bytes.is_none();
-            anyhow::Ok(())
-        };
-        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;
+        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure(cluster, inventory, local, &mut row))
+            .await;
     }
     row
+}
+
+/// During a switch, the data leaves one node before another has opened it. It is then neither lost nor unreadable.
+async fn measure(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    local: LocalClaim<'_>,
+    row: &mut Row,
+) -> Result<()> {
+    let mut node = Node::connect(cluster, local.node()).await?;
+    let start = Instant::now();
+    loop {
+        let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
+        row.used_bytes = node.run(Task::Measure { volume: local.volume_name() }).await?;
+        if row.used_bytes.is_some() || is_in_transit(cluster, local).await? {
+            return Ok(());
+        }
+        let may_be_promoted = exists && local.roles().is_some() && start.elapsed() < OPENING_TIME;
+        if !may_be_promoted || opening::failure(cluster, inventory, local).await.is_some() {
+            row.lost = !exists;
+            row.unreadable = exists;
+            return Ok(());
+        }
+        tokio::time::sleep(opening::POLL_INTERVAL).await;
+    }
+}
+
+/// Whether a volume is switching, or has switched to another node since the inventory was read.
+async fn is_in_transit(cluster: &Cluster, local: LocalClaim<'_>) -> Result<bool> {
+    let latest = cluster.volumes().get(&local.volume_name()).await?;
+    let has_moved = annotation(&latest.metadata, LOCAL_NODE) != local.node();
+    Ok(has_moved || latest.annotations().contains_key(SWITCHING))
 }
 
 fn of_pod(pod: &Pod) -> Vec<Row> {

@@ -98,6 +98,18 @@ impl<'a> Group<'a> {
         self.with_reports(inventory, &mut reports)
     }
 
+    /// Observes a claim's group, and returns the claim's part. `None` if it has no standby copies.
+    pub async fn observe_volume(
+        cluster: &Cluster,
+        inventory: &Inventory,
+        local: LocalClaim<'_>,
+    ) -> Option<Observed> {
+        local.roles()?;
+        let group = Group::of(inventory, local);
+        let position = group.names().iter().position(|name| *name == local.volume_name())?;
+        group.observe(cluster, inventory).await.into_iter().nth(position)
+    }
+
     /// Takes this group's reports.
     pub fn with_reports(&self, inventory: &Inventory, reports: &mut Reports) -> Vec<Observed> {
         let observed = |volume: &Replicated| Observed {

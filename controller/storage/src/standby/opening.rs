@@ -2,7 +2,7 @@
 
 use super::group::Group;
 use crate::cluster::{Cluster, describe};
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, LocalClaim};
 use crate::node::Node;
 use crate::switch::WAIT_TIMEOUT;
 use anyhow::{Result, bail, ensure};
@@ -11,7 +11,7 @@ use rkube_api::claims::SWITCHING;
 use rkube_report::volumes::tasks::Task;
 use std::time::{Duration, Instant};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Until then, the next command would find the data of the claim's group unreadable. The switch has succeeded, so a
 /// failure is only a warning.
@@ -40,23 +40,23 @@ async fn poll(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
 }
 
 async fn is_open(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<bool> {
-    let group = Group::of(inventory, inventory.local(claim)?);
-    // A later switch has exclusive control of the roles.
-    let is_switching =
-        group.locals().any(|local| local.volume.annotations().contains_key(SWITCHING));
-    ensure!(!is_switching, "another operation has started");
-    let observed = group.observe(cluster, inventory).await;
-    for (volume, observed) in group.volumes.iter().zip(observed) {
-        if let Some(report) = observed.primary()
-            && report.lost
-        {
-            bail!("{}", report.error.as_deref().unwrap_or("it is lost"));
-        }
-        let mut node = Node::connect(cluster, &volume.roles.primary).await?;
-        let used_bytes: Option<u64> = node.run(Task::Measure { volume: volume.name() }).await?;
-        if used_bytes.is_none() {
-            return Ok(false);
-        }
+    let local = inventory.local(claim)?;
+    ensure!(!local.volume.annotations().contains_key(SWITCHING), "another operation has started");
+    if let Some(failure) = failure(cluster, inventory, local).await {
+        bail!(failure);
     }
-    Ok(true)
+    let mut node = Node::connect(cluster, local.node()).await?;
+    let used_bytes: Option<u64> = node.run(Task::Measure { volume: local.volume_name() }).await?;
+    Ok(used_bytes.is_some())
+}
+
+/// Sends the roles of a volume that is not switching. Returns the cause if its primary has failed to open the data.
+pub async fn failure(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    local: LocalClaim<'_>,
+) -> Option<String> {
+    let observed = Group::observe_volume(cluster, inventory, local).await?;
+    let report = observed.primary().filter(|report| report.lost)?;
+    Some(report.error.clone().unwrap_or_else(|| "the data is missing".into()))
 }

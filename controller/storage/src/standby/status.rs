@@ -44,15 +44,9 @@ pub async fn update(
 pub async fn refreshed(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>) -> Status {
     let mut status = current(local.claim);
     // A switch has exclusive control of the roles, which a request for reports would assign.
-    if local.roles().is_none() || local.volume.annotations().contains_key(SWITCHING) {
-        return status;
-    }
-    let group = Group::of(inventory, local);
-    let observed = group.observe(cluster, inventory).await;
-    for (name, volume) in group.names().iter().zip(&observed) {
-        if *name == local.volume_name() {
-            apply_reports(&mut status, inventory, volume);
-        }
+    let is_switching = local.volume.annotations().contains_key(SWITCHING);
+    if !is_switching && let Some(volume) = Group::observe_volume(cluster, inventory, local).await {
+        apply_reports(&mut status, inventory, &volume);
     }
     status
 }

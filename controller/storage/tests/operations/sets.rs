@@ -2,7 +2,8 @@
 
 use crate::site::{Application, CLAIMS, Site, restore};
 use kube::api::Patch;
-use rkube_api::claims::LOCAL_NODE;
+use rkube_api::claims::{LOCAL_NODE, SWITCHING};
+use rkube_api::standby::{ROLES, Roles};
 use rkube_report::volumes::{Action, Backup, Row, Source, Unclaimed, standby};
 use serde_json::json;
 
@@ -288,12 +289,35 @@ async fn restore_unites_a_set_whose_other_part_is_lost_on_another_node() {
 }
 
 #[tokio::test]
-async fn promoted_volumes_are_readable_without_a_poll_of_the_leader() {
+async fn promotion_returns_once_the_node_has_opened_all_volumes() {
     let site = Site::start().await;
     let application = site.application("down").await;
     application.replicate("copied").await;
     let plan = application.call("data", Action::PlanPromotion).await;
     application.run("data", Action::Promote(plan)).await;
-    let rows: Vec<Row> = application.call("", Action::List).await;
-    assert_eq!(Vec::from_iter(rows.iter().map(|row| row.used_bytes)), [Some(6), Some(6)]);
+    assert_eq!(site.nodes.state.lock().disks["b"].volumes.len(), CLAIMS.len());
+}
+
+#[tokio::test]
+async fn data_in_transit_is_listed_neither_as_lost_nor_as_unreadable() {
+    let site = Site::start().await;
+    let application = site.application("down").await;
+    application.replicate("copied").await;
+    let annotate = async |claim, annotations| {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        let name = application.volume_name(claim);
+        site.volumes().patch(&name, &Default::default(), &patch).await.unwrap()
+    };
+    // Node b has not learned that it is the primary of `data`. Node a has nothing of `log`.
+    let roles = Roles::of(&annotate("data", json!({LOCAL_NODE: "b"})).await).unwrap();
+    annotate("data", json!({ROLES: roles.with_roles("b", None).text()})).await;
+    annotate("log", json!({LOCAL_NODE: "a", SWITCHING: "true"})).await;
+    let list = async || {
+        let rows: Vec<Row> = application.call("", Action::List).await;
+        Vec::from_iter(rows.iter().map(|row| (row.used_bytes, row.lost || row.unreadable)))
+    };
+    assert_eq!(list().await, [(Some(6), false), (None, false)]);
+
+    annotate("log", json!({SWITCHING: null})).await;
+    assert_eq!(list().await, [(Some(6), false), (None, true)]);
 }
