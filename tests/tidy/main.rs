@@ -99,6 +99,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-api",
             "rkube-apiserver",
             "rkube-client",
+            "rkube-cri",
             "rkube-peer",
             "rkube-process",
             "rkube-report",
