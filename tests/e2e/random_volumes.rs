@@ -178,8 +178,10 @@ impl RealWorld {
         let name = &claim["spec"]["volumeName"];
         let volume = objects.iter().find(|object| object["metadata"]["name"] == *name).unwrap();
         let stale_copies = text(&volume["metadata"]["annotations"]["rkube.dev/stale-copies"]);
-        let is_expanding = claim["spec"]["resources"]["requests"] != volume["spec"]["capacity"];
         let standby = &row["standby"];
+        let is_too_small = claim["spec"]["resources"]["requests"] != volume["spec"]["capacity"];
+        // Without CAP_SYS_RESOURCE, a plain volume grows only once its pod has stopped.
+        let is_expanding = is_too_small && !standby.is_null();
         let is_copy_starting = !standby.is_null()
             && (standby["state"] == "starting" || standby["primary"] != row["node"]);
         is_expanding || is_copy_starting || stale_copies.split(',').any(|node| self.is_on(node))

@@ -113,6 +113,11 @@ impl Application {
         matches!(self.class, Class::Standby | Class::ManualStandby)
     }
 
+    /// Whether a machine may have a later role of its volumes than the cluster knows.
+    pub fn may_meet_later_roles(&self) -> bool {
+        self.adopts_disks && self.class != Class::Plain
+    }
+
     pub fn write(&mut self, version: Version) {
         self.allowed = BTreeSet::from([version]);
     }
@@ -204,7 +209,7 @@ impl Application {
     pub fn mark_healthy(&mut self) {
         self.has_failed = false;
         // A machine that returns may name a primary that is gone.
-        self.may_be_lost = self.adopts_disks && self.class != Class::Plain;
+        self.may_be_lost = self.may_meet_later_roles();
     }
 
     fn erase(&mut self, machine: Machine) {

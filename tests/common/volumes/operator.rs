@@ -16,6 +16,8 @@ pub type Counts = BTreeMap<String, usize>;
 
 const HAS_COPY: &str = "has a standby copy";
 const HAS_DIVERGED_DATA: &str = "discard-diverged";
+/// The target of a move has a later role than the cluster has assigned to it.
+const HAS_LATER_ROLE: &str = "does not accept";
 const RESTORED: &str = "restored from";
 /// The leader has found that it may not promote a copy.
 const NO_FAILOVER: &str = "does not respond, and ";
@@ -265,7 +267,8 @@ impl<'a> Operator<'a> {
     fn relocate(&mut self, index: usize, to: Machine) {
         let result = self.command(|world| world.relocate(index, to));
         let application = &mut self.model.applications[index];
-        assert!(result.is_ok() || !application.is_running, "the move failed");
+        let is_refused = application.may_meet_later_roles() && has_error(&result, HAS_LATER_ROLE);
+        assert!(result.is_ok() || !application.is_running || is_refused, "the move failed");
         // A volume with a standby copy leaves no previous data.
         let leaves_previous = result.is_ok() && application.class == Class::Plain;
         application.previous = leaves_previous.then(|| application.version());
@@ -282,7 +285,9 @@ impl<'a> Operator<'a> {
         let mut is_possible = self.model.powered.len() > 1;
         for application in &mut self.model.applications {
             if application.node == machine {
-                is_possible &= application.is_running;
+                let is_refused =
+                    application.may_meet_later_roles() && has_error(&result, HAS_LATER_ROLE);
+                is_possible &= application.is_running && !is_refused;
                 application.previous = None;
             }
         }
