@@ -1,16 +1,16 @@
-//! `rkubectl cluster restore` over real SSH, first as a rehearsal beside the original and then after its loss. The steps are
+//! `rkubectl cluster restore` over real SSH and S3, first as a rehearsal beside the original and then after its loss. The steps are
 //! in `site_restore.sh`. A script stands in for systemd; `make test-vms` has the real one.
 
 use crate::StandaloneTest;
-use crate::volume_backups::{on_a, start_with, step};
+use crate::volume_backups::{bucket_profile, on_a, start_with, step};
 use rkube_testing::machines::Machines;
 
 pub const TESTS: &[StandaloneTest] = &[("a site is rehearsed and recovered", site)];
 
 fn site() {
-    let profile = format!("ROOT={}", env!("CARGO_MANIFEST_DIR"));
+    let profile = format!("ROOT={}; {}", env!("CARGO_MANIFEST_DIR"), bucket_profile());
     let mut machines = start_with("ssh.sh site_restore.sh", 1, &profile);
-    on_a(&machines, "start_site; serve_running_machine a");
+    on_a(&machines, "serve; start_site; serve_running_machine a");
     restart_with_disk(&mut machines, 'x', "spare");
     on_a(&machines, "rehearses");
 
@@ -19,7 +19,7 @@ fn site() {
     machines.boot('a');
     restart_with_disk(&mut machines, 'b', "blank");
     restart_with_disk(&mut machines, 'c', "c");
-    on_a(&machines, "recovers");
+    on_a(&machines, "serve; recovers");
 }
 
 /// Boots a machine on which rkube is not installed, with `disk` as its data directory.

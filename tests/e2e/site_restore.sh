@@ -45,12 +45,14 @@ serve_new_machine() {
 }
 
 in_shop() { k compose -p shop exec -T db sh -c "$1"; }
-parts() { ls backups/images/*/part-*; }
+await_bucket() { retry 'curl "$RKUBE_BACKUP_TO"'; }
+parts() { ls store/bucket/site/images/*/part-*; }
 # The time of a directory also shows a file that was written and deleted again, such as a lock.
-files_in_location() { find backups -printf '%p %s %T@\n' | sort; }
+files_in_location() { find store -printf '%p %s %T@\n' | sort; }
 
 # The built image has a layer of several parts. The shop's volumes have standby copies, and `cache` has no backups.
 start_site() {
+    await_bucket
     mkdir site
     head -c 18M /dev/urandom >site/large
     printf '%s\n' 'FROM registry.rkube.local/web:1' 'COPY large /large' >site/Dockerfile
@@ -93,13 +95,13 @@ END
     setsid -f python3 "$ROOT/tests/common/hook.py" 10.8.0.97 8090 requests >hook.log 2>&1
     retry 'curl -f http://10.8.0.97:8090'
     k notify add alive http://10.8.0.97:8090/alive --format heartbeat
-    rkube backup create backups
+    rkube backup create "$RKUBE_BACKUP_TO"
     claim later local 20Mi
     put 'newer than the objects' later
     volume backup later
 }
 
-restore() { k cluster restore "$PWD/backups" --passphrase-file passphrase --package package "$@"; }
+restore() { k cluster restore "$RKUBE_BACKUP_TO" --passphrase-file passphrase --package package "$@"; }
 
 # reports PATTERN...: each matches a line of the last command's output.
 reports() { for pattern; do grep -Eqe "$pattern" printed || { echo "not reported: $pattern"; cat printed; exit 1; } >&2; done; }
@@ -117,7 +119,7 @@ rehearses() {
     k cluster kubeconfig a
     rejects 'a: rkube is installed here. A rehearsal needs spare machines' restore x a --rehearse
     echo 'another passphrase' >wrong
-    rejects 'the passphrase is wrong' k cluster restore "$PWD/backups" x --passphrase-file wrong --package package
+    rejects 'the passphrase is wrong' k cluster restore "$RKUBE_BACKUP_TO" x --passphrase-file wrong --package package
     rejects 'no such backup' restore x --from typo
     [ ! -e spare ]
 
@@ -138,7 +140,7 @@ rehearses() {
     is saved "$(get kept)"
 
     rejects 'since the cluster was restored' volume backup -n shop data
-    rejects 'this cluster is a rehearsal' k cluster backup "$PWD/backups" --passphrase-file passphrase
+    rejects 'this cluster is a rehearsal' k cluster backup "$RKUBE_BACKUP_TO" --passphrase-file passphrase
     prints 'No targets' k notify list
     rejects 'not found' k -n kube-system get configmap acme
     files_in_location | diff before -
@@ -149,9 +151,10 @@ rehearses() {
 
 # The machine b is blank, and c has its former disk.
 recovers() {
+    await_bucket
     become_laptop
     : >progress
-    rkubectl cluster restore "$PWD/backups" --passphrase-file passphrase --package package b=10.8.0.98 c=10.8.0.99 >progress 2>&1 &
+    rkubectl cluster restore "$RKUBE_BACKUP_TO" --passphrase-file passphrase --package package b=10.8.0.98 c=10.8.0.99 >progress 2>&1 &
     until grep -q 'c: starting' progress; do kill -0 $! || { cat progress; exit 1; } >&2; sleep 0.1; done
     kill -KILL $!
     rejects 'the volume default/cache: the claim has no backup' restore b=10.8.0.98 c=10.8.0.99
@@ -168,5 +171,5 @@ recovers() {
     prints 'the volume shop/data, from backup' restore b=10.8.0.98 c=10.8.0.99
     is new "$(in_shop 'cat /data/text')"
     volume backup -n shop data
-    is 2 "$(ls backups/images | wc -l)"
+    is 2 "$(ls store/bucket/site/images | wc -l)"
 }

@@ -196,15 +196,19 @@ fn interrupt(machines: &Machines, interruptions: &[Interruption]) {
 }
 
 /// With a current restic, whereas the other tests use the distribution's.
-fn start_with_a_bucket() -> Machines {
-    let profile = format!(
+/// The profile for backups to a bucket, which `serve` starts on the machine a.
+pub fn bucket_profile() -> String {
+    format!(
         "export PATH={ROOT}/target/s3/bin:$PATH AWS_ACCESS_KEY_ID=key-id AWS_SECRET_ACCESS_KEY=secret-key
         RKUBE_BACKUP_TO=http://{}:9000/bucket/site
         test ! -e restored || RKUBE_BACKUP_SCHEDULE='* * * * *'
         serve() {{ mkdir -p store/bucket; setsid -f rclone serve s3 store --auth-key key-id,secret-key --addr :9000 >rclone.log 2>&1; }}",
         Machines::address('a')
-    );
-    let machines = start(1, &profile);
+    )
+}
+
+fn start_with_a_bucket() -> Machines {
+    let machines = start(1, &bucket_profile());
     on_a(&machines, "serve; start_shop");
     machines
 }
