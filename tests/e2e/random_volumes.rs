@@ -5,6 +5,7 @@
 use crate::StandaloneTest;
 use crate::volume_backups::start_with;
 use anyhow::{Error, Result, ensure};
+use rkube_api::object::{self, is_node_ready, is_terminating, text};
 use rkube_testing::machines::Machines;
 use rkube_testing::volumes::{
     CLAIMS, CONTROL_PLANE, Class, Contents, Failover, Fate, MACHINES, Machine, Observation,
@@ -77,10 +78,6 @@ fn parse_contents(line: &str) -> Contents {
     [first.into(), second.into()]
 }
 
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
 fn says_covered(table: &str, namespace: &str, claim: &str) -> bool {
     let is_own = |line: &&str| line.split_whitespace().take(2).eq([namespace, claim]);
     table.lines().find(is_own).expect("a line of the claim").ends_with("  covered")
@@ -141,7 +138,7 @@ impl RealWorld {
     fn ready_pods<'a>(&self, objects: &'a [Value], application: usize) -> Vec<&'a Value> {
         let is_ready = |pod: &&Value| {
             pod["metadata"]["namespace"] == name(application)
-                && pod["metadata"]["deletionTimestamp"].is_null()
+                && !is_terminating(pod)
                 && pod["status"]["containerStatuses"][0]["ready"] == true
                 && self.is_on(text(&pod["spec"]["nodeName"]))
         };
@@ -157,13 +154,7 @@ impl RealWorld {
     fn is_outdated(&self, object: &Value) -> bool {
         let annotations = &object["metadata"]["annotations"];
         match text(&object["kind"]) {
-            "Node" => {
-                let mut conditions =
-                    object["status"]["conditions"].as_array().into_iter().flatten();
-                let is_ready =
-                    conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
-                is_ready != self.is_on(text(&object["metadata"]["name"]))
-            }
+            "Node" => is_node_ready(object) != self.is_on(object::name(object)),
             "PersistentVolume" => !annotations[rkube_api::claims::OPERATION].is_null(),
             _ => false,
         }

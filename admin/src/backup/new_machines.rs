@@ -8,7 +8,7 @@ use super::volumes;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rkube_api::object::{controller, list, name, namespace, text};
+use rkube_api::object::{controller, is_finished, list, name, namespace, text};
 use rkube_api::{acme, balancer, standby};
 use rkube_apiserver::membership::restoration::Restoration;
 use rkube_report::backups::{self, MACHINES, Omission, RESTORING_TAINT};
@@ -59,10 +59,6 @@ impl Repositories {
     }
 }
 
-fn omission(what: impl Into<String>, why: impl Into<String>) -> Omission {
-    Omission { what: what.into(), why: why.into() }
-}
-
 impl NewMachines {
     pub fn apply(&self, state: &mut Restoration) -> Result<Vec<Omission>> {
         let mut omissions = self.replace_nodes(state)?;
@@ -79,19 +75,21 @@ impl NewMachines {
         Ok(omissions)
     }
 
+    fn has_successor(&self, node: &str) -> bool {
+        self.names.iter().any(|new| new == node)
+    }
+
     /// The pods that the cluster will delete with their nodes, and that nothing creates again.
     fn pods_without_successor(&self, state: &Restoration) -> Result<Vec<Omission>> {
         let mut omissions = Vec::new();
         for pod in state.list("pods")? {
             let Some(node) = pod["spec"]["nodeName"].as_str() else { continue };
-            let has_finished = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
-            let keeps_node = self.names.iter().any(|new| new == node);
-            if has_finished || keeps_node || controller(&pod).is_some() {
+            if is_finished(&pod) || self.has_successor(node) || controller(&pod).is_some() {
                 continue;
             }
             let what = format!("the pod {}/{}", namespace(&pod), name(&pod));
             let why = format!("it has no controller, and no machine has the name {node}");
-            omissions.push(omission(what, why));
+            omissions.push(Omission::new(what, why));
         }
         Ok(omissions)
     }
@@ -107,10 +105,9 @@ impl NewMachines {
             let taints = custom_taints(node).into_iter();
             let taints = taints.map(|taint| format!("taint {}", text(&taint["key"])));
             let marks = Vec::from_iter(labels.chain(taints));
-            let has_successor = self.names.iter().any(|new| new == name(node));
-            if !has_successor && !marks.is_empty() {
+            if !self.has_successor(name(node)) && !marks.is_empty() {
                 let what = format!("{} of node {}", marks.join(", "), name(node));
-                omissions.push(omission(what, "no machine has that name"));
+                omissions.push(Omission::new(what, "no machine has that name"));
             }
         }
         for new in &self.names {
@@ -126,7 +123,7 @@ impl NewMachines {
     }
 }
 
-/// Those that no agent sets by itself.
+/// A node's labels, without those that its agent sets.
 fn custom_labels(node: &Value) -> Map<String, Value> {
     let mut labels = node["metadata"]["labels"].as_object().cloned().unwrap_or_default();
     labels.retain(|key, _| {
@@ -137,7 +134,7 @@ fn custom_labels(node: &Value) -> Map<String, Value> {
     labels
 }
 
-/// Those that do not describe a state of the former machine.
+/// A node's taints, without those that report its conditions or an unfinished restore.
 fn custom_taints(node: &Value) -> Vec<Value> {
     let is_custom = |taint: &&Value| {
         let key = text(&taint["key"]);
@@ -152,13 +149,14 @@ fn disconnect(state: &mut Restoration) -> Result<Vec<Omission>> {
     state.remove("configmaps", backups::CONFIG_MAP)?;
     state.remove("configmaps", notifications::OBJECTS)?;
     if state.remove("secrets", notifications::OBJECTS)?.is_some() {
-        omissions.push(omission("the targets of notifications", "a rehearsal sends none"));
+        omissions.push(Omission::new("the targets of notifications", "a rehearsal sends none"));
     }
     if state.remove("configmaps", acme::SETTINGS)?.is_some() {
-        omissions.push(omission("the settings of ACME", "a rehearsal orders no certificates"));
+        omissions.push(Omission::new("the settings of ACME", "a rehearsal orders no certificates"));
     }
     if state.remove("configmaps", balancer::SETTINGS)?.is_some() {
-        omissions.push(omission("the address pool", "the original cluster uses those addresses"));
+        omissions
+            .push(Omission::new("the address pool", "the original cluster uses those addresses"));
     }
     // Nodes announce the virtual IPs that a Service's status has.
     for mut service in state.list("services")? {
@@ -173,7 +171,7 @@ fn disconnect(state: &mut Restoration) -> Result<Vec<Omission>> {
         if !is_on_a_node {
             state.remove("persistentvolumes", ("", name(&volume)))?;
             let what = format!("the PersistentVolume {}", name(&volume));
-            omissions.push(omission(what, "the original cluster uses that storage"));
+            omissions.push(Omission::new(what, "the original cluster uses that storage"));
         }
     }
     Ok(omissions)

@@ -76,6 +76,12 @@ pub struct Omission {
     pub why: String,
 }
 
+impl Omission {
+    pub fn new(what: impl Into<String>, why: impl Into<String>) -> Self {
+        Omission { what: what.into(), why: why.into() }
+    }
+}
+
 /// An entry in the output of `rkube backup restore-images`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct RestoredImage {

@@ -4,13 +4,14 @@ use crate::backup::{INHERITED, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of, standby_status};
 use crate::node::Node;
+use crate::operation::is_switching;
 use crate::settings;
 use crate::standby::opening;
 use anyhow::Result;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use rkube_api::claims::{LOCAL_NODE, SWITCHING, annotation, capacity, is_unlimited};
+use rkube_api::claims::{LOCAL_NODE, annotation, capacity, is_unlimited};
 use rkube_report::volumes::settings::Settings;
 use rkube_report::volumes::tasks::Task;
 use rkube_report::volumes::{Mode, Row, unclaimed_data};
@@ -127,7 +128,7 @@ async fn measure(
 async fn is_in_transit(cluster: &Cluster, local: LocalClaim<'_>) -> Result<bool> {
     let latest = cluster.volumes().get(&local.volume_name()).await?;
     let has_moved = annotation(&latest.metadata, LOCAL_NODE) != local.node();
-    Ok(has_moved || latest.annotations().contains_key(SWITCHING))
+    Ok(has_moved || is_switching(&latest))
 }
 
 fn of_pod(pod: &Pod) -> Vec<Row> {

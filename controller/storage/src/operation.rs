@@ -100,6 +100,11 @@ pub fn is_held_by(volume: &PersistentVolume, kind: &str) -> bool {
     annotation(&volume.metadata, OPERATION).starts_with(&id_prefix(kind))
 }
 
+/// Whether a switch holds a volume, and so has exclusive control of its roles.
+pub fn is_switching(volume: &PersistentVolume) -> bool {
+    volume.annotations().contains_key(SWITCHING)
+}
+
 pub fn stale_copies(volume: &PersistentVolume) -> BTreeSet<&str> {
     annotation(&volume.metadata, STALE_COPIES).split_terminator(',').collect()
 }

@@ -38,8 +38,6 @@ struct Item<'a> {
     content: &'a Content,
     /// Whether its volume was created for this restore.
     is_new: bool,
-    /// Whether it is lost, on another node than the rest of its set.
-    is_lost_elsewhere: bool,
 }
 
 /// Replaces the data of a claim, and that of the other claims in its set.
@@ -65,7 +63,6 @@ pub async fn replace(
             local: inventory.local(claim)?,
             content,
             is_new: provisioned.contains(claim),
-            is_lost_elsewhere: false,
         });
     }
     let requested = inventory.local(name)?;
@@ -130,10 +127,7 @@ async fn find_origin<'a>(
             other.name()
         );
     }
-    for item in items.iter_mut() {
-        item.is_lost_elsewhere = item.local.node() != anchor.node();
-    }
-    items.sort_by_key(|item| item.is_lost_elsewhere);
+    items.sort_by_key(|item| item.local.node() != anchor.node());
     Ok(anchor.node())
 }
 
@@ -288,13 +282,13 @@ impl Restore<'_> {
         from_user: &mut Receiver,
     ) -> Result<Vec<String>> {
         let mut conditions = Vec::new();
-        for item in self.items {
-            let condition = self.condition(item, target).await?;
+        for Item { local, .. } in self.items {
+            let condition = self.condition(*local, target).await?;
             if self.only_if_lost && condition != Condition::Lost {
                 bail!(
                     "claim {0} is part of the same backup, and still has data; `rkubectl volume restore {0}` replaces \
                      all of them, and --only restores one claim alone",
-                    item.local.name()
+                    local.name()
                 );
             }
             conditions.push(condition);
@@ -333,9 +327,10 @@ impl Restore<'_> {
         Ok(lines)
     }
 
-    async fn condition(&self, item: &Item<'_>, target: &mut Node<'_>) -> Result<Condition> {
-        let local = item.local;
-        if item.is_lost_elsewhere || !self.inventory.has_node(local.node()) {
+    async fn condition(&self, local: LocalClaim<'_>, target: &mut Node<'_>) -> Result<Condition> {
+        // `find_origin` has confirmed that no other node has data.
+        let is_lost_elsewhere = local.node() != self.switch.origin();
+        if is_lost_elsewhere || !self.inventory.has_node(local.node()) {
             return Ok(Condition::Lost);
         }
         if local.node() != target.name {

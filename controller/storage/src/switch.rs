@@ -253,7 +253,7 @@ impl<'a> Switch<'a> {
     }
 
     /// The node that has the volumes before the switch. It may have been deleted.
-    fn origin(&self) -> &str {
+    pub fn origin(&self) -> &str {
         self.group[0].node()
     }
 

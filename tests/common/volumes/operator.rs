@@ -267,8 +267,8 @@ impl<'a> Operator<'a> {
     fn relocate(&mut self, index: usize, to: Machine) {
         let result = self.command(|world| world.relocate(index, to));
         let application = &mut self.model.applications[index];
-        let is_refused = application.may_meet_later_roles() && has_error(&result, HAS_LATER_ROLE);
-        assert!(result.is_ok() || !application.is_running || is_refused, "the move failed");
+        let is_rejected = is_rejected_by_later_role(application, &result);
+        assert!(result.is_ok() || !application.is_running || is_rejected, "the move failed");
         // A volume with a standby copy leaves no previous data.
         let leaves_previous = result.is_ok() && application.class == Class::Plain;
         application.previous = leaves_previous.then(|| application.version());
@@ -285,9 +285,8 @@ impl<'a> Operator<'a> {
         let mut is_possible = self.model.powered.len() > 1;
         for application in &mut self.model.applications {
             if application.node == machine {
-                let is_refused =
-                    application.may_meet_later_roles() && has_error(&result, HAS_LATER_ROLE);
-                is_possible &= application.is_running && !is_refused;
+                let is_rejected = is_rejected_by_later_role(application, &result);
+                is_possible &= application.is_running && !is_rejected;
                 application.previous = None;
             }
         }
@@ -419,6 +418,10 @@ impl<'a> Operator<'a> {
         self.model = production;
         self.note("    end of the rehearsal".into());
     }
+}
+
+fn is_rejected_by_later_role(application: &Application, result: &Result<String>) -> bool {
+    application.may_meet_later_roles() && has_error(result, HAS_LATER_ROLE)
 }
 
 fn has_error(result: &Result<String>, part: &str) -> bool {

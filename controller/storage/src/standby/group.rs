@@ -3,11 +3,11 @@
 use crate::cluster::{Cluster, update};
 use crate::inventory::{Inventory, LocalClaim};
 use crate::node::Node;
+use crate::operation::is_switching;
 use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kube::ResourceExt;
-use rkube_api::claims::{SWITCHING, capacity};
+use rkube_api::claims::capacity;
 use rkube_api::standby::{ROLES, Roles};
 use rkube_report::volumes::standby::{Assignment, Report};
 use rkube_report::volumes::tasks::Task;
@@ -216,7 +216,7 @@ pub async fn update_roles(
     change: impl Fn(Roles) -> Option<Roles>,
 ) -> Result<()> {
     let patch = |volume: &PersistentVolume| {
-        ensure!(!volume.annotations().contains_key(SWITCHING), "the volume is switching");
+        ensure!(!is_switching(volume), "the volume is switching");
         let next = change(Roles::of(volume).context(NO_ROLES)?);
         Ok(next.map(|next| json!({"metadata": {"annotations": {ROLES: next.text()}}})))
     };

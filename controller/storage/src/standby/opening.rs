@@ -4,10 +4,9 @@ use super::group::Group;
 use crate::cluster::{Cluster, describe};
 use crate::inventory::{Inventory, LocalClaim};
 use crate::node::Node;
+use crate::operation::is_switching;
 use crate::switch::WAIT_TIMEOUT;
 use anyhow::{Result, bail, ensure};
-use kube::ResourceExt;
-use rkube_api::claims::SWITCHING;
 use rkube_report::volumes::tasks::Task;
 use std::time::{Duration, Instant};
 
@@ -41,7 +40,7 @@ async fn poll(cluster: &Cluster, namespace: &str, claim: &str) -> Result<()> {
 
 async fn is_open(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<bool> {
     let local = inventory.local(claim)?;
-    ensure!(!local.volume.annotations().contains_key(SWITCHING), "another operation has started");
+    ensure!(!is_switching(local.volume), "another operation has started");
     if let Some(failure) = failure(cluster, inventory, local).await {
         bail!(failure);
     }

@@ -6,7 +6,7 @@ use super::group::{Group, assign, update_roles};
 use super::{choice, promote, status};
 use crate::cluster::{ClaimId, Cluster, describe};
 use crate::inventory::{Inventory, node_of};
-use crate::operation::{holder, is_held_by};
+use crate::operation::{holder, is_held_by, is_switching};
 use crate::placement;
 use crate::relocate::{MOVE, relocate};
 use anyhow::Result;
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use rkube_api::claims::{SWITCHING, class_of_claim, volume_name};
+use rkube_api::claims::{class_of_claim, volume_name};
 use rkube_api::reachability::reported_by;
 use rkube_api::standby::{Policy, ROLES};
 use rkube_runtime::{Caches, Change, EventType};
@@ -292,9 +292,7 @@ fn groups(inventory: &Inventory) -> Vec<Group<'_>> {
     let replicated = inventory.locals().filter(|local| local.roles().is_some());
     let mut groups = BTreeMap::new();
     for group in replicated.map(|local| Group::of(inventory, local)) {
-        let is_switching =
-            group.locals().any(|local| local.volume.annotations().contains_key(SWITCHING));
-        if !is_switching {
+        if !group.locals().any(|local| is_switching(local.volume)) {
             groups.insert(group.names(), group);
         }
     }

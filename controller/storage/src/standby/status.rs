@@ -3,11 +3,10 @@
 use super::group::Group;
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, standby_status};
+use crate::operation::is_switching;
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt;
-use rkube_api::claims::SWITCHING;
 use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, STATUS, State, Status};
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
@@ -44,8 +43,9 @@ pub async fn update(
 pub async fn refreshed(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>) -> Status {
     let mut status = current(local.claim);
     // A switch has exclusive control of the roles, which a request for reports would assign.
-    let is_switching = local.volume.annotations().contains_key(SWITCHING);
-    if !is_switching && let Some(volume) = Group::observe_volume(cluster, inventory, local).await {
+    if !is_switching(local.volume)
+        && let Some(volume) = Group::observe_volume(cluster, inventory, local).await
+    {
         apply_reports(&mut status, inventory, &volume);
     }
     status

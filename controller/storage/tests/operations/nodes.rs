@@ -323,8 +323,10 @@ impl Session {
                 json!(self.seal(&volume, epoch, min_silence))
             }
             Task::Replicate { volumes, last } => {
-                for volume in volumes.iter().filter(|_| last) {
-                    self.nodes.check_unused(&self.node, volume).await?;
+                if last {
+                    for volume in &volumes {
+                        self.nodes.check_unused(&self.node, volume).await?;
+                    }
                 }
                 json!(self.nodes.state.lock().replicate(&self.node, &volumes)?)
             }

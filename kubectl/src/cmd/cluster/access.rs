@@ -32,7 +32,7 @@ impl Access {
         })
     }
 
-    /// That of a member with scheduled backups.
+    /// Reads the secrets of a member that has scheduled backups.
     pub async fn of(member: &Machine) -> Result<Self> {
         let passphrase = passphrase::on(member).await?;
         let read_credentials =

@@ -108,7 +108,8 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
     args.context.select(ctx, &site, &name).await
 }
 
-/// `None` means that the first machine is to be installed, perhaps again.
+/// `None` means that the first machine is to be installed, perhaps again. That also follows any failure to reach its API,
+/// and is safe: an installation keeps the data directory.
 pub async fn responding_site(login: &Login, first: &Machine) -> Result<Option<Site>> {
     if first.role() != Some(Role::Server) {
         return Ok(None);

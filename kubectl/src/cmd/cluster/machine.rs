@@ -196,14 +196,20 @@ impl Machine {
                 self.name
             )));
         }
+        self.check_data_owner(&member.authority, self.rehearsal() == member.rehearsal())
+    }
+
+    /// Fails if the data directory belongs to another cluster than the one with this CA. A rehearsal has the CA of its
+    /// original, so `is_same_copy` tells those apart.
+    pub fn check_data_owner(&self, authority: &str, is_same_copy: bool) -> Result<()> {
         if self.authority.is_empty() {
             return Ok(());
         }
         let dir = self.data_dir();
-        if !is_same_cluster(&self.authority, &member.authority) {
+        if !is_same_cluster(&self.authority, authority) {
             return Err(self.ssh.error(&format!("{dir} has the data of another cluster")));
         }
-        if self.rehearsal() != member.rehearsal() {
+        if !is_same_copy {
             let owner =
                 if self.rehearsal().is_some() { "a rehearsal" } else { "the original cluster" };
             return Err(self

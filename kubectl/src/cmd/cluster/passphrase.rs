@@ -14,6 +14,11 @@ use std::path::Path;
 const CHANGE: &str =
     "--change-passphrase replaces it, after which the earlier backups are no longer listed";
 
+/// Reads a passphrase file on this computer.
+pub fn read_file(path: &Path) -> Result<String> {
+    read_text(path).map_err(|error| Error::msg(format!("{}: {error}", path.display())))
+}
+
 /// What a cluster has of its passphrase.
 pub struct Known {
     /// The key of the backups of volumes, which outlives the members that have the passphrase.
@@ -59,7 +64,7 @@ impl Known {
             file::write(path, format!("{content}\n").as_bytes(), file::PRIVATE)?;
             ctx.io.line(format!("Wrote the passphrase to {shown}. Keep a copy: backups cannot be restored without it."));
         }
-        let text = read_text(path).map_err(|error| Error::msg(format!("{shown}: {error}")))?;
+        let text = read_file(path)?;
         let passphrase = passphrase_in(&text);
         let is_current = self.is_current(passphrase);
         if has_further_lines(&text) {

@@ -4,7 +4,7 @@ use super::{RestoreArgs, file_name};
 use crate::cmd::cluster::access::ENVIRONMENT;
 use crate::cmd::cluster::backup::has_backups;
 use crate::cmd::cluster::join::Joiner;
-use crate::cmd::cluster::machine::{Machine, all, is_same_cluster};
+use crate::cmd::cluster::machine::{Machine, all};
 use crate::cmd::cluster::restore_record::RestoreRecord;
 use rkube_kubectl_core::error::Result;
 
@@ -14,7 +14,8 @@ use rkube_kubectl_core::error::Result;
 /// If rkube is installed on a machine for anything else.
 pub fn begun_restore(joiners: &[Joiner], args: &RestoreArgs) -> Result<Option<RestoreRecord>> {
     let first = &joiners[0].machine;
-    let begun = first.restore.as_ref().filter(|_| first.service.is_some());
+    // `rkube uninstall` keeps the record, and the next restore then starts again.
+    let begun = if first.service.is_some() { first.restore.as_ref() } else { None };
     let check = |Joiner { machine, .. }: &Joiner| {
         let is_part =
             machine.restore.as_ref().zip(begun).is_some_and(|(own, begun)| own.id == begun.id);
@@ -50,27 +51,13 @@ fn how_to_free(machine: &Machine, args: &RestoreArgs) -> &'static str {
 pub async fn check_data(joiners: &[Joiner], record: &RestoreRecord) -> Result<()> {
     let mut results = Vec::new();
     for Joiner { machine, .. } in joiners {
-        results.push(check_owner(machine, record));
+        let is_same_copy = machine.rehearsal().is_some() == record.is_rehearsal;
+        results.push(machine.check_data_owner(&record.description.authority, is_same_copy));
         if record.is_rehearsal {
             results.push(check_has_no_backups(machine).await);
         }
     }
     all(results).map(drop)
-}
-
-fn check_owner(machine: &Machine, record: &RestoreRecord) -> Result<()> {
-    let owner = if machine.authority.is_empty() {
-        return Ok(());
-    } else if !is_same_cluster(&machine.authority, &record.description.authority) {
-        "another cluster"
-    } else if machine.rehearsal().is_some() == record.is_rehearsal {
-        return Ok(());
-    } else if record.is_rehearsal {
-        "the original cluster"
-    } else {
-        "a rehearsal"
-    };
-    Err(machine.ssh.error(&format!("{} has the data of {owner}", machine.data_dir())))
 }
 
 async fn check_has_no_backups(machine: &Machine) -> Result<()> {

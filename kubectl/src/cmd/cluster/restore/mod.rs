@@ -16,6 +16,7 @@ use super::backup::{self, Setup, VOLUMES_FLAG};
 use super::join::{self, CreateArgs, Joiner};
 use super::machine::{Machine, all, unchanged};
 use super::package::Staged;
+use super::passphrase;
 use super::restore_record::RestoreRecord;
 use super::site::Site;
 use super::ssh::Login;
@@ -24,7 +25,6 @@ use report::Report;
 use rkube_api::object::{list, name};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::read_text;
 use rkube_report::backups::{Description, RESTORING_TAINT, passphrase_in};
 use rkube_report::volumes::settings::Key;
 use std::path::PathBuf;
@@ -87,9 +87,7 @@ impl RestoreArgs {
             ));
         }
         let mut access = Access::from_environment(&self.location)?;
-        let path = &self.passphrase_file;
-        let text =
-            read_text(path).map_err(|error| Error::msg(format!("{}: {error}", path.display())))?;
+        let text = passphrase::read_file(&self.passphrase_file)?;
         access.passphrase = passphrase_in(&text).into();
         Ok(access)
     }

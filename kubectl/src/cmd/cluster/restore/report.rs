@@ -31,11 +31,11 @@ impl Report {
     }
 
     pub fn failed(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        self.failures.push(Omission { what: what.into(), why: why.into() });
+        self.failures.push(Omission::new(what, why));
     }
 
     pub fn omitted(&mut self, what: String, why: impl Into<String>) {
-        self.omissions.push(Omission { what, why: why.into() });
+        self.omissions.push(Omission::new(what, why));
     }
 
     /// Prints the report, and fails if anything has failed.

@@ -33,7 +33,7 @@ pub fn flags(settings: &Value, role: Role, typed: &[String]) -> Vec<String> {
 pub fn omissions(settings: &Value, typed: &[String]) -> Vec<Omission> {
     let Some(settings) = settings.as_object() else {
         let why = "the backup has none, so the defaults apply, and the flags after --";
-        return vec![Omission { what: "the settings in /etc/rkube".into(), why: why.into() }];
+        return vec![Omission::new("the settings in /etc/rkube", why)];
     };
     let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (key, value) in settings {
@@ -49,9 +49,8 @@ pub fn omissions(settings: &Value, typed: &[String]) -> Vec<Omission> {
         };
         by_reason.entry(why).or_default().push(format!("--{key}={}", plain(value)));
     }
-    let omission = |(why, flags): (&str, Vec<String>)| Omission {
-        what: format!("the settings {}", flags.join(" ")),
-        why: why.into(),
+    let omission = |(why, flags): (&str, Vec<String>)| {
+        Omission::new(format!("the settings {}", flags.join(" ")), why)
     };
     by_reason.into_iter().map(omission).collect()
 }
