@@ -46,6 +46,10 @@ serve_new_machine() {
 
 in_shop() { k compose -p shop exec -T db sh -c "$1"; }
 await_bucket() { retry 'curl "$RKUBE_BACKUP_TO"'; }
+# The member's first backup fails until the bucket is up. Its retry must precede the backup that the test restores.
+has_scheduled_backup() {
+    k -n kube-system get configmap rkube-backup-status.v1 -o jsonpath='{.data.a}' | jq '.failure == null' | grep true
+}
 parts() { ls store/bucket/site/images/*/part-*; }
 # The time of a directory also shows a file that was written and deleted again, such as a lock.
 files_in_location() { find store -printf '%p %s %T@\n' | sort; }
@@ -95,6 +99,7 @@ END
     setsid -f python3 "$ROOT/tests/common/hook.py" 10.8.0.97 8090 requests >hook.log 2>&1
     retry 'curl -f http://10.8.0.97:8090'
     k notify add alive http://10.8.0.97:8090/alive --format heartbeat
+    retry has_scheduled_backup
     rkube backup create "$RKUBE_BACKUP_TO"
     claim later local 20Mi
     put 'newer than the objects' later
