@@ -3,7 +3,7 @@
 
 use super::archive::{Head, Passphrase};
 use super::create;
-use super::images::{self, ImageStore, Saving};
+use super::images::{self, ImageStore, Saving, Verification};
 use super::location::Location;
 use super::status::Statuses;
 use crate::args::BackupSchedule;
@@ -15,7 +15,6 @@ use prometheus_client::registry::Registry;
 use rkube_api::cron::Schedule;
 use rkube_apiserver::{ApiServer, HexId};
 use rkube_report::backups::Status;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,8 +64,10 @@ impl Scheduled {
         registry.register("rkube_backup_timestamp_seconds", help, self.newest.clone());
         server.diagnostics().add_metrics(registry);
         let work = || async {
+            let mut verification = Verification::default();
             loop {
-                if let Err(error) = self.next(&server, &client, &statuses).await {
+                if let Err(error) = self.next(&server, &client, &statuses, &mut verification).await
+                {
                     let failure = rkube_client::chain(&*error);
                     tracing::error!("scheduled backup failed, will retry: {failure}");
                     statuses.publish_failure(Timestamp::now() + MINUTE, failure).await;
@@ -104,6 +105,7 @@ impl Scheduled {
         server: &ApiServer,
         client: &kube::Client,
         statuses: &Statuses,
+        verification: &mut Verification,
     ) -> Result<()> {
         let creator = HexId(server.store().identity().member_id).to_string();
         let names = self.location.list().await?;
@@ -112,9 +114,12 @@ impl Scheduled {
         if let Some(last) = last {
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
+            // The verification is first, so that the files that it deletes are written again.
+            let verified = self.verify_images(server, statuses, verification).await;
+            let verified = verified.context("failed to verify the images");
             let saved =
                 self.save_images(server, client, statuses, &create::name(last, &creator)).await;
-            let failure = saved.err().map(|error| rkube_client::chain(&*error));
+            let failure = saved.and(verified).err().map(|error| rkube_client::chain(&*error));
             let mut wake = due;
             if let Some(failure) = &failure {
                 tracing::error!("failed to complete the last backup, will retry: {failure}");
@@ -138,11 +143,12 @@ impl Scheduled {
         let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
         create::backup(client, head, Arc::clone(&self.passphrase), &self.location, &name).await?;
         tracing::info!("backed up to {}/{name}", self.location);
+        verification.add(last.unwrap_or(now)..now);
         let all = creation_times(&self.location.list().await?, &creator, now);
         for made in all.iter().rev().skip(self.keep) {
             self.location.delete(&create::name(*made, &creator)).await?;
         }
-        self.verify_images(server, statuses, last.unwrap_or(now)..now).await
+        Ok(())
     }
 
     async fn has_images(&self) -> Result<bool> {
@@ -185,15 +191,16 @@ impl Scheduled {
         &self,
         server: &ApiServer,
         statuses: &Statuses,
-        period: Range<Timestamp>,
+        verification: &mut Verification,
     ) -> Result<()> {
-        if !self.has_images().await? || defers_to_leader(server, statuses).await? {
+        if verification.is_complete() {
             return Ok(());
         }
-        let store = self.image_store(server).await?;
-        images::verify(&store, period, self.verify_interval)
-            .await
-            .context("failed to verify the images")
+        if !self.has_images().await? || defers_to_leader(server, statuses).await? {
+            *verification = Verification::default();
+            return Ok(());
+        }
+        verification.run(&self.image_store(server).await?, self.verify_interval).await
     }
 }
 

@@ -14,7 +14,7 @@ mod upkeep;
 
 pub use save::Saving;
 pub use store::{DIRECTORY, ImageStore};
-pub use upkeep::{prune, verify};
+pub use upkeep::{Verification, prune};
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};

@@ -1,7 +1,7 @@
 //! Saves images from nodes in memory to a directory.
 
 use super::store::{INDEX_PREFIX, PART_BYTES};
-use super::{Image, ImageStore, Saving, prune, restore, verify};
+use super::{Image, ImageStore, Saving, Verification, prune, restore};
 use crate::backup::location::Location;
 use anyhow::Result;
 use futures::TryStreamExt;
@@ -16,6 +16,8 @@ use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
+
+const VERIFY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The blobs that the nodes a and b serve, by node and digest.
 type Blobs = BTreeMap<(String, String), Vec<u8>>;
@@ -43,6 +45,12 @@ fn respond(blobs: &Blobs, path: &str) -> http::Response<Body> {
     };
     let status = if content.is_some() { 200 } else { 404 };
     http::Response::builder().status(status).body(content.unwrap_or_default().into()).unwrap()
+}
+
+fn verification_of_all() -> Verification {
+    let mut verification = Verification::default();
+    verification.add(Timestamp::UNIX_EPOCH..Timestamp::MAX);
+    verification
 }
 
 impl Site {
@@ -173,12 +181,32 @@ async fn damaged_files_are_found_and_written_again() {
     {
         std::fs::write(site.store.path(name), "damaged").unwrap();
         site.restore(&image).await.unwrap_err();
-        verify(&site.store, Timestamp::UNIX_EPOCH..Timestamp::MAX, Duration::from_secs(60))
-            .await
-            .unwrap();
+        verification_of_all().run(&site.store, VERIFY_INTERVAL).await.unwrap();
         site.back_up("second", &[&image]).await.unwrap();
         site.restore(&image).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn unreadable_file_stays_due() {
+    let site = Site::new();
+    site.back_up("first", &[&site.add_manifest(&[b"layer"])]).await.unwrap();
+    let names = site.store.list().await.unwrap();
+    let name = names.iter().find(|name| !name.starts_with(INDEX_PREFIX)).unwrap();
+    let path = site.store.path(name);
+    std::fs::remove_file(&path).unwrap();
+    std::fs::create_dir(&path).unwrap();
+
+    let mut verification = verification_of_all();
+    for _ in 0..2 {
+        verification.run(&site.store, VERIFY_INTERVAL).await.unwrap_err();
+        assert!(!verification.is_complete());
+    }
+    std::fs::remove_dir(&path).unwrap();
+    std::fs::write(&path, "damaged").unwrap();
+    verification.run(&site.store, VERIFY_INTERVAL).await.unwrap();
+    assert!(verification.is_complete());
+    assert!(!site.store.list().await.unwrap().contains(name));
 }
 
 #[tokio::test]

@@ -44,31 +44,51 @@ pub async fn prune(store: &ImageStore, backups: &Location) -> Result<()> {
     Ok(())
 }
 
-/// Reads the files that were due during a period. Each is due once in every `interval`.
-///
-/// A damaged file is deleted, so that the next backup writes it again if the cluster still has the image.
-pub async fn verify(
-    store: &ImageStore,
-    period: Range<Timestamp>,
-    interval: Duration,
-) -> Result<()> {
-    for name in store.list().await? {
-        // Without its index, the images of a backup would be deleted.
-        if name.starts_with(INDEX_PREFIX) || !is_due(&name, &period, interval) {
-            continue;
-        }
-        match store.read_unless_deleted(&name).await {
-            Ok(_) => {}
-            Err(error) if error.is::<Damaged>() => {
-                tracing::warn!(
-                    "failed to verify the backup of an image, deleting the file: {error}"
-                );
-                store.delete(&name).await?;
-            }
-            Err(error) => return Err(error),
-        }
+/// What remains to be verified. Each file is due once in every interval, and stays due until it has been read.
+#[derive(Default)]
+pub struct Verification {
+    /// A period whose due files have not been listed yet.
+    period: Option<Range<Timestamp>>,
+    files: BTreeSet<String>,
+}
+
+impl Verification {
+    /// Adds the files that were due during a period, which follows the earlier ones.
+    pub fn add(&mut self, period: Range<Timestamp>) {
+        let start = self.period.as_ref().map_or(period.start, |earlier| earlier.start);
+        self.period = Some(start..period.end);
     }
-    Ok(())
+
+    pub fn is_complete(&self) -> bool {
+        self.period.is_none() && self.files.is_empty()
+    }
+
+    /// Reads the due files. After a failure, the next call continues with the file that has failed.
+    pub async fn run(&mut self, store: &ImageStore, interval: Duration) -> Result<()> {
+        if let Some(period) = &self.period {
+            // Without its index, the images of a backup would be deleted.
+            let is_selected =
+                |name: &String| !name.starts_with(INDEX_PREFIX) && is_due(name, period, interval);
+            self.files.extend(store.list().await?.into_iter().filter(is_selected));
+            self.period = None;
+        }
+        while let Some(name) = self.files.first() {
+            verify_file(store, name).await?;
+            self.files.pop_first();
+        }
+        Ok(())
+    }
+}
+
+/// A damaged file is deleted, so that it is written again if the cluster still has the image.
+async fn verify_file(store: &ImageStore, name: &str) -> Result<()> {
+    match store.read_unless_deleted(name).await {
+        Err(error) if error.is::<Damaged>() => {
+            tracing::warn!("failed to verify the backup of an image, deleting the file: {error}");
+            store.delete(name).await
+        }
+        result => result.map(drop),
+    }
 }
 
 fn is_due(name: &str, period: &Range<Timestamp>, interval: Duration) -> bool {
