@@ -275,16 +275,21 @@ impl Restore<'_> {
         }
         let active = site.backup_members().await?;
         for member in backup::connect(self.login, site).await? {
-            if backup::has_backups(&member) && active.contains(&member.name) {
-                continue;
-            }
             // The test would fail for a missing image, which must not prevent the backups of everything else.
             if has_all_images {
                 setup.test(&member).await?;
             }
-            setup.enable(site, &member).await?;
+            let is_enabled = backup::has_backups(&member) && active.contains(&member.name);
+            if !is_enabled {
+                setup.enable(site, &member).await?;
+            }
         }
-        report.restored(format!("the schedule of backups to {}", self.access.location));
+        let what = format!("the schedule of backups to {}", self.access.location);
+        if has_all_images {
+            report.restored(what);
+        } else {
+            report.failed(what, "it is enabled, but cannot be tested while an image is missing");
+        }
         Ok(())
     }
 }
