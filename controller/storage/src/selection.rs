@@ -118,7 +118,6 @@ async fn backup_set(
 
 /// The newest moment of which all claims of a set have a complete backup, unless anything newer may exist.
 async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<Selection> {
-    check_no_standby_copy(cluster, inventory, name).await?;
     let catalog = Catalog::open(cluster, inventory).await?;
     let sets = catalog.sets(name, false).await?;
     let backups = Vec::from_iter(sets.iter().map(|set| &set.own.backup));
@@ -126,6 +125,7 @@ async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Res
     if let Some(warning) = warning {
         cluster.warn(format!("{}/{name}: {warning}", inventory.namespace)).await?;
     }
+    check_no_standby_copy(cluster, inventory, name, newest.map(|backup| backup.time)).await?;
     let Some(newest) = newest.cloned() else {
         check_no_later_claim(cluster, inventory, &catalog, name, Timestamp::MIN).await?;
         ensure!(!sets.is_empty(), "the claim has no backup");
@@ -135,22 +135,33 @@ async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Res
     };
     check_no_later_claim(cluster, inventory, &catalog, name, newest.time).await?;
     for companion in newest.companions() {
-        check_no_standby_copy(cluster, inventory, &companion).await?;
+        check_no_standby_copy(cluster, inventory, &companion, Some(newest.time)).await?;
         check_no_later_claim(cluster, inventory, &catalog, &companion, newest.time).await?;
     }
     let set = sets.into_iter().find(|set| set.own.backup.id == newest.id).context(CHANGED)?;
     Ok(Selection::of_set(&catalog, set))
 }
 
-async fn check_no_standby_copy(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<()> {
+/// The user chooses between a copy and a backup, because their times may be from different clocks.
+async fn check_no_standby_copy(
+    cluster: &Cluster,
+    inventory: &Inventory,
+    name: &str,
+    backup_time: Option<Timestamp>,
+) -> Result<()> {
     let Ok(local) = inventory.classify(inventory.claim(name)?) else { return Ok(()) };
-    let has_copy = status::refreshed(cluster, inventory, local).await.copied_at.is_some();
-    ensure!(
-        !has_copy,
-        "claim {name} has a standby copy, which may be newer than its backup; run `rkubectl volume promote {name}`, or \
-         choose the backup with `rkubectl volume restore {name}`"
-    );
-    Ok(())
+    let Some(copied_at) = status::refreshed(cluster, inventory, local).await.copied_at else {
+        return Ok(());
+    };
+    let copy = format!("claim {name} has a standby copy from {copied_at:.0}");
+    let promote = format!("`rkubectl volume promote {name}`");
+    match backup_time {
+        Some(backup_time) => bail!(
+            "{copy}, and a backup from {backup_time:.0}; continue with the copy by {promote}, or with the backup by \
+             `rkubectl volume restore {name}`"
+        ),
+        None => bail!("{copy}, and no complete backup; continue with the copy by {promote}"),
+    }
 }
 
 /// A cluster that was restored from older objects may have a claim that had been deleted and created again since.
