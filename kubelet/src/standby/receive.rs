@@ -74,6 +74,18 @@ fn accept_heartbeat(context: &Context, primary: &str) -> Vec<String> {
     accepted
 }
 
+/// Fails with the reason. After a restore from older objects, a node may know later roles than the cluster.
+fn accept(entry: Option<&mut Entry>, sender: &str, node: &str) -> Result<()> {
+    let replica = &mut entry.context("it has no role for that volume")?.replica;
+    if replica.accept(sender, node, now()) {
+        return Ok(());
+    }
+    let primary = &replica.roles().primary;
+    ensure!(primary == sender, "by its latest record, node {primary} is the primary");
+    ensure!(!replica.sealed, "it is about to become the primary");
+    bail!("by its latest record, it is not the standby")
+}
+
 struct Transfer<'a> {
     context: &'a Context,
     primary: &'a str,
@@ -87,10 +99,9 @@ impl Transfer<'_> {
         let node = &self.context.replicas.node;
         let mut entries = self.context.replicas.entries();
         for name in self.volumes {
-            let is_accepted = entries
-                .get_mut(name)
-                .is_some_and(|entry| entry.replica.accept(self.primary, node, now()));
-            ensure!(is_accepted, "node {node} does not accept volume {name} from this node");
+            accept(entries.get_mut(name), self.primary, node).with_context(|| {
+                format!("node {node} does not accept volume {name} from this node")
+            })?;
         }
         for (index, name) in self.volumes.iter().enumerate() {
             if let Some(entry) = entries.get_mut(name) {
