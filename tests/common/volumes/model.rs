@@ -52,6 +52,8 @@ pub struct Application {
     backups: Vec<Backup>,
     /// By claim: whether a pack was damaged, and no backup or verification could notice that yet.
     pub has_unnoticed_damage: [bool; 2],
+    /// Whether the cluster has recorded a failed backup, which it repeats by itself.
+    pub may_retry_backup: bool,
     /// What `restore --previous` returns to, if the model knows that.
     pub previous: Option<Version>,
 }
@@ -63,6 +65,8 @@ struct Objects {
     nodes: BTreeSet<Machine>,
     /// By application.
     volume_nodes: Vec<Machine>,
+    /// By application.
+    backup_retries: Vec<bool>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,6 +104,7 @@ impl Application {
             last_failover: Timestamp::MIN,
             backups: Vec::new(),
             has_unnoticed_damage: [false; 2],
+            may_retry_backup: false,
             previous: None,
         }
     }
@@ -272,6 +277,7 @@ impl Model {
             may_be_damaged: false,
         });
         application.has_unnoticed_damage = [false; 2];
+        application.may_retry_backup = false;
     }
 
     /// Checks what the newest backup of a claim that says `covered` restores to.
@@ -328,6 +334,7 @@ impl Model {
             lineage: self.lineage.clone(),
             nodes: self.nodes.clone(),
             volume_nodes: self.applications.iter().map(|application| application.node).collect(),
+            backup_retries: self.applications.iter().map(|one| one.may_retry_backup).collect(),
         };
     }
 
@@ -349,7 +356,8 @@ impl Model {
                 self.switch_on(machine);
             }
         }
-        for (application, node) in self.applications.iter_mut().zip(&self.objects.volume_nodes) {
+        for (index, application) in self.applications.iter_mut().enumerate() {
+            let node = &self.objects.volume_nodes[index];
             let has_survived =
                 application.node == *node && fates.get(node) == Some(&Fate::Survives);
             application.may_be_lost |= !has_survived;
@@ -359,6 +367,7 @@ impl Model {
             application.previous = None;
             // The objects may be from before the damage was noticed.
             application.has_unnoticed_damage = [true; 2];
+            application.may_retry_backup = self.objects.backup_retries[index];
         }
     }
 

@@ -210,7 +210,17 @@ impl<'a> Operator<'a> {
         }
         self.note(format!("    {}", states.join(", ")));
         for (index, seen) in observations.iter().enumerate() {
+            self.anticipate_retry(index);
             self.check_backups(index, seen.covered);
+        }
+    }
+
+    /// Repeats a failed backup as soon as it can succeed. The cluster would do that at a time that the model does not know.
+    fn anticipate_retry(&mut self, index: usize) {
+        let application = &self.model.applications[index];
+        if application.may_retry_backup && application.is_running && self.model.creates_backups {
+            self.count("repeated backups");
+            self.back_up(index);
         }
     }
 
@@ -245,6 +255,7 @@ impl<'a> Operator<'a> {
         let is_running = self.model.applications[index].is_running;
         let Ok(output) = self.command(|world| world.back_up(index)) else {
             assert!(!is_running || !self.model.creates_backups, "the backup failed");
+            self.model.applications[index].may_retry_backup = true;
             return;
         };
         assert!(self.model.creates_backups, "a copy without the flags has created a backup");
