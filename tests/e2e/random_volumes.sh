@@ -86,6 +86,11 @@ erase_machine() {
     ln web.tar "$1/agent/images"
 }
 
+has_no_operation() {
+    volumes=$(k get pv -o yaml)
+    ! echo "$volumes" | grep -q ' rkube.dev/operation:'
+}
+
 has_agent() { k get --raw "/api/v1/nodes/$1/proxy/images" --request-timeout=3s >/dev/null; }
 
 # delete_nodes_except NAME
