@@ -23,11 +23,11 @@ run_page volume-backup
 within 120 has_orders
 
 log "the agent is killed while the pod is frozen under cgroup v2"
-# Under emulation, starting a process can take as long as the pause.
+# The manual has moved the volume to c. Under emulation, starting a process can take as long as the pause.
 is_frozen='[[ $(for file in /sys/fs/cgroup/rkube/pod*/cgroup.events; do read -rd "" <$file; echo $REPLY; done) = *"frozen 1"* ]]'
 on a 'while rkubectl volume backup -n shop data; do :; done' &
-on b "agent=\$(pgrep -x rkube); until $is_frozen; do ((SECONDS < 180)) || exit 1; done; kill -KILL \$agent"
-within 20 on b "! $is_frozen"
+on c "agent=\$(pgrep -x rkube); until $is_frozen; do ((SECONDS < 180)) || exit 1; done; kill -KILL \$agent"
+within 20 on c "! $is_frozen"
 wait $! || true
 within 300 is_healthy
 
