@@ -6,7 +6,7 @@ use crate::error::{Error, suggestion};
 use crate::paths::{self, Scope};
 use crate::schema::{Field, Merge, Presence, Type};
 use crate::tree::{Kind, Map, NODE_SIZE, Node, child_path};
-use crate::{merge, shell, units};
+use crate::{extension, merge, shell, units};
 
 /// The key under which a bind mount records whether its source was a relative or `~` path. It is never printed.
 pub const RELATIVE_KEY: &str = "x-#relative";
@@ -43,6 +43,9 @@ pub fn expand(
             })
         }
         (Type::Map(_) | Type::Named(_) | Type::Object(_), Kind::Map(entries)) => {
+            if let Type::Object(fields) = schema {
+                extension::check(context, fields, &entries, path)?;
+            }
             let mut map = Map::new();
             for (key, value) in entries {
                 check_key(schema, &key).map_err(|error| error.or_at(&value.at).within(path))?;
@@ -165,7 +168,8 @@ pub fn check_complete(node: &Node, schema: &Type, path: &str) -> Result<(), Erro
         (Kind::Map(_), Type::IntOr(inner)) => check_complete(node, inner, path),
         (Kind::Map(map), core @ (Type::Map(_) | Type::Named(_) | Type::Object(_))) => {
             let is_missing = |Field(key, _, presence): &&Field| {
-                *presence == Presence::Required && !map.contains_key(*key)
+                matches!(presence, Presence::Required | Presence::RequiredExplicit)
+                    && !map.contains_key(*key)
             };
             if let Type::Object(fields) = core
                 && let Some(Field(key, ..)) = fields.iter().find(is_missing)

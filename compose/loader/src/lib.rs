@@ -19,6 +19,7 @@ mod environment;
 mod error;
 mod expand;
 mod extends;
+mod extension;
 mod files;
 mod interpolate;
 mod merge;

@@ -2,7 +2,7 @@
 
 use crate::schema::{Field, Presence, Type};
 use crate::tree::{Kind, Node};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Converts a node. Unknown `x-` keys of objects are left out.
 pub fn render(node: &Node, schema: &Type) -> Value {
@@ -11,7 +11,6 @@ pub fn render(node: &Node, schema: &Type) -> Value {
         (Type::Mount(inner) | Type::Nullable(inner) | Type::Short(_, inner), _) => {
             render(node, inner)
         }
-        (Type::IntOr(_), Kind::Int(0)) => json!({}),
         (Type::IntOr(inner), Kind::Map(_)) => render(node, inner),
         (Type::List(inner, _), Kind::List(items)) => {
             items.iter().map(|n| render(n, inner)).collect()

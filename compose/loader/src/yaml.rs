@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::error::{Error, Location};
+use crate::extension;
 use crate::tree::{Kind, Map, NODE_SIZE, Node, Tag};
 use rkube_api::yaml::{self, Event, MAX_DEPTH, Position, Properties, Sink, YamlError};
 use std::collections::HashMap;
@@ -21,7 +22,8 @@ pub fn read(context: &mut Context, path: &Path) -> Result<Vec<Node>, Error> {
     let text = context.read(path)?;
     let at = context.start_of(path);
     let (open, anchors, documents) = Default::default();
-    let mut builder = Builder { context, at, open, anchors, documents };
+    let mut builder =
+        Builder { context, at, open, anchors, documents, is_extension_a_template: false };
     yaml::parse_events(&text, &mut builder)
         .map_err(|error| builder.at.on_line(error.line).error(error.message))?;
     let mut documents = builder.documents;
@@ -47,6 +49,8 @@ struct Builder<'a, 'b> {
     open: Vec<Open>,
     anchors: HashMap<String, Node>,
     documents: Vec<Node>,
+    /// Whether the document's top-level `x-rkube` defines an anchor. It then takes effect through aliases, and is dropped.
+    is_extension_a_template: bool,
 }
 
 impl Sink for Builder<'_, '_> {
@@ -99,6 +103,12 @@ impl Builder<'_, '_> {
         )
     }
 
+    /// The key of the document whose value is being read.
+    fn top_level_key(&self) -> Option<&str> {
+        let (key, _) = self.open.first()?.key.as_ref()?;
+        Some(key)
+    }
+
     fn check_depth(&self, added: usize) -> Result<(), Error> {
         match self.open.len() + added > MAX_DEPTH {
             true => Err(Error::new(format!("values are nested more than {MAX_DEPTH} levels deep"))),
@@ -132,8 +142,12 @@ impl Builder<'_, '_> {
         if let Some(anchor) = anchor {
             self.context.charge(node.size())?;
             self.anchors.insert(anchor, node.clone());
+            self.is_extension_a_template |= self.top_level_key() == Some(extension::KEY);
         }
         let Some(parent) = self.open.last_mut() else {
+            if std::mem::take(&mut self.is_extension_a_template) {
+                node.take(extension::KEY);
+            }
             self.documents.push(node);
             return match self.documents.len() > MAX_DOCUMENTS {
                 true => {

@@ -7,6 +7,7 @@
 mod check;
 mod constraints;
 mod container;
+mod engine_socket;
 mod files;
 mod health;
 mod inputs;

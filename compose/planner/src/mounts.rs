@@ -5,7 +5,7 @@ use crate::object::{bytes, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
-use crate::{Binds, names};
+use crate::{Binds, engine_socket, names};
 use rkube_api::docker::DIRECTORY_CLASS;
 use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
@@ -168,7 +168,7 @@ impl Planner<'_> {
             return self.bind(member, mount, path, key);
         } else if let Some(export) = nfs(volume, &definition) {
             return Source::Other(export).into();
-        } else if !volume.driver_opts.is_empty() {
+        } else if volume.has_driver_options() {
             definition.at("driver_opts").reject(
                 "only bind mounts and NFS exports are supported; create a claim, and set `external: true`",
             );
@@ -182,9 +182,7 @@ impl Planner<'_> {
         let VolumeExtension { class, size } = &volume.extension;
         let is_size =
             |size: &String| Quantity::parse(size).is_ok_and(|size| size.value() >= 1 << 20);
-        if (class.is_some() || size.is_some())
-            && (volume.external || !volume.driver_opts.is_empty())
-        {
+        if (class.is_some() || size.is_some()) && (volume.external || volume.has_driver_options()) {
             key.reject("this volume gets no new claim, because it has `external` or `driver_opts`");
         } else if !size.iter().all(is_size) {
             key.at("size").reject("expected a size of at least 1Mi, such as 5Gi");
@@ -205,10 +203,7 @@ impl Planner<'_> {
 
     fn bind(&self, member: &Member, mount: &Mount, path: &str, key: &Key) -> Resolved {
         if is_engine_socket(path) {
-            key.reject(
-                "there is no Docker daemon whose socket could be mounted; \
-                 remove the mount, and replace a proxy that reads labels with `x-rkube: {domains, port}`",
-            );
+            key.reject(engine_socket::rejection(member.service));
         }
         if self.is_clients(path) && matches!(self.inputs.binds, Binds::Upload { .. }) {
             return self.upload(member, Path::new(path));

@@ -1,7 +1,9 @@
 //! The keys of the Compose specification, with their types.
 
 use super::Merge::{Append, Inherit, Replace, Unique};
-use super::Presence::{Always, DefaultTrue, Explicit, Hidden, Optional, Required};
+use super::Presence::{
+    Always, DefaultTrue, Explicit, Hidden, Optional, Required, RequiredExplicit,
+};
 use super::Type::*;
 use super::{Field, Type};
 use crate::merge::{before_equals, file_target, port_key, target, whole};
@@ -20,8 +22,10 @@ const OPTIONS: Type = Map(&Text);
 const LABELS: Type = Short(short::assignments, &OPTIONS);
 const VARIABLES: Type = Short(short::variables, &Map(&Variable));
 const HOSTS: Type = Printed(sort_strings, &Short(short::hosts, &SET));
-const ULIMITS: Type =
-    Map(&IntOr(&Object(&[Field("hard", INT, Required), Field("soft", INT, Required)])));
+const ULIMITS: Type = Map(&IntOr(&Object(&[
+    Field("hard", INT, RequiredExplicit),
+    Field("soft", INT, RequiredExplicit),
+])));
 
 pub static PROJECT: Type = Object(&[
     Field("configs", Named(&CONFIG), Optional),

@@ -78,6 +78,8 @@ pub enum Presence {
     Optional,
     /// Like `Optional`, but it must be written.
     Required,
+    /// Like `Explicit`, but it must be written.
+    RequiredExplicit,
     /// Printed if it is set, because zero or false differs from the default.
     Explicit,
     /// Printed only if it is false.

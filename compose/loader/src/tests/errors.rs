@@ -123,3 +123,44 @@ fn messages_contain_no_control_characters() {
     let message = error(&[("compose.yaml", &web(r#"labels: {"\e[2J": "${A:?\e[2J}"}"#))]);
     assert_eq!(message.matches(r"\u{1b}[2J").count(), 2, "{message}");
 }
+
+#[test]
+fn own_extension_is_rejected_where_it_has_no_effect() {
+    let to_service = "x-rkube has no effect here; move it directly below the name of a service";
+    let mount = "volumes: [{type: volume, source: data, target: /d, x-rkube: {class: standby}}]";
+    for (text, expected) in [
+        (web("user: a") + "x-rkube: {port: 80}", format!("compose.yaml:5: {to_service}")),
+        (
+            web("deploy: {x-rkube: {port: 80}}"),
+            format!("compose.yaml:4: services.web.deploy: {to_service}"),
+        ),
+        (
+            web(mount) + "volumes: {data: }",
+            "compose.yaml:4: services.web.volumes: x-rkube has no effect here; move it to volumes.data at the top level".into(),
+        ),
+    ] {
+        assert_eq!(error(&[("compose.yaml", &text)]), expected);
+    }
+}
+
+#[test]
+fn own_extension_may_define_an_anchor_at_the_top_level() {
+    for template in ["x-rkube: &site {port: 80}\n", "x-rkube: {web: &site {port: 80}}\n"] {
+        let text = template.to_owned() + &web("x-rkube: *site");
+        let project = project(&[("compose.yaml", &text)]);
+        assert_eq!(project.model["services"]["web"]["x-rkube"]["port"], 80);
+    }
+}
+
+#[test]
+fn misspelled_extension_is_a_warning() {
+    let warnings = |key: &str| project(&[("compose.yaml", &web(&format!("{key}: 1")))]).warnings;
+    for key in ["x-kube", "x-RKube", "x-rkube.port"] {
+        let expected =
+            format!(r#"compose.yaml:4: the key "{key}" is ignored; did you mean "x-rkube"?"#);
+        assert_eq!(warnings(key), [expected]);
+    }
+    for key in ["x-note", "x-kubernetes", "x-rkube-defaults"] {
+        assert!(warnings(key).is_empty(), "{key}");
+    }
+}

@@ -97,6 +97,11 @@ fn units_are_normalized() {
             "{a: '1', b: {soft: 2, hard: 3}}",
             json!({"a": 1, "b": {"soft": 2, "hard": 3}}),
         ),
+        (
+            "ulimits",
+            "{a: 0, b: {soft: 0, hard: 0}, c: {soft: 0, hard: 9}}",
+            json!({"a": 0, "b": {"soft": 0, "hard": 0}, "c": {"soft": 0, "hard": 9}}),
+        ),
         ("extra_hosts", "['b:10.0.0.1', 'a=[::1]']", json!(["a=::1", "b=10.0.0.1"])),
         ("labels", "[a, b=c=d]", json!({"a": "", "b": "c=d"})),
         ("dns", "''", Value::Null),

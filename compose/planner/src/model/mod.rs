@@ -76,6 +76,11 @@ pub struct VolumeExtension {
 }
 
 impl Volume {
+    /// Empty values stem from variables that are not set, and Docker ignores them.
+    pub fn has_driver_options(&self) -> bool {
+        self.driver_opts.values().any(|value| !value.is_empty())
+    }
+
     /// The value of one of the comma-separated mount options; empty for an option without a value.
     pub fn mount_option(&self, name: &str) -> Option<&str> {
         let options = self.driver_opts.get("o")?.split(',');

@@ -124,6 +124,12 @@ pub enum NetworkMode<'a> {
 }
 
 impl Service {
+    /// Whether the last part of its image's repository is `name`.
+    pub fn runs_image(&self, name: &str) -> bool {
+        let repository = self.image.as_deref().map(rkube_api::images::repository);
+        repository.and_then(|repository| repository.rsplit('/').next()) == Some(name)
+    }
+
     /// The parsed `network_mode`.
     pub fn network_mode(&self) -> NetworkMode<'_> {
         match self.network_mode.as_deref() {

@@ -153,8 +153,7 @@ fn domains<'a>(model: &Model, services: &Key<'a>) -> Vec<Router<'a>> {
 /// Removes the first service that runs `image` with Docker's socket. A second one is rejected for that mount.
 fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<Proxy<'a>> {
     let is_proxy = |service: &Service| {
-        let last = service.image.iter().flat_map(|name| name.rsplit('/').take(1));
-        last.flat_map(|name| name.split([':', '@']).take(1)).eq([image])
+        service.runs_image(image)
             && service
                 .volumes
                 .iter()

@@ -227,10 +227,27 @@ fn driver_options_describe_bind_mounts_and_nfs_exports() {
     assert_eq!(mount(&plan, "web", "/data").1["hostPath"]["path"], "/srv");
     let plan = planned(&text("{type: nfs, o: 'addr=nas,rw', device: ':/export'}"));
     assert_eq!(mount(&plan, "web", "/data").1["nfs"], json!({"server": "nas", "path": "/export"}));
+    let plan = planned(&text("{type: '', o: '', device: ''}"));
+    assert_eq!(mount(&plan, "web", "/data").1["persistentVolumeClaim"]["claimName"], "data");
     assert!(
         rejections(&text("{type: cifs, device: //nas/x}"))[0]
             .contains("volumes.data.driver_opts: ")
     );
+}
+
+#[test]
+fn remedy_for_the_docker_socket_fits_the_service() {
+    for (image, remedy) in [
+        ("containrrr/watchtower", "compose up --pull always"),
+        ("portainer/portainer-ce:lts", "rkubectl console"),
+        ("registry.example:5000/nginxproxy/nginx-proxy:1.6", "x-rkube: {domains, port}"),
+        ("louislam/uptime-kuma:1", "remove the mount if the program works without it"),
+    ] {
+        let mount = "/var/run/docker.sock:/var/run/docker.sock";
+        let found =
+            rejections(&format!("services: {{a: {{image: '{image}', volumes: ['{mount}']}}}}"));
+        assert!(found[0].contains(remedy), "{found:?}");
+    }
 }
 
 #[test]
