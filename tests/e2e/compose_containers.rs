@@ -7,6 +7,7 @@ use crate::run::{eventually, finish};
 
 pub const TESTS: &[Test] = &[
     ("a container keeps its files, name, address and log until it is recreated", identity),
+    ("a start may follow a stop at once", start_after_stop),
     ("a restart reads secrets, configs and uploads again, and spares the pod's owner", restart),
     ("the output of a command that ends at once is complete", whole_output),
     ("anonymous volumes follow their containers, and any container mounts any volume", volumes),
@@ -57,6 +58,21 @@ fn identity(cluster: &Cluster) {
     project.progress("up --wait");
     assert_eq!(each("cat /mark 2>/dev/null; true"), ["", ""]);
     assert_eq!((nodes(), each("hostname -i")), (placed, addresses));
+}
+
+fn start_after_stop(cluster: &Cluster) {
+    let file = "services:
+  db: {<<: *server, restart: unless-stopped}
+  web: {<<: *server, restart: unless-stopped, depends_on: [db]}";
+    let project = Project::new(cluster, "at-once", file);
+    project.progress("up -d");
+    project.sh("db", "echo kept >/mark");
+    for (stop, start) in [("stop", "start"), ("kill", "start"), ("stop", "up -d")] {
+        project.progress(stop);
+        project.progress(start);
+        assert_eq!(project.compose("ps --format {{.State}}").ok(), "running\nrunning\n");
+    }
+    assert_eq!(project.sh("db", "cat /mark"), "kept\n");
 }
 
 fn restart(cluster: &Cluster) {
@@ -146,7 +162,7 @@ services:
     <<: *once
     user: '1000'
     command: ['trap \"echo reloaded\" HUP; trap \"exit 6\" USR1; while :; do sleep 0.1; done']
-    ulimits: {nofile: {soft: 512, hard: 700}, locks: {soft: 5, hard: 7}}
+    ulimits: {nofile: {soft: 512, hard: 700}, locks: {soft: 5, hard: 7}, core: 0}
     healthcheck: {test: 'false', interval: 1s, retries: 1}
   each: {<<: *server, deploy: {mode: global}}";
     let project = Project::new(cluster, "further", file);
@@ -160,7 +176,7 @@ services:
     });
     assert_eq!(project.sh("app", "awk '/open files/ {print $4, $5}' /proc/1/limits"), "512 700\n");
     // In an exec, runc before 1.1.13 races with Go's runtime to set `nofile` (opencontainers/runc#4195).
-    assert_eq!(project.sh("app", "ulimit -Sx; ulimit -Hx"), "5\n7\n");
+    assert_eq!(project.sh("app", "ulimit -Sx; ulimit -Hx; ulimit -Hc"), "5\n7\n0\n");
     assert_eq!(project.compose("exec -u root app id -u").ok(), "0\n");
     assert_has(&project.compose("top app").ok(), &["further-app-1", "1000", "trap"]);
     assert_has(&project.compose("stats --no-stream app").ok(), &["MEM USAGE", "further-app-1"]);

@@ -5,7 +5,7 @@ use super::env::{Placement, environment};
 use super::patch::status_patch;
 use super::plan::Action;
 use super::resources::{self, PodLimits};
-use super::runtime_queries::PollDelays;
+use super::runtime_queries::{PollDelays, retry_until_response};
 use super::sandbox::sandbox_config;
 use super::security::{Seccomp, join_pid_namespace};
 use super::start::{self, ConfigInputs, container_config, log_path};
@@ -351,7 +351,13 @@ impl Job {
         Outcome::Started { container, result }
     }
 
-    fn container_event(&self, spec: &Container, level: EventType, reason: &str, message: &str) {
+    pub(super) fn container_event(
+        &self,
+        spec: &Container,
+        level: EventType,
+        reason: &str,
+        message: &str,
+    ) {
         self.context.recorder.pod(&self.pod, Some(&spec.name), level, reason, message);
     }
 
@@ -438,7 +444,9 @@ impl Job {
         context.own(&id, &self.uid());
         event("Created", format!("Container created: {}", spec.name));
         if let Err(why) = self.carry_over(spec, &id).await {
-            self.container_event(spec, EventType::Warning, "FailedKeepFiles", &format!("{why:#}"));
+            // The next attempt needs the name.
+            retry_until_response(|| context.runtime.remove_container(&id)).await;
+            return Err(self.start_failed(spec, "CreateContainerError", format!("{why:#}")));
         }
         crate::tails::hold(context, self.uid(), &id, self.log_of(&spec.name, attempt)).await;
         if let Err(error) = self.start_created(&id, spec).await {
@@ -677,7 +685,15 @@ impl Job {
     }
 
     async fn remove(self, id: String, container: &str, attempt: u32) -> Outcome {
-        self.hand_back(container, &id, attempt).await;
+        let returned = self.hand_back(container, &id, attempt).await;
+        if let Err(error) = &returned {
+            self.warn(
+                "FailedKeepFiles",
+                format!("Failed to keep the files of {container}: {error}"),
+            );
+            delay_if_failed(&returned).await;
+            return Outcome::Nothing;
+        }
         let removed = self.context.runtime.remove_container(&id).await;
         if let Err(error) = &removed {
             tracing::warn!(%error, "failed to remove container");

@@ -3,21 +3,27 @@
 //!
 //! For the latter, `containers/NAME/layer.json` in the pod's directory names the instance that has the layer. After the
 //! next instance is created and before it starts, the upper directory of that overlay is moved to the new one.
+//!
+//! An instance that has started without the layer replaces its holder. So only a response of the runtime shows that the
+//! layer cannot be kept, and any other failure prevents the start.
 
 use super::actions::Job;
+use super::runtime_queries::retry_until_response;
 use super::state::is_outdated;
 use super::volumes::source_path;
 use crate::context::Context;
 use crate::files::{read_versioned, remove_dir_if_exists};
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, Volume};
 use rkube_cri as cri;
 use rkube_cri::ContainerState;
 use rkube_process::file;
+use rkube_runtime::EventType;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::io::ErrorKind::{AlreadyExists, DirectoryNotEmpty, NotFound};
+use std::path::{Path, PathBuf};
 
 const VERSION: u32 = 1;
 
@@ -26,6 +32,17 @@ struct Holder {
     version: u32,
     /// The container ID.
     id: String,
+}
+
+/// Why an instance starts with the files of its image.
+#[derive(Debug, thiserror::Error)]
+enum Loss {
+    #[error("it no longer exists")]
+    Gone,
+    #[error("its image has changed")]
+    OtherImage,
+    #[error("the runtime's snapshotter is neither overlayfs nor native")]
+    Unsupported,
 }
 
 fn record_path(context: &Context, uid: &str, container: &str) -> PathBuf {
@@ -58,7 +75,7 @@ impl Job {
     /// The image below a kept container's files, although its name may mean another one by now.
     pub(super) async fn kept_image(&self, spec: &Container) -> Option<String> {
         let holder = self.holder(&spec.name).filter(|holder| !is_outdated(holder, spec))?;
-        Some(self.context.images.inspect(&holder.image_ref).await.ok()??.id)
+        image_id(&self.context, &holder.image_ref).await
     }
 
     /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that are its own.
@@ -97,60 +114,107 @@ impl Job {
     /// Gives a created instance the layer of its predecessor, if that is to be kept.
     ///
     /// # Errors
-    /// The layer cannot be moved. The instance then starts with the files of its image.
+    /// The predecessor still has the layer, so the instance must not start.
     pub(super) async fn carry_over(&self, spec: &Container, id: &str) -> Result<()> {
-        let (context, uid) = (&self.context, self.uid());
+        const FAILED: &str = "failed to keep the files of the previous container";
+        let context = &self.context;
+        let uid = self.uid();
+        let warn = |error: anyhow::Error| {
+            self.container_event(
+                spec,
+                EventType::Warning,
+                "FailedKeepFiles",
+                &format!("{error:#}"),
+            );
+        };
         let marked: Option<Holder> =
-            read_versioned(&record_path(context, &uid, &spec.name), VERSION)?;
+            read_versioned(&record_path(context, &uid, &spec.name), VERSION).unwrap_or_else(
+                |error| {
+                    warn(error.context(FAILED));
+                    None
+                },
+            );
         let previous = self.holder(&spec.name).map(|holder| &holder.id);
         let Some(previous) = previous.or(marked.as_ref().map(|marked| &marked.id)) else {
             return Ok(());
         };
-        let moved = move_layer(context, previous, id, spec).await;
-        if marked.is_some() {
-            keep(context, &uid, &spec.name, id).await?;
+        match move_layer(context, previous, id, spec).await.context(FAILED) {
+            Err(error) if error.is::<Loss>() => warn(error),
+            moved => moved?,
         }
-        moved.context("failed to keep the files of the previous container")
+        if marked.is_some() {
+            keep(context, &uid, &spec.name, id).await.unwrap_or_else(warn);
+        }
+        Ok(())
     }
 
     /// Before an instance of a kept container is removed that never started, returns the layer to its predecessor.
-    pub(super) async fn hand_back(&self, container: &str, id: &str, attempt: u32) {
+    ///
+    /// # Errors
+    /// The instance may still have the layer, so it must not be removed.
+    pub(super) async fn hand_back(
+        &self,
+        container: &str,
+        id: &str,
+        attempt: u32,
+    ) -> io::Result<()> {
         let Some(holder) = self.holder(container).filter(|holder| holder.attempt < attempt) else {
-            return;
+            return Ok(());
         };
-        let runtime = &self.context.runtime;
-        // The rename fails if the predecessor still has its files.
-        if let Ok((from, to)) =
-            tokio::try_join!(runtime.writable_layer(id), runtime.writable_layer(&holder.id))
-            && fs::rename(&from, to).is_ok()
-        {
-            let _ = fs::create_dir(from);
+        let Ok((from, to)) = layers(&self.context, id, &holder.id).await else { return Ok(()) };
+        match fs::rename(&from, to) {
+            // The predecessor still has its files.
+            Err(error) if matches!(error.kind(), DirectoryNotEmpty | AlreadyExists | NotFound) => {
+                return Ok(());
+            }
+            renamed => renamed?,
         }
+        recreate(&from);
+        Ok(())
     }
 }
 
+async fn image_id(context: &Context, reference: &str) -> Option<String> {
+    let image = retry_until_response(|| context.runtime.image_status(reference)).await??;
+    Some(image.id)
+}
+
+/// The writable layers of two instances.
+async fn layers(context: &Context, first: &str, second: &str) -> Result<(PathBuf, PathBuf), Loss> {
+    let layer = async |id| {
+        let response = retry_until_response(|| context.runtime.writable_layer(id)).await;
+        response.ok_or(Loss::Gone)?.ok_or(Loss::Unsupported)
+    };
+    tokio::try_join!(layer(first), layer(second))
+}
+
+/// Fails with a [`Loss`] if another attempt cannot succeed either.
 async fn move_layer(context: &Context, from: &str, to: &str, spec: &Container) -> Result<()> {
-    let runtime = &context.runtime;
-    let statuses = tokio::try_join!(runtime.container_status(from), runtime.container_status(to));
-    let (old, new) = statuses.map_err(|error| anyhow!(error.message))?;
+    let status = |id| retry_until_response(move || context.runtime.container_status(id));
+    let (old, new) = tokio::join!(status(from), status(to));
+    let new = new.context("the new container no longer exists")?;
+    let old = old.ok_or(Loss::Gone)?;
     if is_outdated(&old, spec) {
         return Ok(());
     }
     if old.image_ref != new.image_ref {
         // One image may have several references.
-        let id = async |image| Some(context.images.inspect(image).await.ok()??.id);
-        let (old, new) = (id(&old.image_ref).await, id(&new.image_ref).await);
-        if old.is_none() || old != new {
-            bail!("its image has changed");
-        }
+        let old_id = image_id(context, &old.image_ref).await;
+        let new_id = image_id(context, &new.image_ref).await;
+        ensure!(old_id.is_some() && old_id == new_id, Loss::OtherImage);
     }
-    if old.state != ContainerState::Exited {
-        bail!("it has not exited");
-    }
-    let layers = tokio::try_join!(runtime.writable_layer(from), runtime.writable_layer(to));
-    let (old, new) = layers.map_err(|error| anyhow!(error.message))?;
+    ensure!(old.state == ContainerState::Exited, "it has not exited");
+    let (old, new) = layers(context, from, to).await?;
+    ensure!(old.try_exists()?, Loss::Gone);
     let moved = remove_dir_if_exists(&new).and_then(|()| fs::rename(&old, &new));
-    // The runtime expects both directories.
-    let restored = fs::create_dir_all(&old).and(fs::create_dir_all(&new));
-    Ok(moved.and(restored)?)
+    recreate(&old);
+    recreate(&new);
+    Ok(moved?)
+}
+
+/// The runtime expects the directory of every layer.
+fn recreate(layer: &Path) {
+    if let Err(error) = fs::create_dir_all(layer) {
+        tracing::warn!(%error, layer = %layer.display(), "failed to create an empty writable layer");
+    }
 }

@@ -204,9 +204,18 @@ impl Draft<'_> {
         matches!(self.state.volumes, Volumes::Ready | Volumes::Outdated)
     }
 
+    /// A kept container may be started again while its sandbox is being stopped.
+    fn has_usable_sandbox(&self) -> bool {
+        let Some(sandbox) = &self.state.sandbox else { return false };
+        let stop = Action::StopSandbox { id: sandbox.id.clone() };
+        sandbox.ready && !self.state.in_flight.contains(&stop.key())
+    }
+
     fn sandbox(&mut self) {
+        if self.has_usable_sandbox() {
+            return;
+        }
         let attempt = match &self.state.sandbox {
-            Some(sandbox) if sandbox.ready => return,
             Some(dead) => {
                 if !self.state.stopped.contains(&dead.id) {
                     // A start that was in flight may have succeeded in the dead sandbox.
@@ -272,7 +281,7 @@ impl Draft<'_> {
     /// Plans init containers sequentially, then all other containers in parallel.
     fn containers(&mut self) {
         let state = self.state;
-        if !state.sandbox.as_ref().is_some_and(|sandbox| sandbox.ready) {
+        if !self.has_usable_sandbox() {
             return;
         }
         self.ephemerals();

@@ -32,7 +32,7 @@ impl PollDelays {
 }
 
 /// Retries until the runtime responds. Returns `None` for NotFound.
-async fn retry_until_response<T, F>(mut query: impl FnMut() -> F) -> Option<T>
+pub(super) async fn retry_until_response<T, F>(mut query: impl FnMut() -> F) -> Option<T>
 where
     F: Future<Output = cri::Result<T>>,
 {

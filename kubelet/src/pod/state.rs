@@ -7,7 +7,7 @@
 //! - `ending` never goes back to `None`.
 
 use super::admission::Rejection;
-use super::backoff::{BackOff, delay};
+use super::backoff::{BackOff, Limits, delay};
 use super::evicted::Eviction;
 use super::kept::Kept;
 use super::mounted;
@@ -523,9 +523,10 @@ impl State {
         // Exits that the previous agent process counted are reflected in the attempt number.
         let exits = current.attempt.saturating_sub(self.control(name).map_or(0, |c| c.from));
         let previous = self.backoff.get(name).copied().unwrap_or(BackOff::nth(exits.min(7), ended));
+        let limits = if self.is_kept() { Limits::DOCKER } else { Limits::KUBERNETES };
         let next = match is_outdated || self.is_restart_requested(current) {
             true => BackOff::nth(0, ended),
-            false => BackOff::after(Some(previous), ended, ran),
+            false => BackOff::after(Some(previous), ended, ran, limits),
         };
         if restarts_all {
             (self.round, self.round_due) = (self.round + 1, Some(next.due));

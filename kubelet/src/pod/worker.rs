@@ -719,11 +719,12 @@ impl Worker {
     }
 
     fn on_sandbox_stopped(&mut self, id: String, result: Result<()>) {
-        if result.is_err() {
-            return;
-        }
+        // A stop that has failed may have taken effect in part.
         if let Some(sandbox) = self.state.sandbox.as_mut().filter(|s| s.id == id) {
             sandbox.ready = false;
+        }
+        if result.is_err() {
+            return;
         }
         // Nothing runs in a stopped sandbox, so query the exits that the runtime has not reported yet.
         let inside: Vec<_> = self

@@ -6,6 +6,7 @@ mod devices;
 mod dra;
 mod eviction;
 mod images;
+mod kept;
 mod lifecycle;
 mod limits;
 mod predecessors;

@@ -480,7 +480,7 @@ impl Runtime for Containerd {
         })
     }
 
-    async fn writable_layer(&self, id: &str) -> Result<std::path::PathBuf> {
+    async fn writable_layer(&self, id: &str) -> Result<Option<std::path::PathBuf>> {
         self.upper_dir(id).await
     }
 
@@ -557,6 +557,7 @@ impl Runtime for Containerd {
     }
 
     async fn pull_image(&self, image: &str, auth: Option<AuthConfig>) -> Result<String> {
+        let auth = auth.map(prefer_identity_token);
         let message =
             wire::PullImageRequest { image: Some(spec(image)), auth, sandbox_config: None };
         call!(self.image, pull_image, "PullImage", image, PULL_TIMEOUT, message)
@@ -636,9 +637,33 @@ impl Runtime for Containerd {
     }
 }
 
+/// `docker login` keeps the user's name beside an identity token, and containerd would then ignore the token.
+fn prefer_identity_token(mut auth: AuthConfig) -> AuthConfig {
+    if !auth.identity_token.is_empty() && auth.password.is_empty() {
+        auth.username.clear();
+    }
+    auth
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn name_without_a_password_does_not_hide_an_identity_token() {
+        let sent_name = |password: &str, token: &str| {
+            let auth = AuthConfig {
+                username: "ann".into(),
+                password: password.into(),
+                identity_token: token.into(),
+                ..AuthConfig::default()
+            };
+            prefer_identity_token(auth).username
+        };
+        assert_eq!(sent_name("", "token"), "");
+        assert_eq!(sent_name("secret", "token"), "ann");
+        assert_eq!(sent_name("", ""), "ann");
+    }
 
     fn envelope(topic: &str, body: Vec<u8>) -> Envelope {
         let event = prost_types::Any { type_url: String::new(), value: body };

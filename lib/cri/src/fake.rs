@@ -79,6 +79,8 @@ pub struct Script {
     pub handler_features: BTreeMap<String, HandlerFeatures>,
     /// The view returned for any image.
     pub view: View,
+    /// The directory for the containers' writable layers, which they lack otherwise.
+    pub layers: Option<std::path::PathBuf>,
     /// Whether the runtime is unavailable.
     pub is_down: bool,
 }
@@ -490,8 +492,15 @@ impl Runtime for FakeRuntime {
         self.enter("UpdateContainer", None).await
     }
 
-    async fn writable_layer(&self, id: &str) -> Result<std::path::PathBuf> {
-        Err(CriError::new("Mounts", id, Code::Other, "a fake container has no files"))
+    async fn writable_layer(&self, id: &str) -> Result<Option<std::path::PathBuf>> {
+        self.enter("Mounts", None).await?;
+        let state = self.lock();
+        state.containers.get(id).ok_or_else(|| gone("Mounts", id))?;
+        let Some(layers) = &state.script.layers else { return Ok(None) };
+        let layer = layers.join(id);
+        std::fs::create_dir_all(&layer)
+            .map_err(|error| CriError::new("Mounts", id, Code::Other, error.to_string()))?;
+        Ok(Some(layer))
     }
 
     async fn reopen_log(&self, _id: &str) -> Result<()> {

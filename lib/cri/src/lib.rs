@@ -92,8 +92,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn list_containers(&self) -> Result<Vec<Container>>;
     /// The ID of a running container's main process.
     async fn container_pid(&self, id: &str) -> Result<u32>;
-    /// The directory of a container's writable layer. The snapshotters `overlayfs` and `native` have one.
-    async fn writable_layer(&self, id: &str) -> Result<PathBuf>;
+    /// The directory of a container's writable layer. Only the snapshotters `overlayfs` and `native` have one.
+    async fn writable_layer(&self, id: &str) -> Result<Option<PathBuf>>;
     /// Reopens a container's log file after a rotation.
     async fn reopen_log(&self, id: &str) -> Result<()>;
 

@@ -57,7 +57,7 @@ impl Containerd {
     }
 
     /// The upper directory of a container's overlay, or else its whole snapshot. The snapshot's key is the ID.
-    pub(crate) async fn upper_dir(&self, id: &str) -> Result<std::path::PathBuf> {
+    pub(crate) async fn upper_dir(&self, id: &str) -> Result<Option<std::path::PathBuf>> {
         let message = MountsRequest { snapshotter: self.snapshotter().await?, key: id.to_owned() };
         let found = self.snapshots.clone().mounts(in_namespace(message, QUERY_TIMEOUT)).await;
         let mounts = found.map_err(|status| failed("Mounts", id, &status))?.into_inner().mounts;
@@ -65,16 +65,7 @@ impl Containerd {
         let upper = options.find_map(|option| option.strip_prefix("upperdir="));
         let native =
             mounts.iter().filter(|m| m.source.contains("/io.containerd.snapshotter.v1.native/"));
-        upper.or(native.map(|mount| mount.source.as_str()).next()).map(Into::into).ok_or_else(
-            || {
-                CriError::new(
-                    "Mounts",
-                    id,
-                    Code::Other,
-                    "the runtime's snapshotter is neither overlayfs nor native",
-                )
-            },
-        )
+        Ok(upper.or(native.map(|mount| mount.source.as_str()).next()).map(Into::into))
     }
 
     /// The snapshotter that the CRI uses.
