@@ -22,6 +22,9 @@ use tokio::time::{Instant, Sleep};
 /// occupy a whole connection.
 const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// How long the rest of a request body is discarded that the application does not want.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub type AnyError = Box<dyn Error + Send + Sync>;
 
 /// A request body; empty if the request has none.
@@ -32,19 +35,25 @@ pub struct Upload {
     pub reserved: Vec<HeaderName>,
     is_timed: bool,
     idle_timer: Option<Pin<Box<Sleep>>>,
+    /// Whether the client has sent a part of the body, and is expected to send more.
+    is_in_progress: bool,
 }
 
 impl Upload {
     pub fn new(body: Incoming, is_timed: bool) -> Self {
-        let body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
-        Upload { body, is_timed, ..Upload::none() }
+        let mut upload = Upload::none();
+        upload.body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
+        upload.is_timed = is_timed;
+        upload
     }
 
     /// A copy that receives the data as this body is read.
     pub fn tee(&mut self) -> Self {
         let (original, copy) = self.body.take().map(tee).unzip();
         self.body = original.map(|body| Either::Right(body.boxed()));
-        Upload { body: copy.map(|body| Either::Right(body.boxed())), ..Upload::none() }
+        let mut upload = Upload::none();
+        upload.body = copy.map(|body| Either::Right(body.boxed()));
+        upload
     }
 
     /// Replaces the body with a wrapper around it.
@@ -54,7 +63,27 @@ impl Upload {
     }
 
     pub fn none() -> Self {
-        Upload { body: None, reserved: Vec::new(), is_timed: false, idle_timer: None }
+        Upload {
+            body: None,
+            reserved: Vec::new(),
+            is_timed: false,
+            idle_timer: None,
+            is_in_progress: false,
+        }
+    }
+}
+
+/// Closing an HTTP/1 connection with unread data resets it, and the client would miss the response.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        let is_abandoned = self.is_timed && self.is_in_progress && !self.is_end_stream();
+        if is_abandoned
+            && let Some(mut body) = self.body.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
+            runtime.spawn(async { tokio::time::timeout(DISCARD_TIMEOUT, discard).await });
+        }
     }
 }
 
@@ -70,6 +99,7 @@ impl Body for Upload {
         let Some(body) = &mut upload.body else { return Poll::Ready(None) };
         if let Poll::Ready(mut frame) = Pin::new(body).poll_frame(cx) {
             upload.idle_timer = None;
+            upload.is_in_progress = matches!(frame, Some(Ok(_)));
             // Some applications merge trailers into the headers.
             if let Some(Ok(frame)) = &mut frame
                 && let Some(trailers) = frame.trailers_mut()
@@ -86,6 +116,7 @@ impl Body for Upload {
             .idle_timer
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_IDLE_TIMEOUT)));
         ready!(timer.as_mut().poll(cx));
+        upload.is_in_progress = false;
         Poll::Ready(Some(Err("timed out reading the request body from the client".into())))
     }
 

@@ -1,6 +1,7 @@
 //! Opens connections to endpoints.
 
 use crate::body::Upload;
+use crate::early_response::ReadFirst;
 use crate::headers::{for_http1, for_http2};
 use crate::pool::PoolKey;
 use crate::upstream::is_allowed_target;
@@ -74,6 +75,7 @@ pub async fn connect(
         if !is_bulk {
             setsockopt(&stream, sockopt::TcpUserTimeout, &USER_TIMEOUT_MILLIS)?;
         }
+        let stream = ReadFirst::new(stream);
         let protocols: &[&str] = match app_protocol {
             AppProtocol::Plain => return handshake_http1(stream).await,
             AppProtocol::Http2 => return handshake_http2(stream).await,

@@ -75,7 +75,9 @@ pub async fn forward(
     while let Some(endpoint) = attempts.next(preferred) {
         let place = PoolKey { endpoint, app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);
-        let pooled = pool.take(place);
+        let copy = copy(&request);
+        let may_repeat = copy.is_some();
+        let pooled = pool.take(place, may_repeat);
         let is_new = pooled.is_none();
         let mut sender = match pooled {
             Some(sender) => sender,
@@ -95,13 +97,13 @@ pub async fn forward(
         if is_new {
             pool.share(place, &sender);
         }
-        let copy = copy(&request);
-        let may_repeat = copy.is_some();
         let exchange = async {
             match sender.send(request).await {
-                Ok(response) => to_response(response, pool.lease(place, sender), may_repeat)
-                    .await
-                    .map_err(|error| (None, error.to_string())),
+                Ok(response) => {
+                    let lease = pool.lease(place, sender, response.headers());
+                    let response = to_response(response, lease, may_repeat).await;
+                    response.map_err(|error| (None, error.to_string()))
+                }
                 Err(mut error) => Err((error.take_message(), error.error().to_string())),
             }
         };

@@ -17,6 +17,7 @@ mod certificates;
 mod client;
 mod connect;
 mod credentials;
+mod early_response;
 mod forward;
 mod headers;
 mod listeners;

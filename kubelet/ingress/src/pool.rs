@@ -3,6 +3,7 @@
 use crate::body::Upload;
 use crate::connect::Sender;
 use crate::routing::{Routing, Shared};
+use http::HeaderMap;
 use hyper::client::conn::{http1, http2};
 use parking_lot::Mutex;
 use rkube_net::services::AppProtocol;
@@ -14,6 +15,11 @@ use std::time::{Duration, Instant};
 
 /// How long an unused connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A request that cannot be repeated fails if the application closes the connection at the same moment. Some close it
+/// after 2 s without announcing that.
+const UNREPEATABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long before the end of an announced timeout a connection is no longer used.
+const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
 /// The limit for idle connections to one endpoint.
 const MAX_IDLE: usize = 256;
 /// How long an endpoint is avoided after a failed connection attempt.
@@ -31,8 +37,33 @@ pub struct PoolKey {
     pub is_bulk: bool,
 }
 
-/// An HTTP/1 connection, and since when it has been idle.
-type Idle = (Instant, http1::SendRequest<Upload>);
+/// An HTTP/1 connection that is not in use.
+struct Idle {
+    sender: http1::SendRequest<Upload>,
+    since: Instant,
+    timeout: Duration,
+}
+
+impl Idle {
+    fn is_usable(&self, may_repeat: bool) -> bool {
+        let limit = if may_repeat { IDLE_TIMEOUT } else { UNREPEATABLE_IDLE_TIMEOUT };
+        !self.sender.is_closed() && self.since.elapsed() < self.timeout.min(limit)
+    }
+}
+
+/// How long a connection may be idle after a response with these headers.
+fn idle_timeout(headers: &HeaderMap) -> Duration {
+    let Some(announced) = announced_timeout(headers) else { return IDLE_TIMEOUT };
+    announced - KEEP_ALIVE_MARGIN.min(announced / 2)
+}
+
+/// Parses `Keep-Alive: timeout=5, max=100`.
+fn announced_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let parameters = headers.get("keep-alive")?.to_str().ok()?.split(',');
+    let mut pairs = parameters.filter_map(|parameter| parameter.trim().split_once('='));
+    let (_, seconds) = pairs.find(|(name, _)| name.eq_ignore_ascii_case("timeout"))?;
+    seconds.parse().ok().map(Duration::from_secs)
+}
 
 /// The connections of one thread, so the locks are uncontended.
 pub struct Pool {
@@ -51,6 +82,7 @@ pub struct Lease {
     pool: Arc<Pool>,
     place: PoolKey,
     sender: http1::SendRequest<Upload>,
+    idle_timeout: Duration,
 }
 
 impl Lease {
@@ -59,7 +91,11 @@ impl Lease {
         let mut idle = self.pool.idle.lock();
         let kept = idle.entry(self.place).or_default();
         if kept.len() < MAX_IDLE && !self.sender.is_closed() {
-            kept.push((Instant::now(), self.sender));
+            kept.push(Idle {
+                sender: self.sender,
+                since: Instant::now(),
+                timeout: self.idle_timeout,
+            });
         }
     }
 }
@@ -71,7 +107,7 @@ impl Pool {
     }
 
     /// Takes a free connection, if there is one.
-    pub fn take(&self, place: PoolKey) -> Option<Sender> {
+    pub fn take(&self, place: PoolKey, may_repeat: bool) -> Option<Sender> {
         if let Some(sender) = self.shared.lock().get(&place).filter(|sender| !sender.is_closed()) {
             return Some(Sender::Http2(sender.clone()));
         }
@@ -79,10 +115,10 @@ impl Pool {
         let kept = idle.get_mut(&place)?;
         // A connection whose last response was just read may not be ready yet.
         for at in (0..kept.len()).rev() {
-            if kept[at].1.is_closed() {
+            if !kept[at].is_usable(may_repeat) {
                 kept.remove(at);
-            } else if kept[at].1.is_ready() {
-                return Some(Sender::Http1(kept.remove(at).1));
+            } else if kept[at].sender.is_ready() {
+                return Some(Sender::Http1(kept.remove(at).sender));
             }
         }
         None
@@ -96,9 +132,19 @@ impl Pool {
     }
 
     /// Wraps an HTTP/1 connection, so that [`Lease::release`] can return it to the pool.
-    pub fn lease(self: &Arc<Self>, place: PoolKey, sender: Sender) -> Option<Lease> {
+    pub fn lease(
+        self: &Arc<Self>,
+        place: PoolKey,
+        sender: Sender,
+        response: &HeaderMap,
+    ) -> Option<Lease> {
         match sender {
-            Sender::Http1(sender) => Some(Lease { pool: self.clone(), place, sender }),
+            Sender::Http1(sender) => Some(Lease {
+                pool: self.clone(),
+                place,
+                sender,
+                idle_timeout: idle_timeout(response),
+            }),
             Sender::Http2(_) => None,
         }
     }
@@ -135,7 +181,7 @@ impl Pool {
         self.avoided.lock().retain(|_, since| since.elapsed() < AVOID_PERIOD);
         self.shared.lock().retain(|_, sender| !sender.is_closed());
         self.idle.lock().retain(|_, kept| {
-            kept.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
+            kept.retain(|idle| idle.is_usable(true));
             kept.shrink_to_fit();
             !kept.is_empty()
         });

@@ -12,6 +12,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -326,4 +327,56 @@ async fn responses_are_streamed_and_finish_after_the_port_closes() {
     let mut rest = String::new();
     client.read_to_string(&mut rest).await.unwrap();
     assert!(rest.ends_with("0\r\n\r\n"), "a whole body: {rest}");
+}
+
+/// Reads up to the end of the headers.
+async fn read_head(stream: &mut TcpStream) -> std::io::Result<String> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(stream.read_u8().await?.into());
+    }
+    Ok(head)
+}
+
+/// Each application closes a connection when its second request arrives.
+#[tokio::test]
+async fn connection_that_the_application_may_be_closing_is_not_reused() {
+    for (header, pause_millis) in [("keep-alive: timeout=1, max=9\r\n", 600), ("", 1100)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let harness = Harness::with(&[listener.local_addr().unwrap()], AppProtocol::Plain);
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    read_head(&mut stream).await?;
+                    let response = format!("HTTP/1.1 204 No Content\r\n{header}\r\n");
+                    stream.write_all(response.as_bytes()).await?;
+                    read_head(&mut stream).await
+                });
+            }
+        });
+        // One client connection stays with one thread, and so with one pool.
+        let mut client = TcpStream::connect(harness.http).await.unwrap();
+        for pause_millis in [0, pause_millis] {
+            tokio::time::sleep(Duration::from_millis(pause_millis)).await;
+            let post = "POST / HTTP/1.1\r\nhost: app.example\r\ncontent-length: 0\r\n\r\n";
+            client.write_all(post.as_bytes()).await.unwrap();
+            let response = read_head(&mut client).await.unwrap();
+            assert!(response.starts_with("HTTP/1.1 204 "), "{header}{response}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn response_before_the_end_of_an_upload_reaches_the_client() {
+    const ATTEMPTS: usize = 10;
+    let denial = "HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 4\r\n\r\nlong";
+    let (address, _requests) = raw(vec![denial; ATTEMPTS]).await;
+    let harness = Harness::with(&[address], AppProtocol::Plain);
+    let body = "x".repeat(8 << 20);
+    let head = "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close";
+    let request = format!("{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    for _ in 0..ATTEMPTS {
+        let response = send_raw(harness.http, &request).await;
+        assert!(response.starts_with("HTTP/1.1 413 ") && response.ends_with("long"), "{response}");
+    }
 }
