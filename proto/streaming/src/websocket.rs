@@ -39,6 +39,15 @@ const MAX_MESSAGE: usize = 16 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long to wait for the client to close after all output was sent.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a process may take to read its remaining input and exit, after the client has closed the WebSocket.
+const INPUT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How a client has ended its connection.
+#[derive(PartialEq)]
+enum End {
+    Closed,
+    Broken,
+}
 
 type Socket<S> = WebSocketStream<S>;
 
@@ -50,32 +59,40 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(connection: S) -> Socket<S> {
 }
 
 /// Connects a [`V5`] client to a process, until the process's exit status has been sent or the client disconnects.
+/// Returning closes the connection to the process.
 pub async fn serve_process<S>(client: S, mut process: Process)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (sink, stream) = accept(client).await.split();
+    let (sink, mut stream) = accept(client).await.split();
     let (messages, queue) = mpsc::channel(1);
     let writer = send_all(sink, queue);
+    let has_piped_input = process.stdin.is_some() && process.sizes.is_none();
     let (stdin, sizes) = (process.stdin.take(), process.sizes.take());
-    let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
+    let mut has_exited = false;
     let output = async {
         // An empty message signals to the client that the streams are ready.
-        let first = if stdout.is_some() { STDOUT } else { ERROR };
+        let first = if process.stdout.is_some() { STDOUT } else { ERROR };
         let _ = messages.send(Message::binary(vec![first])).await;
         tokio::join!(
-            copy_out(STDOUT, stdout, messages.clone()),
-            copy_out(STDERR, stderr, messages.clone())
+            copy_out(STDOUT, process.stdout.as_mut(), messages.clone()),
+            copy_out(STDERR, process.stderr.as_mut(), messages.clone())
         );
         let status = status_or_error(process.status().await);
+        has_exited = true;
         let _ = messages.send(framed(ERROR, status.to_string().as_bytes())).await;
         let _ = messages.send(normal_end()).await;
     };
-    tokio::select! {
-        // The client disconnected. Returning closes the connection to the process.
-        () = read_channels(stream, stdin, sizes) => {}
-        () = writer => {}
+    let end = tokio::select! {
+        end = read_channels(&mut stream, stdin, sizes) => end,
+        () = writer => End::Broken,
         never = async { tokio::join!(output, ping(&messages)).1 } => match never {},
+    };
+    if end == End::Closed && has_piped_input && !has_exited {
+        // Stdin is closed by now, but its last part may be in a buffer. Unread output would block the process.
+        process.stdout = None;
+        process.stderr = None;
+        let _ = tokio::time::timeout(INPUT_TIMEOUT, process.status()).await;
     }
 }
 
@@ -102,8 +119,8 @@ fn framed(channel: u8, bytes: &[u8]) -> Message {
     Message::binary(message)
 }
 
-async fn copy_out(channel: u8, from: Option<DuplexStream>, to: mpsc::Sender<Message>) {
-    let Some(mut from) = from else { return };
+async fn copy_out(channel: u8, from: Option<&mut DuplexStream>, to: mpsc::Sender<Message>) {
+    let Some(from) = from else { return };
     let mut buffer = vec![0; MAX_CHUNK_BYTES];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         if to.send(framed(channel, &buffer[..n])).await.is_err() {
@@ -136,17 +153,18 @@ async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
 
 /// Dispatches the client's messages by channel until it disconnects.
 async fn read_channels<S>(
-    mut stream: SplitStream<Socket<S>>,
+    stream: &mut SplitStream<Socket<S>>,
     mut stdin: Option<DuplexStream>,
     sizes: Option<mpsc::Sender<(u16, u16)>>,
-) where
+) -> End
+where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     while let Some(Ok(message)) = stream.next().await {
         let bytes = match message {
             Message::Binary(bytes) => bytes,
             Message::Text(text) => text.into(),
-            Message::Close(_) => return,
+            Message::Close(_) => return End::Closed,
             _ => continue,
         };
         match bytes.split_first() {
@@ -171,6 +189,7 @@ async fn read_channels<S>(
             _ => {}
         }
     }
+    End::Broken
 }
 
 /// Parses a resize message into columns and rows.
@@ -257,6 +276,50 @@ mod tests {
     use super::*;
     use crate::spdy::{StreamOptions, open};
 
+    /// What the runtime receives on stream 3, until that is closed.
+    async fn read_stdin(from: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
+        let mut typed = Vec::new();
+        loop {
+            let mut head = [0u8; 8];
+            from.read_exact(&mut head).await.unwrap();
+            let mut body = vec![0; u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize];
+            from.read_exact(&mut body).await.unwrap();
+            if head[..4] == [0, 0, 0, 3] {
+                typed.extend(body);
+                if head[4] == 1 {
+                    return typed;
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn input_before_a_close_frame_reaches_the_process() {
+        let (client, ours) = tokio::io::duplex(1 << 20);
+        let (mut runtime, theirs) = tokio::io::duplex(1 << 10);
+        let wanted = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+        let served = tokio::spawn(serve_process(ours, open(theirs, wanted)));
+        let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        let input = [b'x'; 200_000];
+        client.send(framed(STDIN, &input)).await.unwrap();
+        client.send(normal_end()).await.unwrap();
+        assert!(read_stdin(&mut runtime).await == input);
+        assert!(!served.is_finished());
+        drop(runtime);
+        served.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn closing_a_terminal_does_not_wait_for_the_process() {
+        let (client, ours) = tokio::io::duplex(1 << 16);
+        let (_runtime, theirs) = tokio::io::duplex(1 << 16);
+        let wanted = StreamOptions { stdin: true, stdout: true, stderr: false, tty: true };
+        let served = tokio::spawn(serve_process(ours, open(theirs, wanted)));
+        let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+        client.send(normal_end()).await.unwrap();
+        tokio::time::timeout(INPUT_TIMEOUT / 2, served).await.unwrap().unwrap();
+    }
+
     #[tokio::test]
     async fn stdin_output_and_the_exit_status_are_translated() {
         let (client, ours) = tokio::io::duplex(1 << 16);
@@ -270,20 +333,7 @@ mod tests {
         assert_eq!(client.next().await.unwrap().unwrap().into_data(), vec![STDOUT]);
         // Streams 1 to 7 are error, stdin, stdout, stderr.
         let (mut from, mut to) = tokio::io::split(runtime);
-        let mut typed = Vec::new();
-        loop {
-            let mut head = [0u8; 8];
-            from.read_exact(&mut head).await.unwrap();
-            let mut body = vec![0; u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize];
-            from.read_exact(&mut body).await.unwrap();
-            if head[..4] == [0, 0, 0, 3] {
-                typed.extend(body);
-                if head[4] == 1 {
-                    break;
-                }
-            }
-        }
-        assert_eq!(typed, b"typed");
+        assert_eq!(read_stdin(&mut from).await, b"typed");
         let frame = |id: u8, fin: u8, text: &str| {
             let head = [0, 0, 0, id, fin, 0, 0, text.len() as u8];
             [&head[..], text.as_bytes()].concat()
