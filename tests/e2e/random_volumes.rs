@@ -27,8 +27,6 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The leader polls standby volumes every 3 s, and their status shows the result of its previous poll.
 const STATUS_DELAY: Duration = Duration::from_secs(7);
-/// An operation that waits for a volume tries to acquire it every 500 ms.
-const QUEUED_OPERATION_DELAY: Duration = Duration::from_secs(2);
 const PROFILE: &str = "test ! -e no-flags || unset $(env | grep -o '^RKUBE_BACKUP_[A-Z_]*')";
 
 fn variable(name: &str) -> Option<u64> {
@@ -69,7 +67,6 @@ struct RealWorld {
     status_is_old_until: Instant,
     /// By application: the digest of its repositories, and what this cluster has read from them.
     backups: BTreeMap<usize, (String, [Result<String, String>; 2])>,
-    has_failed_backups: bool,
 }
 
 fn name(application: usize) -> String {
@@ -101,7 +98,6 @@ impl RealWorld {
             starts: Vec::new(),
             status_is_old_until: Instant::now(),
             backups: BTreeMap::new(),
-            has_failed_backups: false,
         };
         world.run("create_classes");
         for machine in MACHINES.into_iter().filter(|machine| !world.powered.contains(machine)) {
@@ -308,14 +304,10 @@ impl World for RealWorld {
     }
 
     fn back_up(&mut self, application: usize) -> Result<String> {
-        let result = self.command_in(application, "volume backup data");
-        if result.is_ok() && self.has_failed_backups {
-            // A retry that became due during this backup follows it, and must not see the next write.
-            std::thread::sleep(QUEUED_OPERATION_DELAY);
-            self.machines.until(self.member, "has_no_operation");
-        }
-        self.has_failed_backups |= result.is_err();
-        result
+        let output = self.command_in(application, "volume backup data")?;
+        // A retry that became due during this backup follows it, and must not see the next write.
+        self.machines.until(self.member, "has_no_pending_backup");
+        Ok(output)
     }
 
     fn verify(&mut self, application: usize, claim: usize) -> Result<String> {

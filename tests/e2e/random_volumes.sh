@@ -86,9 +86,10 @@ erase_machine() {
     ln web.tar "$1/agent/images"
 }
 
-has_no_operation() {
-    volumes=$(k get pv -o yaml)
-    ! echo "$volumes" | grep -q ' rkube.dev/operation:'
+# An operation has a Lease even while it waits for its volumes.
+has_no_pending_backup() {
+    leases=$(k get leases -n kube-system -o name) || return
+    ! echo "$leases" | grep -q /volume-backup-
 }
 
 has_agent() { k get --raw "/api/v1/nodes/$1/proxy/images" --request-timeout=3s >/dev/null; }

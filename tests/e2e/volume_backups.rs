@@ -195,8 +195,8 @@ fn interrupt(machines: &Machines, interruptions: &[Interruption]) {
     on_a(machines, "repositories_are_intact");
 }
 
-/// With a current restic, whereas the other tests use the distribution's.
-/// The profile for backups to a bucket, which `serve` starts on the machine a.
+/// The profile for backups to a bucket, which `serve` starts on the machine a. It has a current restic, whereas the other
+/// tests use the distribution's.
 pub fn bucket_profile() -> String {
     format!(
         "export PATH={ROOT}/target/s3/bin:$PATH AWS_ACCESS_KEY_ID=key-id AWS_SECRET_ACCESS_KEY=secret-key

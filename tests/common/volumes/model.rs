@@ -52,7 +52,7 @@ pub struct Application {
     backups: Vec<Backup>,
     /// By claim: whether a pack was damaged, and no backup or verification could notice that yet.
     pub has_unnoticed_damage: [bool; 2],
-    /// Whether the cluster has recorded a failed backup, which it repeats by itself.
+    /// Whether its last backup has failed, so that the controller will retry it.
     pub may_retry_backup: bool,
     /// What `restore --previous` returns to, if the model knows that.
     pub previous: Option<Version>,
@@ -63,10 +63,7 @@ pub struct Application {
 struct Objects {
     lineage: Vec<usize>,
     nodes: BTreeSet<Machine>,
-    /// By application.
-    volume_nodes: Vec<Machine>,
-    /// By application.
-    backup_retries: Vec<bool>,
+    applications: Vec<Application>,
 }
 
 #[derive(Clone, Debug)]
@@ -333,8 +330,7 @@ impl Model {
         self.objects = Objects {
             lineage: self.lineage.clone(),
             nodes: self.nodes.clone(),
-            volume_nodes: self.applications.iter().map(|application| application.node).collect(),
-            backup_retries: self.applications.iter().map(|one| one.may_retry_backup).collect(),
+            applications: self.applications.clone(),
         };
     }
 
@@ -356,10 +352,9 @@ impl Model {
                 self.switch_on(machine);
             }
         }
-        for (index, application) in self.applications.iter_mut().enumerate() {
-            let node = &self.objects.volume_nodes[index];
+        for (application, saved) in self.applications.iter_mut().zip(&self.objects.applications) {
             let has_survived =
-                application.node == *node && fates.get(node) == Some(&Fate::Survives);
+                application.node == saved.node && fates.get(&saved.node) == Some(&Fate::Survives);
             application.may_be_lost |= !has_survived;
             application.adopts_disks = true;
             application.has_failed = true;
@@ -367,7 +362,7 @@ impl Model {
             application.previous = None;
             // The objects may be from before the damage was noticed.
             application.has_unnoticed_damage = [true; 2];
-            application.may_retry_backup = self.objects.backup_retries[index];
+            application.may_retry_backup = saved.may_retry_backup;
         }
     }
 

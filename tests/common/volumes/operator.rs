@@ -215,7 +215,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Repeats a failed backup as soon as it can succeed. The cluster would do that at a time that the model does not know.
+    /// Retries a failed backup as soon as it can succeed, because the model cannot predict when the controller would.
     fn anticipate_retry(&mut self, index: usize) {
         let application = &self.model.applications[index];
         if application.may_retry_backup && application.is_running && self.model.creates_backups {
