@@ -22,7 +22,7 @@ use tokio::time::{Instant, Sleep};
 /// occupy a whole connection.
 const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the rest of a request body is discarded that the application does not want.
+/// How long the proxy reads and discards a request body after the application has stopped reading it.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub type AnyError = Box<dyn Error + Send + Sync>;

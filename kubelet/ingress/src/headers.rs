@@ -13,7 +13,7 @@ use std::borrow::Cow;
 /// is read.
 const HOP_BY_HOP: [HeaderName; 8] = [
     header::CONNECTION,
-    HeaderName::from_static("keep-alive"),
+    KEEP_ALIVE,
     HeaderName::from_static("proxy-connection"),
     header::PROXY_AUTHORIZATION,
     HeaderName::from_static("http2-settings"),
@@ -22,6 +22,7 @@ const HOP_BY_HOP: [HeaderName; 8] = [
     header::EXPECT,
 ];
 
+pub const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -80,10 +81,15 @@ pub fn upgrade(head: &request::Parts) -> Option<HeaderValue> {
     (is_requested && is_fine).then(|| wanted.clone())
 }
 
+/// The elements of a comma-separated header, without those in a line that is not ASCII.
+pub fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lines = headers.get_all(name).into_iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(str::trim)
+}
+
 /// Whether `Connection` lists a token.
 fn names(headers: &HeaderMap, name: &str) -> bool {
-    let mut values = headers.get_all(header::CONNECTION).iter().filter_map(|v| v.to_str().ok());
-    values.any(|value| value.split(',').any(|word| word.trim().eq_ignore_ascii_case(name)))
+    words(headers, header::CONNECTION).any(|word| word.eq_ignore_ascii_case(name))
 }
 
 /// Prepares a client's request for the backend.
@@ -159,8 +165,7 @@ pub fn prepare_response(head: &mut response::Parts) {
 }
 
 fn drop_hop_by_hop(headers: &mut HeaderMap) {
-    let named = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
-    let named = named.flat_map(|value| value.split(',')).map(str::trim);
+    let named = words(headers, header::CONNECTION);
     let is_usual =
         |word: &&str| ["keep-alive", "close"].iter().any(|w| w.eq_ignore_ascii_case(word));
     let named: Vec<HeaderName> =

@@ -2,6 +2,7 @@
 
 use crate::body::Upload;
 use crate::connect::Sender;
+use crate::headers::{KEEP_ALIVE, words};
 use crate::routing::{Routing, Shared};
 use http::HeaderMap;
 use hyper::client::conn::{http1, http2};
@@ -15,8 +16,8 @@ use std::time::{Duration, Instant};
 
 /// How long an unused connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A request that cannot be repeated fails if the application closes the connection at the same moment. Some close it
-/// after 2 s without announcing that.
+/// A request that cannot be repeated fails if the application closes the connection at the same moment. Some servers
+/// close idle connections after 2 s, and send no `Keep-Alive` header.
 const UNREPEATABLE_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long before the end of an announced timeout a connection is no longer used.
 const KEEP_ALIVE_MARGIN: Duration = Duration::from_secs(1);
@@ -59,8 +60,7 @@ fn idle_timeout(headers: &HeaderMap) -> Duration {
 
 /// Parses `Keep-Alive: timeout=5, max=100`.
 fn announced_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let parameters = headers.get("keep-alive")?.to_str().ok()?.split(',');
-    let mut pairs = parameters.filter_map(|parameter| parameter.trim().split_once('='));
+    let mut pairs = words(headers, KEEP_ALIVE).filter_map(|word| word.split_once('='));
     let (_, seconds) = pairs.find(|(name, _)| name.eq_ignore_ascii_case("timeout"))?;
     seconds.parse().ok().map(Duration::from_secs)
 }

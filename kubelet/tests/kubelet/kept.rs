@@ -79,9 +79,7 @@ async fn container_does_not_start_until_its_files_can_be_moved() {
 async fn start_does_not_use_the_sandbox_that_is_being_stopped() {
     for is_unanswered in [false, true] {
         let node = node_with_file().await;
-        node.runtime.script(|script| {
-            script.delays.insert("StopPodSandbox", Duration::from_millis(500));
-        });
+        node.delay("StopPodSandbox", Duration::from_millis(500));
         if is_unanswered {
             fail_once(&node, "StopPodSandbox", Code::DeadlineExceeded);
         }

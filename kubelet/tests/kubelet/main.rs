@@ -96,6 +96,11 @@ impl Node {
         path
     }
 
+    /// Delays every call of a CRI method.
+    fn delay(&self, operation: &'static str, delay: Duration) {
+        self.runtime.script(|script| _ = script.delays.insert(operation, delay));
+    }
+
     /// Waits until the pod's first container runs and returns its ID.
     async fn running(&self, pod: &str) -> String {
         let runs = |pod: Option<&Value>| container(pod, 0)["state"]["running"].is_object();

@@ -16,10 +16,6 @@ async fn node() -> Node {
     node
 }
 
-fn delay(node: &Node, operation: &'static str, delay: Duration) {
-    node.runtime.script(|script| _ = script.delays.insert(operation, delay));
-}
-
 fn one_container() -> Value {
     json!({"containers": [{"name": "app", "image": "web:1"}]})
 }
@@ -45,7 +41,7 @@ async fn containers_that_exit_together_all_restart() {
     let pods = create_pods(&node, &json!({"containers": containers}));
     until_both_run(&node, &pods, 0).await;
     // The second container of each pod is queued while the first one starts.
-    delay(&node, "StartContainer", Duration::from_millis(300));
+    node.delay("StartContainer", Duration::from_millis(300));
     let all = node.runtime.list_containers().await.unwrap();
     for name in ["a", "b"] {
         let starts = node.runtime.call_count("StartContainer");
@@ -60,7 +56,7 @@ async fn containers_that_exit_together_all_restart() {
 async fn queued_starts_of_deleted_pods_are_cancelled() {
     for operation in ["RunPodSandbox", "CreateContainer"] {
         let node = node().await;
-        delay(&node, operation, HOUR);
+        node.delay(operation, HOUR);
         let pods = create_pods(&node, &one_container());
         eventually("all permits are taken", || node.runtime.call_count(operation) == PODS / 2)
             .await;
@@ -95,7 +91,7 @@ async fn node_reports_a_stall_until_a_start_completes() {
     let registered = node.api.until(NODE, "registered", |node| node.is_some()).await;
     assert_eq!(condition(Some(&registered), "PodStartStalled"), "");
 
-    delay(&node, "RunPodSandbox", HOUR);
+    node.delay("RunPodSandbox", HOUR);
     let pod = node.pod("web", one_container());
     let is = |status| move |node: Option<&Value>| condition(node, "PodStartStalled") == status;
     let stalled = node.api.until(NODE, "stalled", is("True")).await;

@@ -255,7 +255,9 @@ async fn read_frames(
 }
 
 /// Reads the header and the body of a frame.
-async fn read_raw(from: &mut (impl AsyncRead + Unpin)) -> io::Result<([u8; 8], Vec<u8>)> {
+pub(crate) async fn read_raw(
+    from: &mut (impl AsyncRead + Unpin),
+) -> io::Result<([u8; 8], Vec<u8>)> {
     let mut head = [0u8; 8];
     from.read_exact(&mut head).await?;
     let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;

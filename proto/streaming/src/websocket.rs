@@ -83,6 +83,7 @@ where
         let _ = messages.send(framed(ERROR, status.to_string().as_bytes())).await;
         let _ = messages.send(normal_end()).await;
     };
+    // The stream is only borrowed, so that the client's connection stays open while the process reads its remaining input.
     let end = tokio::select! {
         end = read_channels(&mut stream, stdin, sizes) => end,
         () = writer => End::Broken,
@@ -274,16 +275,13 @@ pub enum Piece {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::spdy::{StreamOptions, open};
+    use crate::spdy::{StreamOptions, open, read_raw};
 
     /// What the runtime receives on stream 3, until that is closed.
     async fn read_stdin(from: &mut (impl AsyncRead + Unpin)) -> Vec<u8> {
         let mut typed = Vec::new();
         loop {
-            let mut head = [0u8; 8];
-            from.read_exact(&mut head).await.unwrap();
-            let mut body = vec![0; u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize];
-            from.read_exact(&mut body).await.unwrap();
+            let (head, body) = read_raw(from).await.unwrap();
             if head[..4] == [0, 0, 0, 3] {
                 typed.extend(body);
                 if head[4] == 1 {
