@@ -5,11 +5,12 @@
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec, TokenRequestStatus};
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kube::api::{Api, PostParams};
+use kube::api::{Api, ListParams, PostParams};
 use kube::{Client, Resource, ResourceExt};
 use parking_lot::Mutex;
 use rkube_process::Tasks;
@@ -53,6 +54,8 @@ pub enum Key {
     Secret(String, String),
     /// A PersistentVolumeClaim's namespace and name.
     Claim(String, String),
+    /// All ClusterTrustBundles.
+    TrustBundles,
 }
 
 struct Watched {
@@ -149,6 +152,17 @@ impl Objects {
     pub async fn volume(&self, name: &str) -> Result<PersistentVolume, ObjectError> {
         let found = Api::<PersistentVolume>::all(self.client.clone()).get(name).await;
         found.map_err(|error| failed("persistentvolume", name, error))
+    }
+
+    /// Lists the ClusterTrustBundles.
+    pub async fn trust_bundles(&self) -> Result<Vec<ClusterTrustBundle>, ObjectError> {
+        let api = Api::<ClusterTrustBundle>::all(self.client.clone());
+        match api.list(&ListParams::default()).await {
+            Ok(list) => Ok(list.items),
+            Err(error) => {
+                Err(ObjectError::Api { what: "clustertrustbundles".into(), cause: Box::new(error) })
+            }
+        }
     }
 
     /// The runtime handler of a pod's RuntimeClass; empty if it has none.
@@ -251,6 +265,14 @@ impl Objects {
             Key::Claim(namespace, name) => {
                 self.watch_kind::<PersistentVolumeClaim>("claim-watch", namespace, name, key)
             }
+            Key::TrustBundles => {
+                let client = self.client.clone();
+                let changed = self.changed.clone();
+                let task = self.tasks.spawn("trust-bundle-watch", move || {
+                    watch_trust_bundles(client.clone(), changed.clone())
+                });
+                Watched { users: BTreeSet::new(), versions: Arc::default(), _task: task }
+            }
         }
     }
 
@@ -317,6 +339,19 @@ async fn watch_one<K>(
         };
         let is_changed = versions.lock().record_seen(version);
         if is_changed && changed.send(key.clone()).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Sends the key at each change of any bundle, and after each list.
+async fn watch_trust_bundles(client: Client, changed: mpsc::Sender<Key>) {
+    let mut bundles = ListWatch::<ClusterTrustBundle>::new(Api::all(client));
+    loop {
+        if matches!(bundles.next().await, Event::Undecodable(_) | Event::Failed(_)) {
+            continue;
+        }
+        if changed.send(Key::TrustBundles).await.is_err() {
             return;
         }
     }

@@ -13,6 +13,7 @@ pub const TESTS: &[Test] = &[
     ("exec_specs_are_written_to_the_data_directory", exec_specs),
     ("run_forwards_stdin_to_the_container", run_with_input),
     ("security_contexts_and_all_volume_types_take_effect", security_and_volumes),
+    ("a_trust_bundle_is_mounted_and_kept_current", trust_bundle),
     ("sub_path_cannot_escape_its_volume", sub_path),
     ("sidecars_stop_and_termination_messages_are_reported", sidecars),
     ("host_network_pod_uses_the_nodes_ip_and_hostname", host_network),
@@ -143,6 +144,31 @@ volumes:
     );
     assert_eq!(run("sh", &["-c", &find]).ok().trim(), (64 << 20).to_string());
     eventually_is(cluster, ns, "root", "waiting.reason", "CreateContainerConfigError");
+}
+
+fn trust_bundle(cluster: &Cluster) {
+    let namespace = cluster.namespace("trust");
+    let ns = namespace.name.as_str();
+    let mount = "volumeMounts: [{name: v, mountPath: /trust}]";
+    let volume = |source| format!("volumes: [{{name: v, projected: {{sources: [{source}]}}}}]");
+    let bundle = "{clusterTrustBundle: {name: own, path: ca.pem, optional: true}}";
+    simple(cluster, ns, "p", mount, &volume(bundle));
+    let certificate =
+        "{podCertificate: {signerName: a.test/b, keyType: ED25519, credentialBundlePath: p}}";
+    simple(cluster, ns, "unsupported", mount, &volume(certificate));
+    wait_ready(cluster, ns, "p");
+    let mounted = || exec(cluster, ns, "p", "cat /trust/ca.pem");
+    assert_eq!(mounted(), "");
+    let ca = cluster.get(&["-n", ns, "configmap/kube-root-ca.crt"], r"{.data.ca\.crt}");
+    let bundle = serde_json::json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
+        "metadata": {"name": "own"}, "spec": {"trustBundle": ca}});
+    cluster.apply(&bundle.to_string());
+    eventually("the certificate", 30, || (mounted().trim() == ca.trim()).then_some(()));
+    cluster.rkubectl(&["delete", "clustertrustbundle", "own"]).ok();
+    eventually("the finding", 30, || {
+        let report = cluster.rkubectl(&["why", "-n", ns, "pod/unsupported"]).stdout;
+        report.contains("remove what the message names").then_some(())
+    });
 }
 
 fn sub_path(cluster: &Cluster) {

@@ -261,6 +261,13 @@ pub(super) fn template_warnings(warnings: &mut Vec<String>, path: &str, spec: &V
         if get(volume, "gitRepo").is_some() {
             warnings.push(format!("{path}.volumes[{index}].gitRepo: deprecated in v1.11, and disabled by default in v1.33+"));
         }
+        for (at, source) in items(&volume["projected"], "sources") {
+            if get(source, "podCertificate").is_some() {
+                let place =
+                    format!("{path}.volumes[{index}].projected.sources[{at}].podCertificate");
+                warnings.push(format!("{place}: not supported by rkube; the pod cannot start"));
+            }
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub mod populate;
 mod removal;
 mod source;
 mod subpath;
+mod trust_bundles;
 mod writer;
 
 use super::env::Placement;

@@ -1,5 +1,6 @@
 //! Collects the files of ConfigMap, Secret, downward API and projected volumes.
 
+use super::trust_bundles;
 use super::writer::{Payload, PayloadFile};
 use crate::objects::{Key, Objects};
 use crate::pod::env::{Placement, field_value, optional, resource_value};
@@ -28,6 +29,7 @@ pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
     for source in sources {
         keys.extend(source.config_map.iter().map(|s| map(&s.name)));
         keys.extend(source.secret.iter().map(|s| secret(&s.name)));
+        keys.extend(source.cluster_trust_bundle.iter().map(|_| Key::TrustBundles));
     }
     keys
 }
@@ -88,12 +90,12 @@ async fn project(
     objects: &Objects,
     files: &mut Payload,
 ) -> Result<()> {
-    let unknown = [
-        ("clusterTrustBundle", source.cluster_trust_bundle.is_some()),
-        ("podCertificate", source.pod_certificate.is_some()),
-    ];
-    if let Some((name, _)) = unknown.iter().find(|(_, is_set)| *is_set) {
-        bail!("projected.sources.{name} is not supported");
+    if source.pod_certificate.is_some() {
+        bail!("projected.sources.podCertificate is not supported");
+    }
+    if let Some(from) = &source.cluster_trust_bundle {
+        let data = trust_bundles::certificates(from, &objects.trust_bundles().await?)?.into_bytes();
+        files.insert(from.path.clone(), identity_file(pod, data, mode));
     }
     let namespace = pod.namespace().unwrap_or_default();
     if let Some(from) = &source.config_map {
@@ -111,13 +113,14 @@ async fn project(
     }
     if let Some(from) = &source.service_account_token {
         let data = token(pod, from, objects).await?.into_bytes();
-        files.insert(from.path.clone(), token_file(pod, data, mode));
+        files.insert(from.path.clone(), identity_file(pod, data, mode));
     }
     Ok(())
 }
 
-/// A token's file. As upstream, it is restricted to the pod's `fsGroup` or its only user, if the pod has either.
-fn token_file(pod: &Pod, data: Vec<u8>, mode: Option<i32>) -> PayloadFile {
+/// The file of a token or a trust bundle. As upstream, it is restricted to the pod's `fsGroup` or its only user, if the
+/// pod has either.
+fn identity_file(pod: &Pod, data: Vec<u8>, mode: Option<i32>) -> PayloadFile {
     let context = pod.spec.as_ref().and_then(|s| s.security_context.as_ref());
     let owner = only_user(pod);
     match (context.and_then(|c| c.fs_group), owner) {
@@ -245,14 +248,14 @@ mod tests {
     use rkube_testing::ErrorText;
 
     #[test]
-    fn token_files_are_readable_by_the_pod_user_or_group() {
+    fn identity_files_are_readable_by_the_pod_user_or_group() {
         let pod = |context: serde_json::Value, own: serde_json::Value| -> Pod {
             serde_json::from_value(serde_json::json!({"spec": {"securityContext": context,
                 "containers": [{"name": "a", "securityContext": own}, {"name": "b"}]}}))
             .unwrap()
         };
         let file = |pod: &Pod| {
-            let file = token_file(pod, Vec::new(), Some(0o644));
+            let file = identity_file(pod, Vec::new(), Some(0o644));
             (file.mode, file.owner)
         };
         use serde_json::json;
