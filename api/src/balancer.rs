@@ -17,6 +17,8 @@ const INGRESS: &str = "ingress";
 pub const CONDITION: &str = "rkube.dev/ServedByNodes";
 /// The condition's reason for a Service with a virtual IP from the pool. The message begins with the addresses.
 pub const OWN_ADDRESS: &str = "OwnAddress";
+/// The condition's reason for a Service with `externalTrafficPolicy: Local` that has its ports, but no ready endpoint.
+pub const NO_ENDPOINTS: &str = "NoEndpoints";
 
 /// A Node annotation: the comma-separated TCP ports on which the node serves Ingresses, if they are not 80 and 443.
 pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";

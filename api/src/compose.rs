@@ -17,6 +17,10 @@ pub const RECORD: &str = "compose.rkube.dev/record";
 /// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
 pub const NAME: &str = "compose.rkube.dev/name";
 
+/// An annotation on a pod: a host name, which may be empty. A TCP startup probe of the pod then also sends `OPTIONS /`
+/// for that host, and passes at any HTTP response. A prefork server opens its port before it can serve.
+pub const HTTP_PROBE: &str = "compose.rkube.dev/http-probe";
+
 /// The name of a pod's workload, or of a Service's first one.
 pub fn workload_of(object: &Value) -> Option<&str> {
     [REPLICA, SERVICE].into_iter().find_map(|key| object["metadata"]["labels"][key].as_str())

@@ -16,6 +16,9 @@ pub const NETWORKS: &str = "rkube.dev/networks";
 /// On a headless Service: [`NetworkAliases`].
 pub const NETWORK_ALIASES: &str = "rkube.dev/network-aliases";
 
+/// On a Service with [`NETWORK_ALIASES`]: a list of [`ReplicaNames`].
+pub const REPLICA_NAMES: &str = "rkube.dev/replica-names";
+
 /// On a pod: a list of host names that `/etc/hosts` maps to the machine on which the pod runs.
 pub const HOST_GATEWAY: &str = "rkube.dev/host-gateway";
 
@@ -46,6 +49,17 @@ pub type PodNetworks = BTreeMap<String, NetworkScope>;
 
 /// The DNS names of a Service's endpoints, by network name.
 pub type NetworkAliases = BTreeMap<String, Vec<String>>;
+
+/// The DNS names of one of a Service's pods, on all networks of the Service.
+///
+/// A pod belongs to the entries with the longest prefix of its name. Entries with the same prefix are assigned to their
+/// pods in the order of the pods' names.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReplicaNames {
+    pub pod_prefix: String,
+    pub names: Vec<String>,
+}
 
 /// The Services whose aliases a pod accepts on a network.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -194,6 +208,14 @@ pub fn networks(pod: &ObjectMeta) -> Result<Option<PodNetworks>, String> {
 /// The annotation is malformed.
 pub fn network_aliases(service: &ObjectMeta) -> Result<NetworkAliases, String> {
     read(service, NETWORK_ALIASES).map(Option::unwrap_or_default)
+}
+
+/// The names of a Service's single pods.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn replica_names(service: &ObjectMeta) -> Result<Vec<ReplicaNames>, String> {
+    read(service, REPLICA_NAMES).map(Option::unwrap_or_default)
 }
 
 /// The names that a pod uses for its machine.

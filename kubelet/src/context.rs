@@ -36,6 +36,7 @@ use rkube_net::PortMapping;
 use rkube_net::dns::embedded;
 use rkube_process::Tasks;
 use rkube_report::diagnostics::Socket;
+use rkube_report::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -67,6 +68,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Whether a sandbox's IP address no longer belongs to this node, because the node has another pod CIDR.
     fn is_foreign(&self, _ip: IpAddr) -> bool {
         false
+    }
+    /// Tests a route of an Ingress in `namespace` through the node's proxy.
+    async fn test_route(&self, _namespace: &str, _test: RouteTest) -> RouteOutcome {
+        RouteOutcome::NotRouted
     }
     /// Why the network could not be set up since the agent started.
     fn setup_error(&self) -> Option<String> {

@@ -185,6 +185,13 @@ impl fmt::Display for Denial {
     }
 }
 
+/// Whether a message in a pod's status says that the container runtime did not respond, and so nothing about the pod.
+pub fn is_runtime_unanswered(message: &str) -> bool {
+    ["Unavailable", "DeadlineExceeded"]
+        .iter()
+        .any(|code| message.contains(&format!("code = {code} ")))
+}
+
 /// The `max` distinct candidates that are nearest to `typed`, nearest first, each with its edit distance.
 pub fn nearest<'a>(
     typed: &str,

@@ -6,6 +6,7 @@ pub mod diff;
 pub mod history;
 pub mod notifications;
 pub mod plan;
+pub mod routes;
 pub mod usage;
 pub mod users;
 pub mod volumes;

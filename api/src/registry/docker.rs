@@ -4,7 +4,8 @@ use super::access::{get, items, text};
 use super::field::{ErrorList, Path};
 use crate::docker::{
     Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_NAME_BYTES,
-    NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, ULIMITS, is_host_name,
+    NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, REPLICA_NAMES, ReplicaNames, ULIMITS,
+    is_host_name,
 };
 use crate::kept::{self, Control};
 use serde::de::DeserializeOwned;
@@ -46,6 +47,10 @@ pub(super) fn controls(errors: &mut ErrorList, list: &Path<'_>, pod: &Value) {
 pub(super) fn service(errors: &mut ErrorList, service: &Value) {
     let metadata = Path::root("metadata");
     let list = metadata.field("annotations");
+    let replicas = parse::<Vec<ReplicaNames>>(errors, &list, service, REPLICA_NAMES);
+    for replica in replicas.iter().flatten() {
+        host_names(errors, &list.key(REPLICA_NAMES), &replica.names);
+    }
     let Some(aliases) = parse::<NetworkAliases>(errors, &list, service, NETWORK_ALIASES) else {
         return;
     };

@@ -25,6 +25,7 @@ use rkube_api::ApiError;
 use rkube_api::object;
 use rkube_api::uri::escape;
 use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER, PodDiagnostics};
+use rkube_report::routes;
 use rkube_store::Key;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -110,6 +111,12 @@ fn target(cx: &Cx, pod: &Value, is_deleted: bool) -> Result<Option<(String, Stri
     let path = match info.subresource.as_str() {
         "log" if info.rest == PodDiagnostics::SEGMENT && !is_deleted => {
             format!("/diagnostics/{uid}")
+        }
+        "log" if info.rest == routes::SEGMENT && !is_deleted => {
+            let node = cx.query.text(routes::NODE_PARAMETER).unwrap_or(node);
+            let test = cx.query.text(routes::TEST_PARAMETER).unwrap_or_default();
+            let query = format!("{}={}", routes::TEST_PARAMETER, escape(test));
+            return Ok(Some((node.to_owned(), format!("/routes/{}?{query}", info.namespace))));
         }
         "log" if !info.rest.is_empty() => return Err(ApiError::no_route()),
         "log" if is_deleted => {

@@ -12,7 +12,7 @@ use k8s_openapi::{
     api::core::v1::{Node, Service},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
-use rkube_api::balancer::{CONDITION, Pool, condition, ingress};
+use rkube_api::balancer::{CONDITION, NO_ENDPOINTS, Pool, condition, ingress};
 use rkube_api::family::Family;
 use rkube_runtime::{ObjectKey, Plan, Reconcile};
 use std::{
@@ -214,7 +214,7 @@ fn at_nodes(view: &View) -> Assignment {
     match local.is_empty() {
         true => {
             let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
-            Assignment::none("NoEndpoints", message.into())
+            Assignment::none(NO_ENDPOINTS, message.into())
         }
         false => served(local),
     }

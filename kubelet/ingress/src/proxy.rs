@@ -4,6 +4,7 @@ use crate::certificates::{Certificate, Certificates, ServerConfigs};
 use crate::listeners::Socket;
 use crate::metrics::Metrics;
 use crate::port::{Port, listen};
+use crate::route_test::RouteTester;
 use crate::routing::{Routing, Shared};
 use crate::settings::Settings;
 use crate::table::Table;
@@ -22,6 +23,8 @@ pub struct Proxy {
     routing: Shared,
     workers: Workers,
     ports: BTreeMap<Socket, Port>,
+    /// Why each port that the routing needs is not open.
+    closed_ports: BTreeMap<Socket, String>,
 }
 
 impl Proxy {
@@ -35,7 +38,14 @@ impl Proxy {
         let first = Routing::none(settings.sockets(), own, &metrics);
         let routing = Arc::new(RwLock::new(Arc::new(first)));
         let workers = Workers::start(&routing, settings)?;
-        Ok(Proxy { metrics, tasks, routing, workers, ports: BTreeMap::new() })
+        Ok(Proxy {
+            metrics,
+            tasks,
+            routing,
+            workers,
+            ports: BTreeMap::new(),
+            closed_ports: BTreeMap::new(),
+        })
     }
 
     /// Opens the ports that the routing needs and closes the others. `may` returns an error for a port that must not be
@@ -52,7 +62,18 @@ impl Proxy {
                 Err(error) => errors.push((socket, error)),
             }
         }
+        self.closed_ports = errors.iter().map(|(at, error)| (*at, error.to_string())).collect();
         errors
+    }
+
+    /// A tester for the current routes, and for the ports as [`Proxy::open`] has left them.
+    pub fn tester(&self) -> RouteTester {
+        let worker = &self.workers.all[0];
+        RouteTester {
+            core: worker.core.clone(),
+            thread: worker.handle.clone(),
+            closed_ports: self.closed_ports.clone(),
+        }
     }
 
     /// Serves a listener's connections until the port is dropped.

@@ -288,6 +288,7 @@ impl Node {
             here: network.here.subscribe(),
             host_ports: pods.host_ports(),
             unreachable: unreachable.subscribe(),
+            route_tester: pods.route_tester.clone(),
         };
         let kubelet = || {
             let (client, runtime, pods) = (client.clone(), runtime.clone(), pods.clone());

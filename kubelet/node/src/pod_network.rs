@@ -7,12 +7,14 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
+use rkube_ingress::RouteTester;
 use rkube_kubelet::PodNetwork;
 use rkube_net::dns::embedded::{self, ClusterDns};
 use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
 use rkube_net::services::departure::Departure;
 use rkube_net::{HostPorts, NetError, PortMapping};
+use rkube_report::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -44,6 +46,8 @@ pub struct Pods {
     ranges: Mutex<Ranges>,
     /// Whether a pod leaves its Services before it is stopped.
     delays_stops: bool,
+    /// Set while the Ingress proxy runs.
+    pub route_tester: watch::Sender<Option<RouteTester>>,
 }
 
 /// The node's pod CIDRs.
@@ -88,6 +92,7 @@ impl Pods {
             setup_error: Mutex::default(),
             ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
             delays_stops,
+            route_tester: watch::Sender::default(),
         }
     }
 
@@ -209,6 +214,14 @@ impl PodNetwork for Pods {
 
     fn stop_dns(&self, pod_uid: &str) {
         self.dns_servers.lock().remove(pod_uid);
+    }
+
+    async fn test_route(&self, namespace: &str, test: RouteTest) -> RouteOutcome {
+        let tester = self.route_tester.borrow().clone();
+        match tester {
+            Some(tester) => tester.test(namespace.to_owned(), test).await,
+            None => RouteOutcome::NotRouted,
+        }
     }
 
     fn is_foreign(&self, ip: IpAddr) -> bool {

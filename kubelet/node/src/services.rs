@@ -15,6 +15,7 @@ use kube::{Api, Client};
 use parking_lot::RwLock;
 use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
+use rkube_ingress::RouteTester;
 use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::nft::HostPortList;
 use rkube_net::services::unreachable::Unreachable;
@@ -41,6 +42,8 @@ pub struct NodeState {
     pub host_ports: watch::Receiver<HostPortList>,
     /// The nodes whose endpoints are avoided.
     pub unreachable: watch::Receiver<Unreachable>,
+    /// Receives a tester while the Ingress proxy runs.
+    pub route_tester: watch::Sender<Option<RouteTester>>,
 }
 
 impl NodeState {
@@ -74,7 +77,13 @@ pub async fn follow(
     };
     let ingresses = || async {
         let (here, changed) = (state.here.clone(), changes.subscribe());
-        let known = ingress::Known { services, here, updates: changed, address: &ingress_address };
+        let known = ingress::Known {
+            services,
+            here,
+            updates: changed,
+            address: &ingress_address,
+            route_tester: &state.route_tester,
+        };
         match ingress::follow(client.clone(), &state.name, ingress_args, known, tasks).await {}
     };
     let taken = || async {

@@ -138,6 +138,15 @@ impl Prober {
         dial(host, port).await.map(drop)
     }
 
+    /// Sends `OPTIONS /` for the host name `site`, and waits for a response with any status code.
+    pub async fn any_response(&self, host: &str, port: u16, site: &str) -> Result<()> {
+        let site_header = (!site.is_empty()).then(|| ("host".to_owned(), site.to_owned()));
+        let mut request = get_request(host, port, "/", site_header.as_slice())?;
+        *request.method_mut() = http::Method::OPTIONS;
+        let stream = dial(host, port).await?;
+        exchange(stream, request).await.map(drop).context("no HTTP response")
+    }
+
     /// Calls `grpc.health.v1.Health/Check` for a service.
     pub async fn grpc_health(&self, host: &str, port: u16, service: &str) -> Result<()> {
         let stream = dial(host, port).await?;

@@ -7,9 +7,12 @@
 use super::prober::Prober;
 use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{
-    Container, ExecAction, GRPCAction, HTTPGetAction, Probe, TCPSocketAction,
+    Container, ExecAction, GRPCAction, HTTPGetAction, Pod, Probe, TCPSocketAction,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
+use rkube_api::compose::HTTP_PROBE;
+use rkube_report::routes::RESPONSE_TIMEOUT;
 use std::time::Duration;
 
 /// The time that the runtime has to respond after a command's timeout.
@@ -86,6 +89,13 @@ pub enum Check {
     },
     /// Open a TCP connection.
     Tcp { host: String, port: u16 },
+    /// Send an HTTP request, and accept any response.
+    AnyResponse {
+        host: String,
+        port: u16,
+        /// The value of the header `Host`, unless it is empty.
+        site: String,
+    },
     /// Call the gRPC health service.
     Grpc {
         host: String,
@@ -93,6 +103,18 @@ pub enum Check {
         /// The gRPC service name.
         service: String,
     },
+}
+
+impl Check {
+    /// Applies the annotation [`HTTP_PROBE`] of a pod to the check of its startup probe.
+    pub fn of_startup(self, pod: &Pod) -> Check {
+        match (self, pod.annotations().get(HTTP_PROBE)) {
+            (Check::Tcp { host, port }, Some(site)) => {
+                Check::AnyResponse { host, port, site: site.clone() }
+            }
+            (check, _) => check,
+        }
+    }
 }
 
 /// Resolves `probe` of `container` for a pod with address `ip`. The error describes an invalid probe.
@@ -158,6 +180,11 @@ pub async fn run_check(
     container_id: &str,
     timeout: Duration,
 ) -> Result<Success, Failure> {
+    // The probe's own timeout is meant for a connection, which the kernel accepts at once.
+    let timeout = match check {
+        Check::AnyResponse { .. } => RESPONSE_TIMEOUT,
+        _ => timeout,
+    };
     let attempt = async {
         let passed = match check {
             Check::Exec(command) => prober.exec(container_id, command, timeout).await,
@@ -166,6 +193,9 @@ pub async fn run_check(
                 return response.map_err(Failure::from);
             }
             Check::Tcp { host: to, port } => prober.connect(to, *port).await.map_err(Failure::from),
+            Check::AnyResponse { host: to, port, site } => {
+                prober.any_response(to, *port, site).await.map_err(Failure::from)
+            }
             Check::Grpc { host: to, port, service } => {
                 prober.grpc_health(to, *port, service).await.map_err(Failure::from)
             }

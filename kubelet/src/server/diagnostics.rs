@@ -1,8 +1,17 @@
-//! Serves the facts about a pod that only its node knows.
+//! Serves the facts about a pod or a route that only a node knows.
 
-use super::handler::{Body, Shared, json, text};
+use super::handler::{Body, Query, Shared, json, text};
 use http::{Response, StatusCode};
 use rkube_report::diagnostics::PodDiagnostics;
+use rkube_report::routes::TEST_PARAMETER;
+
+/// Tests a route of an Ingress in `namespace`.
+pub async fn test_route(shared: &Shared, namespace: &str, query: &Query) -> Response<Body> {
+    match serde_json::from_str(query.get(TEST_PARAMETER).unwrap_or_default()) {
+        Ok(test) => json(&shared.context.network.test_route(namespace, test).await),
+        Err(error) => text(StatusCode::BAD_REQUEST, format!("invalid test: {error}\n")),
+    }
+}
 
 /// The pod is selected by UID, because the node may still know an earlier pod of the same name.
 pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {

@@ -173,6 +173,9 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             logs::serve_deleted(&shared, [*namespace, *pod, *uid, *container], &query).await
         }
         ["diagnostics", uid] if is_get => diagnostics::serve(&shared, uid).await,
+        ["routes", namespace] if is_get => {
+            diagnostics::test_route(&shared, namespace, &Query::of(&request)).await
+        }
         ["exec", namespace, pod, container] | ["exec", namespace, pod, _, container] => {
             let (namespace, pod, container) = (*namespace, *pod, *container);
             stream::exec(&shared, namespace, pod, container, request).await

@@ -6,4 +6,5 @@ mod gateway;
 mod harness;
 mod http1;
 mod http2;
+mod route_test;
 mod tls;

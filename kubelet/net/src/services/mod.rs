@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use object::{service, slice};
-use rkube_api::docker::NetworkAliases;
+use rkube_api::docker::{NetworkAliases, ReplicaNames};
 use rkube_api::family::{Dual, Family};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -106,6 +106,8 @@ pub struct Service {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aliases {
     pub by_network: NetworkAliases,
+    /// The annotation [`rkube_api::docker::REPLICA_NAMES`].
+    pub replicas: Vec<ReplicaNames>,
     /// `spec.selector`, by which a pod is recognized before it is listed as an endpoint.
     pub selector: BTreeMap<String, String>,
 }
@@ -123,6 +125,8 @@ pub struct Endpoint {
     pub ip: IpAddr,
     /// The endpoint's hostname under a headless Service's name.
     pub hostname: Option<String>,
+    /// The name of the endpoint's pod, if the Service is headless.
+    pub pod_name: Option<Box<str>>,
     /// Whether the endpoint is on this node.
     pub is_local: bool,
     /// The UID of the endpoint's pod, if that is on this node.

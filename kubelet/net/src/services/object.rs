@@ -72,18 +72,16 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
 }
 
 fn aliases(object: &core::Service) -> Option<Box<Aliases>> {
-    let by_network = docker::network_aliases(&object.metadata)
-        .inspect_err(|error| {
-            tracing::warn!(
-                error,
-                service = object.metadata.name,
-                "cannot resolve a Service's aliases"
-            )
-        })
-        .ok()
-        .filter(|aliases| !aliases.is_empty())?;
+    let warn = |error: &String| {
+        tracing::warn!(error, service = object.metadata.name, "cannot resolve a Service's aliases");
+    };
+    let by_network = docker::network_aliases(&object.metadata).inspect_err(warn).ok()?;
+    if by_network.is_empty() {
+        return None;
+    }
+    let replicas = docker::replica_names(&object.metadata).inspect_err(warn).unwrap_or_default();
     let selector = object.spec.as_ref()?.selector.clone().unwrap_or_default();
-    Some(Box::new(Aliases { by_network, selector }))
+    Some(Box::new(Aliases { by_network, replicas, selector }))
 }
 
 /// `None` for a slice of the address type FQDN.
@@ -96,6 +94,8 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
             app_protocol: AppProtocol::of(port.app_protocol.as_deref()),
         })
     };
+    let labels = object.metadata.labels.as_ref();
+    let is_headless = labels.is_some_and(|labels| labels.contains_key(HEADLESS_LABEL));
     let endpoint = |endpoint: &discovery::Endpoint| {
         let conditions = endpoint.conditions.as_ref();
         // An unset `ready` means true, and an unset `serving` follows `ready`.
@@ -105,9 +105,11 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
         let zones = hints.and_then(|h| h.for_zones.as_ref()).into_iter().flatten();
         let is_local = endpoint.node_name.as_deref() == Some(node);
         let pod = endpoint.target_ref.as_ref().and_then(|pod| pod.uid.as_deref());
+        let pod_name = endpoint.target_ref.as_ref().and_then(|pod| pod.name.as_deref());
         Some(Endpoint {
             ip: endpoint.addresses.first()?.parse().ok()?,
             hostname: endpoint.hostname.clone(),
+            pod_name: if is_headless { pod_name.map(Into::into) } else { None },
             is_local,
             local_pod: pod.filter(|_| is_local).map(Into::into),
             ready,
@@ -119,11 +121,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
     };
     Some(Slice {
         family: Family::named(&object.address_type)?,
-        is_headless: object
-            .metadata
-            .labels
-            .as_ref()
-            .is_some_and(|l| l.contains_key(HEADLESS_LABEL)),
+        is_headless,
         ports: object.ports.iter().flatten().filter_map(port).collect(),
         endpoints: object.endpoints.iter().flatten().filter_map(endpoint).collect(),
     })

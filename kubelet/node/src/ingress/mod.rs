@@ -21,7 +21,7 @@ use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::nginx::range;
 use rkube_api::ingress::{Classes, name_of};
-use rkube_ingress::{Metrics, Table};
+use rkube_ingress::{Metrics, RouteTester, Table};
 use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
@@ -76,6 +76,8 @@ pub struct Known<'a> {
     pub updates: watch::Receiver<()>,
     /// Receives the virtual IP of the Ingresses.
     pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
+    /// Receives a tester while the proxy runs.
+    pub route_tester: &'a watch::Sender<Option<RouteTester>>,
 }
 
 /// Serves Ingresses and Gateways for as long as it is polled. `node` is this node's name.
@@ -166,9 +168,11 @@ async fn serve(
                 &ClusterView { ingresses: &wanted.ingresses, services: &services, here: &here },
             )
         };
+        known.route_tester.send_replace(runner.tester());
         publish_address(known.address, wanted.address.filter(|_| runner.is_open()));
         retry_delay = if runner.publish().await && is_ok { Duration::MAX } else { RETRY_DELAY };
     }
+    known.route_tester.send_replace(None);
     publish_address(known.address, None);
 }
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
 use rkube_api::gateway::Object;
 use rkube_api::ingress::CLOSED_PORTS;
-use rkube_ingress::{Metrics, Proxy, Settings, Socket, Table, Upstream};
+use rkube_ingress::{Metrics, Proxy, RouteTester, Settings, Socket, Table, Upstream};
 use rkube_net::services::node_ports::balanced_since;
 use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_process::Tasks;
@@ -105,6 +105,11 @@ impl ProxyRunner {
     /// Whether the proxy is running.
     pub fn is_open(&self) -> bool {
         self.proxy.is_some()
+    }
+
+    /// A tester for the proxy, if it is running.
+    pub fn tester(&self) -> Option<RouteTester> {
+        self.proxy.as_ref().map(Proxy::tester)
     }
 
     /// Serves this table, or stops the proxy if the table is empty. Returns false if a retry is needed.

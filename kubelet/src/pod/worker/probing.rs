@@ -63,7 +63,10 @@ impl Worker {
             let mut ticks = tokio::time::interval(timing.period);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             let run = async || match probes::check(probe, &spec, &ip) {
-                Ok(check) => probes::run_check(&context.prober, &check, &id, timing.timeout).await,
+                Ok(check) => {
+                    let check = if kind == Kind::Startup { check.of_startup(&pod) } else { check };
+                    probes::run_check(&context.prober, &check, &id, timing.timeout).await
+                }
                 Err(error) => Err(Failure::Unable(format!("{error:#}"))),
             };
             let mut early = (kind == Kind::Readiness).then_some(FIRST_RETRY_DELAY);

@@ -1,0 +1,40 @@
+//! Tests of the tester of routes.
+
+use super::harness::{Harness, named};
+use rkube_net::services::AppProtocol;
+use rkube_report::routes::{RouteOutcome, RouteTest};
+use std::io::Error;
+
+fn app() -> RouteTest {
+    RouteTest {
+        is_secure: true,
+        host: "app.example".into(),
+        path: "/".into(),
+        ingress: "app".into(),
+        service: "app".into(),
+        port: 80,
+    }
+}
+
+#[tokio::test]
+async fn only_the_expected_backend_of_the_namespace_counts() {
+    let harness = Harness::with(&[named("app").await], AppProtocol::Plain);
+    for (namespace, test, expected) in [
+        ("shop", app(), RouteOutcome::Served { status: 200 }),
+        ("other", app(), RouteOutcome::Taken),
+        ("shop", RouteTest { host: "other.example".into(), ..app() }, RouteOutcome::NotRouted),
+        ("shop", RouteTest { ingress: "newer".into(), ..app() }, RouteOutcome::NotRouted),
+        ("shop", RouteTest { port: 81, ..app() }, RouteOutcome::NotRouted),
+    ] {
+        assert_eq!(harness.proxy.tester().test(namespace.into(), test).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn missing_endpoints_and_closed_ports_are_reported() {
+    let mut harness = Harness::with(&[], AppProtocol::Plain);
+    assert_eq!(harness.proxy.tester().test("shop".into(), app()).await, RouteOutcome::NoEndpoints);
+    harness.proxy.open(|_| Err(Error::other("in use")));
+    let closed = RouteOutcome::PortClosed { cause: "port 443: in use".into() };
+    assert_eq!(harness.proxy.tester().test("shop".into(), app()).await, closed);
+}
