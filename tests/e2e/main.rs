@@ -15,7 +15,9 @@ mod compose;
 mod compose_commands;
 mod compose_containers;
 mod compose_domains;
+mod compose_faults;
 mod compose_project;
+mod compose_sites;
 mod compose_updates;
 mod console;
 mod containers;
@@ -180,6 +182,8 @@ const SHARDS: &[Shard] = &[
         name: "failures",
         groups: &[
             ("lost_nodes", OnCluster(lost_nodes::TESTS)),
+            ("compose_faults", OnCluster(compose_faults::TESTS)),
+            ("compose_sites", OnCluster(compose_sites::TESTS)),
             ("failures", OnCluster(failures::TESTS)),
         ],
     },

@@ -4,7 +4,7 @@ use crate::model::{Network, NetworkMode, Service};
 use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
 use crate::{labels, names};
-use rkube_api::docker::{self, NetworkAliases, NetworkScope, PodNetworks};
+use rkube_api::docker::{self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -164,7 +164,12 @@ impl Planner<'_> {
     }
 
     /// The Service whose endpoints a service's names resolve to, on any port, and also before it is healthy.
-    pub fn headless_service(&self, owner: &Member, metadata: &Metadata) -> Option<Value> {
+    pub fn headless_service(
+        &self,
+        owner: &Member,
+        metadata: &Metadata,
+        replicas: &[ReplicaNames],
+    ) -> Option<Value> {
         let service = owner.service;
         if service.network_mode() != NetworkMode::Networks {
             return None;
@@ -209,6 +214,9 @@ impl Planner<'_> {
         }
         let mut metadata = metadata.clone();
         metadata.set_json(docker::NETWORK_ALIASES, &aliases);
+        if !replicas.is_empty() {
+            metadata.set_json(docker::REPLICA_NAMES, &replicas);
+        }
         let spec = json!({
             "clusterIP": "None",
             "publishNotReadyAddresses": true,

@@ -122,6 +122,10 @@ impl Planner<'_> {
                 "a service can publish at most {MAX_PORTS} ports; use `network_mode: host`"
             )),
             _ => {
+                let balanced = member.service.ports.iter().filter(|port| port.host_ip.is_none());
+                if BTreeSet::from_iter(balanced.map(is_host_mode)).len() > 1 {
+                    key.warn("`mode: host` applies to all ports of the service");
+                }
                 let entries = member.key.items("ports", &member.service.ports).into_iter();
                 return entries
                     .filter_map(|(key, entry)| Request::parse(member.name, key, entry))
@@ -143,6 +147,7 @@ impl Planner<'_> {
         let mut objects = Vec::new();
         let mut port_names = BTreeSet::new();
         let balanced = bindings.iter().filter(|binding| binding.port.host_ip.is_none());
+        let keeps_client_address = balanced.clone().any(|binding| is_host_mode(&binding.entry));
         let ports = Vec::from_iter(balanced.map(|Binding { port, entry }| {
             let given = entry
                 .name
@@ -157,13 +162,16 @@ impl Planner<'_> {
             }))
         }));
         if !ports.is_empty() {
-            let spec = json!({
+            let mut spec = json!({
                 "type": "LoadBalancer",
                 "allocateLoadBalancerNodePorts": false,
                 "publishNotReadyAddresses": true,
                 "selector": selector,
                 "ports": ports,
             });
+            if keeps_client_address {
+                spec["externalTrafficPolicy"] = "Local".into();
+            }
             objects.push(self.object("Service", &name, metadata, json!({"spec": spec})));
         }
         // Connections to a loopback address come from the pod's node, which no policy blocks.
@@ -188,6 +196,9 @@ impl Planner<'_> {
 
 impl<'a> Request<'a> {
     fn parse(service: &'a str, key: Key<'a>, entry: &'a Port) -> Option<Self> {
+        if !matches!(entry.mode.as_deref(), None | Some("ingress" | "host")) {
+            key.at("mode").reject("expected `ingress` or `host`");
+        }
         let range = match entry.published.as_deref() {
             None | Some("" | "0") => Some(CHOSEN_PORTS),
             Some(text) => parse_range(text),
@@ -218,6 +229,10 @@ impl<'a> Request<'a> {
         let skipped = if self.range == CHOSEN_PORTS { offset } else { 0 };
         self.range.clone().cycle().skip(skipped).take(self.range.len())
     }
+}
+
+fn is_host_mode(entry: &Port) -> bool {
+    entry.mode.as_deref() == Some("host")
 }
 
 /// Parses `PORT[-PORT]`.

@@ -9,8 +9,10 @@ use crate::ports::Binding;
 use crate::report::Key;
 use serde_json::{Map, Value, json};
 
-/// How long a container must run before it counts as ready, if neither a health check nor a port shows that.
-const DEFAULT_MONITOR_SECONDS: i32 = 5;
+/// How long a new container without a health check must run before it replaces an old one.
+const DEFAULT_MONITOR_SECONDS: i32 = 10;
+/// The default that is hashed for a service without a known port, in place of the one above.
+const HASHED_MONITOR_SECONDS: i32 = 5;
 /// The default of Kubernetes, which must exceed `minReadySeconds`.
 const PROGRESS_DEADLINE_SECONDS: i32 = 600;
 
@@ -19,8 +21,13 @@ const PROGRESS_DEADLINE_SECONDS: i32 = 600;
 pub(crate) struct Update {
     /// The fields of the Deployment's spec, if new containers start before the old ones stop.
     pub rolling: Option<Map<String, Value>>,
+    /// The same fields for the configuration hash. It does not follow the default of `monitor`, because an upgrade of
+    /// rkubectl must not recreate containers.
+    pub hashed_rolling: Option<Map<String, Value>>,
     /// With `rolling`, the startup probe of a service without a health check.
     pub port_probe: Option<Value>,
+    /// The value of [`rkube_api::compose::HTTP_PROBE`], if that probe's port serves plain HTTP.
+    pub probed_site: Option<String>,
     pub on_failure: Option<OnFailure>,
 }
 
@@ -44,7 +51,8 @@ impl Planner<'_> {
         if let Some(obstacle) = obstacle.filter(|_| config.starts_first()) {
             key.at("order").warn(format!("the old container stops first, because {obstacle}"));
         }
-        let routed_port = self.routes_of(owner).first().map(|(_, port)| *port);
+        let first_route = self.routes_of(owner).first().copied();
+        let routed_port = first_route.map(|(_, port)| port);
         let is_stateless = |member: &Member| {
             self.written_paths(member).is_empty() && !member.service.has_devices()
         };
@@ -55,7 +63,8 @@ impl Planner<'_> {
         let port = ports.find(|port| port.protocol == Protocol::Tcp).map(|port| port.target);
         let port = routed_port.or(port);
         let has_check = Health::of(owner).is_some();
-        let monitor = if has_check || port.is_some() { 0 } else { DEFAULT_MONITOR_SECONDS };
+        let monitor = if has_check { 0 } else { DEFAULT_MONITOR_SECONDS };
+        let hashed_monitor = if has_check || port.is_some() { 0 } else { HASHED_MONITOR_SECONDS };
         let rollback = deploy.rollback_config.as_ref().unwrap_or(config);
         if !is_rolling {
             warn_about_pace(config, &key);
@@ -76,9 +85,13 @@ impl Planner<'_> {
         };
         // Only a failure threshold makes a startup probe restart its container.
         let probe = |port| json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX});
+        let is_probed = is_rolling && !has_check;
+        let probed_route = first_route.filter(|(route, _)| is_probed && !route.target.is_https);
         Update {
             rolling: is_rolling.then(|| spec(config, config, monitor)),
-            port_probe: port.filter(|_| is_rolling && !has_check).map(probe),
+            hashed_rolling: is_rolling.then(|| spec(config, config, hashed_monitor)),
+            port_probe: if is_probed { port.map(probe) } else { None },
+            probed_site: probed_route.map(|(route, _)| route.host.clone()),
             on_failure,
         }
     }

@@ -11,11 +11,15 @@ use crate::ports::Binding;
 use crate::storage::Needs;
 use crate::update::Update;
 use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, validate};
+use rkube_api::compose::HTTP_PROBE;
+use rkube_api::docker::ReplicaNames;
 use rkube_api::kept::{self, Control};
 use serde_json::{Value, json};
 
 /// The number of hexadecimal digits of a configuration hash.
 const HASH_DIGITS: usize = 16;
+/// The number of a service's replicas whose names resolve. It keeps an annotation small.
+const MAX_NAMED_REPLICAS: u32 = 100;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Restart {
@@ -106,7 +110,42 @@ fn control(member: &Member) -> Control {
     }
 }
 
+/// The name of the workload whose first replica has this number.
+fn workload_name(owner: &Member, number: u32) -> String {
+    match number {
+        1 => owner.object_name.to_owned(),
+        _ => names::hashed(&format!("{} {number}", owner.object_name)),
+    }
+}
+
 impl Planner<'_> {
+    /// The names of single replicas that differ from those of their pods and of the service. `parts` has the first
+    /// number and the count of the replicas of each workload.
+    fn replica_names(&self, owner: &Member, parts: &[Option<(u32, u32)>]) -> Vec<ReplicaNames> {
+        let is_job = Restart::of(owner) != Restart::Always;
+        let has_several = self.replicas(owner.name) > 1;
+        let mut replicas = Vec::new();
+        for &(first, count) in parts.iter().flatten() {
+            let workload = workload_name(owner, first);
+            for number in (first..=MAX_NAMED_REPLICAS).take(count as usize) {
+                let mut replica =
+                    ReplicaNames { pod_prefix: format!("{workload}-"), names: Vec::new() };
+                if is_job {
+                    let host_name = format!("{workload}-{}", number - first);
+                    replica.pod_prefix = format!("{host_name}-");
+                    replica.names.push(host_name);
+                }
+                if has_several {
+                    replica.names.push(names::container(&self.model.name, owner.name, number));
+                }
+                if !replica.names.is_empty() {
+                    replicas.push(replica);
+                }
+            }
+        }
+        replicas
+    }
+
     /// Plans the services in the pod of `owner`.
     pub fn workload(
         &self,
@@ -136,7 +175,9 @@ impl Planner<'_> {
         if update.rolling.is_some() {
             members.iter().for_each(|member| self.warn_about_two_writers(member));
         }
-        let mut objects = Vec::from_iter(self.headless_service(&members[0], &metadata));
+        let replica_names = self.replica_names(&members[0], &parts);
+        let mut objects =
+            Vec::from_iter(self.headless_service(&members[0], &metadata, &replica_names));
         objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
         // Docker sends traffic to a container whatever its health, but a rolling update must not.
         for service in
@@ -190,10 +231,9 @@ impl Planner<'_> {
         let metadata = self.metadata().label(labels::SERVICE, first.object_name);
         let mut pod = Pod::new(first.object_name, &metadata);
         pod.keeps_versions = update.on_failure.is_some();
-        let (mut name, mut selector) =
-            (first.object_name.to_owned(), json!({labels::SERVICE: first.object_name}));
+        let name = workload_name(first, number);
+        let mut selector = json!({labels::SERVICE: first.object_name});
         if number > 1 {
-            name = names::hashed(&format!("{name} {number}"));
             pod.metadata.labels.insert(labels::REPLICA.into(), name.clone());
             selector[labels::REPLICA] = json!(name);
         }
@@ -216,11 +256,17 @@ impl Planner<'_> {
             Some(_) => restart.workload(selector),
             None => (WorkloadKind::DaemonSet, json!({"selector": selector})),
         };
-        for (field, value) in update.rolling.iter().flatten() {
+        for (field, value) in update.hashed_rolling.iter().flatten() {
             spec[field] = value.clone();
         }
         spec["template"] = json!({"metadata": pod.metadata.to_value(), "spec": pod_spec});
         let config_hash = self.hash(&name, &mut spec, &pod.hashed_facts);
+        for (field, value) in update.rolling.iter().flatten() {
+            spec[field] = value.clone();
+        }
+        if let Some(site) = &update.probed_site {
+            pod.metadata.annotations.insert(HTTP_PROBE.into(), site.clone());
+        }
         spec["template"]["metadata"] =
             pod.metadata.annotation(labels::CONFIG_HASH, &config_hash).to_value();
         let (kind_name, fields) = match kind {

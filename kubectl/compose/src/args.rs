@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Define and run an application from a Compose file.
 #[derive(Args, Debug)]
@@ -151,9 +152,16 @@ pub struct WaitFlags {
     /// Wait until the services are running or healthy
     #[arg(long)]
     pub wait: bool,
-    /// Maximum time in seconds for --wait; 0 means no limit
+    /// Maximum time in seconds for --wait; with 0, only a port or a route has a limit, of 60 seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     pub wait_timeout: u32,
+}
+
+impl WaitFlags {
+    /// The limit that the user has set.
+    pub fn timeout(self) -> Option<Duration> {
+        (self.wait && self.wait_timeout > 0).then(|| Duration::from_secs(self.wait_timeout.into()))
+    }
 }
 
 #[derive(Args, Clone, Copy, Debug, Default)]

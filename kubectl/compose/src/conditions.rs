@@ -4,6 +4,7 @@ use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit
 use rkube_api::kept;
 use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
+use rkube_report::diagnostics::is_runtime_unanswered;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -14,8 +15,13 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long it may take to create and schedule a pod while no component reports a problem.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long the new container of a rolling update may take to open its port, if it has no health check.
-const PORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a scheduled pod may take to start, which includes pulling its images.
+const START_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long a container may be on an unreachable node. The failover of a standby volume takes less.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How long a container without a health check may take to serve its port, unless `--wait-timeout` sets the limit.
+pub const PORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reasons for which a container waits, and which a retry is unlikely to remove.
 const FATAL_REASONS: [&str; 5] = [
@@ -36,6 +42,8 @@ const MAX_FAILED_ATTEMPTS: i64 = 2;
 pub const UNSUPPORTED: &str =
     "cannot be stopped, because its node is unreachable or needs an upgrade of rkube";
 
+const CLOSED_PORT: &str = "does not accept connections on its port";
+
 /// A state to wait for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Goal {
@@ -45,10 +53,17 @@ pub enum Goal {
     Started,
     Healthy,
     Completed,
-    /// The goal of `--wait`: healthy if there is a health check and running otherwise, or completed.
-    Settled,
+    /// The goal of `--wait`: healthy if there is a health check, and otherwise running and past the probe of its port; or
+    /// completed.
+    Settled {
+        port_timeout: Duration,
+    },
     /// Only containers of the current version remain, and they are ready.
     Updated,
+}
+
+impl Goal {
+    pub const SETTLED: Goal = Goal::Settled { port_timeout: PORT_TIMEOUT };
 }
 
 impl From<Condition> for Goal {
@@ -89,11 +104,13 @@ pub fn obstacle(
 ) -> Option<Obstacle> {
     let mut containers = snapshot.containers(workload);
     containers.retain(|container| container.service.name == service);
+    // A global service is meant for the nodes that there are.
+    containers.retain(|container| !(workload.is_global() && container.is_stranded));
     let (first, is_update) = (*containers.first()?, goal == Goal::Updated);
     if is_update {
         containers.retain(|c| c.active_pod().is_some_and(|pod| workload.is_current(pod)));
         if containers.is_empty() || workload.condition(&["ReplicaFailure"]).is_some() {
-            containers.push(Container { pod: None, ..first });
+            containers.push(Container { pod: None, is_stranded: false, ..first });
         }
     }
     let obstacle = |container: &Container<'_>, (reason, limit)| {
@@ -102,7 +119,9 @@ pub fn obstacle(
     };
     let obstacles = containers.iter().filter_map(|c| Some(obstacle(c, reason(snapshot, c, goal)?)));
     obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX)).or_else(|| {
-        let reason = ("is ready, and the update continues".into(), None);
+        let deadline = workload.value()["spec"]["progressDeadlineSeconds"].as_u64();
+        let reason =
+            ("is ready, and the update continues".into(), deadline.map(Duration::from_secs));
         (is_update && !workload.is_rolled_out())
             .then(|| obstacle(&containers[containers.len() - 1], reason))
     })
@@ -121,13 +140,18 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
     if goal == Goal::Created && container.active_pod().is_some_and(is_scheduled) {
         return None;
     }
-    if container.is_pending() && container.id().is_some() && condition.is_null() {
+    let is_known = state != State::Unknown;
+    if is_known && container.is_pending() && container.id().is_some() && condition.is_null() {
         return Some((UNSUPPORTED.into(), Some(FAILURE_TIMEOUT)));
     }
-    if state != State::Running && exit["reason"] == "StartError" {
+    if is_known && state != State::Running && exit["reason"] == "StartError" {
         return fatal(format!("failed to start: {}", text(&exit["message"])));
     }
     match (goal, state) {
+        (_, State::Unknown) => {
+            let reason = format!("is on the unreachable node {}", container.node());
+            Some((reason, Some(UNREACHABLE_TIMEOUT)))
+        }
         (Goal::Healthy, _) if health_limit.is_none() => fatal("has no healthcheck configured"),
         (Goal::Completed, _) if always_restarts(container) => {
             fatal("never completes, because its restart policy always restarts it")
@@ -170,7 +194,10 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
         }
         (Goal::Completed, State::Running) => Some(("has not completed".into(), None)),
         (Goal::Updated, State::Running) if health_limit.is_none() && status["ready"] != true => {
-            Some(("does not accept connections on its port".into(), Some(PORT_TIMEOUT)))
+            Some((CLOSED_PORT.into(), Some(PORT_TIMEOUT)))
+        }
+        (Goal::Settled { port_timeout }, State::Running) if container.awaits_port() => {
+            Some((CLOSED_PORT.into(), Some(port_timeout)))
         }
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
         (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
@@ -218,6 +245,10 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
     for waiting in init.iter().chain([container.status()]).map(|status| &status["state"]["waiting"])
     {
         match text(&waiting["reason"]) {
+            _ if is_runtime_unanswered(text(&waiting["message"])) => {
+                let reason = "cannot start, because the container runtime does not respond";
+                return Some((reason.into(), Some(FAILURE_TIMEOUT)));
+            }
             reason if FATAL_REASONS.contains(&reason) => {
                 return fatal(format!("failed to start: {reason}: {}", text(&waiting["message"])));
             }
@@ -232,7 +263,6 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
         Some(reason @ ("FailedMount" | "FailedCreatePodSandBox")) => {
             (format!("cannot start ({reason})"), Some(FAILURE_TIMEOUT))
         }
-        // A pull may take any time.
-        _ => ("is starting".into(), None),
+        _ => ("is starting".into(), Some(START_TIMEOUT)),
     })
 }

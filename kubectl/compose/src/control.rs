@@ -8,6 +8,7 @@ use super::order::{closure, dependencies};
 use super::project::Deployed;
 use super::reread::reread;
 use super::state::{Container, OwnedWorkload};
+use super::{conflicts, ports};
 use futures::future::try_join_all;
 use http::Method;
 use rkube_compose_planner::signal_number;
@@ -41,8 +42,21 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
     let services = services_of(&selected, names).into_iter().chain(needed).collect();
     let steps = resume(&deployed, &selected, &services)?;
     let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
+    check_ports(&deployed, &started).await?;
     reread(&deployed, &started).await?;
     Lifecycle::new(session, tracker, None).launch_and_wait(&steps, args.wait).await
+}
+
+/// Rejects a start if others have taken the ports that were released at the stop.
+async fn check_ports(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
+    let Deployed { session, tracker, .. } = deployed;
+    let workloads = Vec::from_iter(steps.iter().map(|step| step.workload.clone()));
+    if ports::published(&workloads).next().is_none() {
+        return Ok(());
+    }
+    let holders = ports::holders(session).await?;
+    ports::check(&workloads, &holders)?;
+    conflicts::check(session, tracker, &[], &workloads, &holders).await
 }
 
 /// The services of some workloads that are among `names`; all of them if there are no names.
@@ -94,6 +108,7 @@ pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) ->
     services.extend(dependents.map(|workload| workload.owner().name.clone()));
     let mut steps = resume(&deployed, &selected, &services)?;
     steps.iter_mut().for_each(|step| step.action = Action::Restart);
+    check_ports(&deployed, &steps).await?;
     reread(&deployed, &steps).await?;
     Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds).launch(&steps).await
 }

@@ -68,7 +68,9 @@ pub fn step(
         (Some(live), _) if is_terminating(live.value()) => (wanted.clone(), Action::Replace),
         (_, Recreate::Always) => (wanted.clone(), Action::Replace),
         (_, Recreate::IfChanged) if has_changed => (wanted.clone(), Action::Replace),
-        (Some(live), Recreate::IfChanged) if snapshot.has_outdated_pods(live) => {
+        (Some(live), Recreate::IfChanged)
+            if snapshot.has_outdated_pods(live) || snapshot.is_stuck_pulling(live) =>
+        {
             (wanted.clone(), Action::Replace)
         }
         (Some(live), _) if has_changed => (live.definition(wanted.replicas()), Action::Keep),

@@ -47,7 +47,15 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
         false => warn_about_orphans(session, &orphans),
     }
 
-    let lifecycle = Lifecycle::new(session, tracker, args.timeout.seconds);
+    let claims = session.list_metadata(&[kinds::CLAIM]).await?;
+    let discarded = if args.volumes {
+        let mounted = references(removed.iter().map(Workload::value));
+        let deletable = claims.iter().filter(|claim| is_deletable_volume(claim, true));
+        deletable.filter(|claim| names.is_empty() || mounted.contains(&reference(claim))).collect()
+    } else {
+        anonymous_volumes(&claims, &removed)
+    };
+    let lifecycle = Lifecycle::new(session, tracker, args.timeout.seconds).discarding(&discarded);
     lifecycle.remove_all(&removed).await?;
     let is_empty =
         |snapshot: &Snapshot<'_>| snapshot.workloads.is_empty() && snapshot.one_offs.is_empty();
@@ -66,13 +74,9 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
         prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
     }
     if args.volumes {
-        let mounted = references(removed.iter().map(Workload::value));
-        let claims =
-            existing.iter().filter(|object| is_claim(object) && is_deletable_volume(object, true));
-        let claims = claims.filter(|claim| names.is_empty() || mounted.contains(&reference(claim)));
-        delete_volumes(session, tracker, claims.collect()).await?;
+        delete_volumes(session, tracker, discarded).await?;
     } else {
-        retire_volumes(session, tracker, anonymous_volumes(&existing, &removed)).await?;
+        retire_volumes(session, tracker, discarded).await?;
     }
     match args.rmi {
         Some(which) => remove_images(&deployed, &removed, names, which).await,
@@ -102,10 +106,10 @@ pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()
             return Ok(());
         }
     }
-    Lifecycle::new(session, tracker, None).remove_all(&removed).await?;
     let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
-    prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
     let claims = anonymous_volumes(&existing, &removed);
+    Lifecycle::new(session, tracker, None).discarding(&claims).remove_all(&removed).await?;
+    prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
     match args.volumes {
         true => delete_volumes(session, tracker, claims).await,
         false => retire_volumes(session, tracker, claims).await,

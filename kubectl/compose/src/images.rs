@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The images of some services.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Obtained {
     /// Empty if the user may not inspect images.
     pub by_service: BTreeMap<String, Image>,

@@ -4,28 +4,33 @@
 //! controls stop and start. The workload has the same controls, for the pods that it creates later.
 
 use super::args::WaitFlags;
-use super::conditions::{Goal, UNSUPPORTED};
+use super::conditions::{Goal, PORT_TIMEOUT, UNSUPPORTED};
 use super::decide::{Action, Step};
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
-use super::session::Session;
-use super::state::{Container, OwnedWorkload, Snapshot, Workload, is_terminal};
+use super::session::{Session, printable};
+use super::state::{Container, OwnedWorkload, Snapshot, State, Workload, is_terminal};
+use super::stranded::{self, Discarded};
 use super::tracker::Tracker;
 use super::update;
-use super::wait::wait;
+use super::wait::{explain, wait};
 use futures::future::try_join_all;
+use rkube_api::compose::workload_of;
 use rkube_api::kept::{self, Control};
-use rkube_api::object::{DELETION_COST, name, text, uid};
+use rkube_api::object::{DELETION_COST, is_terminating, name, text, uid};
 use rkube_compose_planner::labels::{self, OnFailure, ServiceRecord};
 use rkube_compose_planner::model::Condition;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How long a pod may outlast its grace period before that is reported.
 const OVERDUE_DELAY: Duration = Duration::from_secs(15);
+/// How long it may take after that. It exceeds the time after which a silent node counts as unreachable.
+const OVERDUE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Changes the workloads of a project.
 pub struct Lifecycle<'a> {
@@ -35,11 +40,19 @@ pub struct Lifecycle<'a> {
     grace_seconds: Option<u32>,
     /// Ends all grace periods when it is cancelled.
     pub force: CancellationToken,
+    discarded: Discarded,
 }
 
 impl<'a> Lifecycle<'a> {
     pub fn new(session: &'a Session<'a>, tracker: &'a Tracker, grace_seconds: Option<u32>) -> Self {
-        Lifecycle { session, tracker, grace_seconds, force: CancellationToken::new() }
+        let force = CancellationToken::new();
+        Lifecycle { session, tracker, grace_seconds, force, discarded: Discarded::new() }
+    }
+
+    /// Declares claims whose data the command gives up, so that an unreachable node's pod may still write to them.
+    pub fn discarding(mut self, claims: &[&Value]) -> Self {
+        self.discarded.extend(claims.iter().map(|claim| name(claim).to_owned()));
+        self
     }
 
     /// Reports an event for each container of a workload, or of those of its services that are in `only`.
@@ -62,52 +75,58 @@ impl<'a> Lifecycle<'a> {
     }
 
     fn pods(&self, workload: &OwnedWorkload) -> Result<Vec<Value>> {
-        self.tracker.read(|snapshot| match workload.is_one_off() {
-            true => snapshot.pod(uid(workload.value())).into_iter().cloned().collect(),
-            false => snapshot.pods_of(workload.name()).into_iter().cloned().collect(),
-        })
+        self.tracker
+            .read(|snapshot| snapshot.pods_to_remove(workload).into_iter().cloned().collect())
     }
 
-    /// Executes each step when its dependencies among the steps are met, and returns when all have started.
+    /// Executes each step when its dependencies among the steps are met, and returns when all have started. The first
+    /// failure cancels the other steps, once those that have begun to replace a workload have created it again.
     pub async fn launch(&self, steps: &[Step]) -> Result<()> {
         let workloads = Vec::from_iter(steps.iter().map(|step| step.workload.clone()));
         in_order(&workloads, Direction::DependenciesFirst, async |index| {
-            let step = &steps[index];
-            if self.session.simulation.is_some() {
-                return self.execute(step).await.map(drop);
+            let result = self.launch_step(&steps[index], &workloads).await;
+            if result.is_err() {
+                drop(self.session.replacements.write().await);
             }
-            let goal = if step.starts.is_empty() { Goal::Created } else { Goal::Started };
-            if goal == Goal::Started {
-                self.await_dependencies(&step.workload, &workloads).await?;
-            } else if step.keeps_pods() {
-                return self.execute(step).await.map(drop);
-            }
-            let previous = self.tracker.read(|snapshot| update::previous(snapshot, step))?;
-            let mut live = self.execute(step).await?;
-            if let Some(previous) = previous {
-                live = self.supervise(step, &previous, live).await?;
-            }
-            let only = Some(&step.starts).filter(|starts| !starts.is_empty());
-            for service in chosen(&live, only) {
-                let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
-                match started {
-                    Err(error) if is_optional(&live, &workloads) => {
-                        self.warn_optional(&service.name, &error)
-                    }
-                    other => other?,
-                }
-            }
-            let event = match step.action {
-                Action::Keep => "Running",
-                Action::Update => "Updated",
-                Action::Create if goal == Goal::Created => "Created",
-                Action::Create | Action::Start | Action::Restart => "Started",
-                Action::Replace => "Recreated",
-            };
-            self.report(&self.existing(live.name())?, only, event);
-            Ok(())
+            result
         })
         .await
+    }
+
+    async fn launch_step(&self, step: &Step, workloads: &[OwnedWorkload]) -> Result<()> {
+        if self.session.simulation.is_some() {
+            return self.execute(step).await.map(drop);
+        }
+        let goal = if step.starts.is_empty() { Goal::Created } else { Goal::Started };
+        if goal == Goal::Started {
+            self.await_dependencies(&step.workload, workloads).await?;
+        } else if step.keeps_pods() {
+            return self.execute(step).await.map(drop);
+        }
+        let previous = self.tracker.read(|snapshot| update::previous(snapshot, step))?;
+        let mut live = self.execute(step).await?;
+        if let Some(previous) = previous {
+            live = self.supervise(step, &previous, live).await?;
+        }
+        let only = Some(&step.starts).filter(|starts| !starts.is_empty());
+        for service in chosen(&live, only) {
+            let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
+            match started {
+                Err(error) if is_optional(&live, workloads) => {
+                    self.warn_optional(&service.name, &error)
+                }
+                other => other?,
+            }
+        }
+        let event = match step.action {
+            Action::Keep => "Running",
+            Action::Update => "Updated",
+            Action::Create if goal == Goal::Created => "Created",
+            Action::Create | Action::Start | Action::Restart => "Started",
+            Action::Replace => "Recreated",
+        };
+        self.report(&self.existing(live.name())?, only, event);
+        Ok(())
     }
 
     /// Waits until those dependencies of a workload that are in `among` meet their conditions.
@@ -153,7 +172,7 @@ impl<'a> Lifecycle<'a> {
         let (before, after) = match goal {
             Goal::Completed => ("Waiting until it completes", "Completed"),
             Goal::Healthy => ("Waiting until it is healthy", "Healthy"),
-            Goal::Created | Goal::Started | Goal::Settled | Goal::Updated => {
+            Goal::Created | Goal::Started | Goal::Settled { .. } | Goal::Updated => {
                 ("Waiting until it is ready", "Ready")
             }
         };
@@ -165,24 +184,36 @@ impl<'a> Lifecycle<'a> {
 
     /// Launches the steps and, with `--wait`, waits until their services are healthy, running or completed.
     pub async fn launch_and_wait(&self, steps: &[Step], flags: WaitFlags) -> Result<()> {
+        let goal = Goal::Settled { port_timeout: flags.timeout().unwrap_or(PORT_TIMEOUT) };
+        let awaited = steps.iter().filter(|_| flags.wait);
+        let awaited = Vec::from_iter(
+            awaited.flat_map(|step| step.starts.iter().map(|service| (&step.workload, service))),
+        );
         let work = async {
             self.launch(steps).await?;
-            let steps = steps.iter().filter(|_| flags.wait);
-            let services =
-                steps.flat_map(|step| step.starts.iter().map(|name| (&step.workload, name)));
-            let waits = services.map(|(workload, service)| async move {
-                self.await_goal(&self.existing(workload.name())?, service, Goal::Settled).await
+            let waits = awaited.iter().map(|(workload, service)| async move {
+                self.await_goal(&self.existing(workload.name())?, service, goal).await
             });
             try_join_all(waits).await.map(drop)
         };
-        if !flags.wait || flags.wait_timeout == 0 {
-            return work.await;
+        let Some(limit) = flags.timeout() else { return work.await };
+        let expiry = async {
+            tokio::time::sleep(limit).await;
+            self.session.replacements.write().await
+        };
+        tokio::select! {
+            result = work => return result,
+            _ = expiry => {}
         }
-        let result =
-            tokio::time::timeout(Duration::from_secs(flags.wait_timeout.into()), work).await;
-        result.map_err(|_| {
-            Error::msg(format!("application not healthy after {}s", flags.wait_timeout))
-        })?
+        let message = format!("application not healthy after {}s", flags.wait_timeout);
+        for (workload, service) in awaited {
+            if let Some(cause) =
+                explain(self.session, self.tracker, workload, service, goal).await?
+            {
+                return Err(Error::msg(format!("{message}: {}", cause.unprefixed())));
+            }
+        }
+        Err(Error::msg(message))
     }
 
     /// Waits for the outcome of an update, and executes the service's `failure_action`. Returns the cluster's workload.
@@ -216,8 +247,7 @@ impl<'a> Lifecycle<'a> {
                 session.ctx.io.warn(&format!(
                     "the update of service {service:?} continues after a failure: {cause}"
                 ));
-                self.remove(&live).await?;
-                return self.execute(step).await;
+                return self.seen(self.replace(Some(&live), &step.workload).await?).await;
             }
             Some(OnFailure::Pause) | None => "and is paused".into(),
         };
@@ -232,8 +262,7 @@ impl<'a> Lifecycle<'a> {
     ) -> Result<()> {
         let (session, workload) = (self.session, previous.definition(previous.replicas()));
         if uid(previous.value()) != uid(live.value()) {
-            self.remove(live).await?;
-            let restored = self.seen(session.create(workload.value()).await?).await?;
+            let restored = self.seen(self.replace(Some(live), &workload).await?).await?;
             return update::settle(session, self.tracker, &restored).await;
         }
         let mut paced = workload.clone();
@@ -268,13 +297,7 @@ impl<'a> Lifecycle<'a> {
                 )
                 .await?
             }
-            live => {
-                match live {
-                    Some(live) => self.remove(&live).await?,
-                    None => self.delete_pods(wanted).await?,
-                }
-                self.session.create(wanted.value()).await?
-            }
+            live => self.replace(live.as_ref(), wanted).await?,
         };
         match wanted.control(wanted.owner()).is_some_and(|control| control.stopped) {
             true => ports::release(self.session, self.tracker, wanted.name()).await?,
@@ -285,6 +308,16 @@ impl<'a> Lifecycle<'a> {
             self.write_controls(&written, |container| self.control_for(step, container)).await?;
         }
         Ok(written)
+    }
+
+    /// Creates a workload after removing `live`, or else the pods that an earlier one has left.
+    async fn replace(&self, live: Option<&OwnedWorkload>, wanted: &OwnedWorkload) -> Result<Value> {
+        let _uninterrupted = self.session.replacements.read().await;
+        match live {
+            Some(live) => self.remove(live).await?,
+            None => self.delete_pods(wanted).await?,
+        }
+        self.session.create(wanted.value()).await
     }
 
     /// The control that an existing container needs for a step.
@@ -390,13 +423,40 @@ impl<'a> Lifecycle<'a> {
             if !workload.is_one_off() && is_chosen(workload.owner(), only) {
                 ports::release(self.session, self.tracker, workload.name()).await?;
             }
-            self.report(workload, only, "Stopped");
+            if self.not_stopped(workload, only)?.is_empty() {
+                self.report(workload, only, "Stopped");
+            }
             Ok(())
         })
-        .await
+        .await?;
+        let mut errors = Vec::new();
+        for workload in workloads {
+            errors.extend(self.not_stopped(workload, only)?);
+        }
+        Error::collect(errors)
     }
 
-    /// Stops containers, including those of pods that are created meanwhile.
+    /// An error for each container whose node cannot stop it now.
+    fn not_stopped(
+        &self,
+        workload: &OwnedWorkload,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<Vec<Error>> {
+        let error = |container: &Container<'_>| {
+            Error::msg(printable(&format!(
+                "container {} may still run, because its node {} is unreachable; it stops when the node returns",
+                container.name(&self.session.project),
+                container.node()
+            )))
+        };
+        self.tracker.read(|snapshot| {
+            let mut containers = containers(snapshot, workload);
+            containers.retain(|c| is_chosen(c.service, only) && c.state() == State::Unknown);
+            containers.iter().map(error).collect()
+        })
+    }
+
+    /// Stops containers, including those of pods that are created meanwhile. It does not wait for unreachable nodes.
     async fn stop(&self, workload: &OwnedWorkload, only: Option<&BTreeSet<String>>) -> Result<()> {
         if !workload.is_one_off() {
             let annotations = Value::from_iter(chosen(workload, only).map(|service| {
@@ -428,10 +488,12 @@ impl<'a> Lifecycle<'a> {
                 };
                 self.write_controls(workload, stopped).await?;
                 let is_done = self.tracker.until(|snapshot| {
-                    match changes(snapshot, workload, &stopped).is_empty() {
-                        true => is_idle(snapshot, workload, only).then_some(true),
-                        false => Some(false),
+                    if !changes(snapshot, workload, &stopped).is_empty() {
+                        return Some(false);
                     }
+                    let mut chosen = containers(snapshot, workload);
+                    chosen.retain(|container| is_chosen(container.service, only));
+                    chosen.iter().all(|c| c.is_idle() || c.is_stranded).then_some(true)
                 });
                 tokio::select! {
                     is_done = is_done => if is_done? { return Ok(()) },
@@ -461,7 +523,7 @@ impl<'a> Lifecycle<'a> {
         }
     }
 
-    /// Waits for a pod's termination, and reports if that takes much longer than its grace period.
+    /// Waits for a pod's termination, and reports if that takes much longer than its grace period. Later it fails.
     async fn or_report_overdue(
         &self,
         pod: &Value,
@@ -476,14 +538,22 @@ impl<'a> Lifecycle<'a> {
             return result;
         }
         let (pod, namespace) = (name(pod), &self.session.namespace);
-        let hint =
-            format!("Waiting until it terminates; see `rkubectl why -n {namespace} pod/{pod}`");
-        self.session.report("Pod", pod, &hint);
-        termination.await
+        let hint = format!("see `rkubectl why -n {namespace} pod/{pod}`");
+        self.session.report("Pod", pod, &format!("Waiting until it terminates; {hint}"));
+        let result = tokio::time::timeout(OVERDUE_TIMEOUT, termination).await;
+        result.map_err(|_| {
+            Error::msg(format!("the pod {pod} does not terminate; {hint}, and repeat the command"))
+        })?
+    }
+
+    /// Fails if one of the workloads cannot be removed because of an unreachable node.
+    pub fn check_removal(&self, workloads: &[OwnedWorkload]) -> Result<()> {
+        self.tracker.read(|snapshot| stranded::check(snapshot, workloads, &self.discarded))?
     }
 
     /// Removes workloads and one-off pods, dependents first.
     pub async fn remove_all(&self, workloads: &[OwnedWorkload]) -> Result<()> {
+        self.check_removal(workloads)?;
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
             if !self.tracker.read(|snapshot| is_idle(snapshot, workload, None))? {
@@ -504,11 +574,16 @@ impl<'a> Lifecycle<'a> {
         }
         if !workload.is_one_off() {
             let (id, pods) = (uid(workload.value()), self.pods(workload)?);
+            let replaced = self.tracker.read(|snapshot| stranded::replaced(snapshot, workload))?;
             self.session
                 .delete_with(workload.value(), json!({"propagationPolicy": "Foreground"}))
                 .await?;
             let gone = self.tracker.wait_for(|snapshot| snapshot.by_uid(id).is_none());
-            self.or_report_overdue(pods.first().unwrap_or(workload.value()), gone).await?;
+            let is_own = |pod: &Value| workload_of(pod) == Some(workload.name());
+            tokio::select! {
+                result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), gone) => result?,
+                Err(error) = self.abandon_stranded(is_own, &replaced) => return Err(error),
+            }
         }
         self.delete_pods(workload).await
     }
@@ -526,7 +601,41 @@ impl<'a> Lifecycle<'a> {
                 self.tracker.wait_for(move |snapshot| snapshot.pod(uid(pod)).is_none()),
             )
         });
-        try_join_all(gone).await.map(drop)
+        let is_deleted = |pod: &Value| pods.iter().any(|deleted| uid(deleted) == uid(pod));
+        let replaced = BTreeSet::new();
+        tokio::select! {
+            result = try_join_all(gone) => result.map(drop),
+            Err(error) = self.abandon_stranded(is_deleted, &replaced) => Err(error),
+        }
+    }
+
+    /// Deletes the objects of terminating pods as soon as their node is unreachable. Returns only with an error, such as
+    /// that of a pod that cannot be left behind. `replaced` has the UIDs of those that can in any case.
+    async fn abandon_stranded(
+        &self,
+        is_removed: impl Fn(&Value) -> bool,
+        replaced: &BTreeSet<String>,
+    ) -> Result<Infallible> {
+        let mut abandoned = BTreeSet::new();
+        loop {
+            let next = self.tracker.until(|snapshot| {
+                let mut pods = snapshot.pods.iter().copied();
+                let is_due = |pod: &&Value| {
+                    is_removed(pod) && is_terminating(pod) && !abandoned.contains(uid(pod))
+                };
+                pods.find(|pod| is_due(pod) && snapshot.is_stranded(pod)).cloned()
+            });
+            let pod = next.await?;
+            if !replaced.contains(uid(&pod)) {
+                stranded::check_pod(&pod, &self.discarded)?;
+            }
+            let node = text(&pod["spec"]["nodeName"]);
+            let event =
+                format!("Left behind: the unreachable node {node} removes it when it returns");
+            self.session.report("Pod", name(&pod), &event);
+            self.session.delete_with(&pod, json!({"gracePeriodSeconds": 0})).await?;
+            abandoned.insert(uid(&pod).to_owned());
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use super::tracker::Tracker;
 use rkube_api::balancer;
 use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::kinds::{self};
-use rkube_api::object::{list, name, text};
+use rkube_api::object::{condition, list, name, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{PublishedPort, labels};
 use rkube_kubectl_core::context::Context;
@@ -53,6 +53,21 @@ fn ports_of(service: &Value) -> impl Iterator<Item = (u16, Protocol)> {
     })
 }
 
+/// Whether a load balancer has its ports, and gets an address with its first ready pod.
+fn awaits_endpoints(service: &Value) -> bool {
+    condition(service, balancer::CONDITION)["reason"] == balancer::NO_ENDPOINTS
+}
+
+fn holds_node_ports(service: &Value) -> bool {
+    let is_at_nodes = ingress(service).iter().any(|entry| entry["ipMode"] == "Proxy");
+    is_balancer(service) && (is_at_nodes || awaits_endpoints(service))
+}
+
+/// The ports that the project's load balancers hold on the nodes.
+pub fn held_by_project(snapshot: &Snapshot<'_>) -> Vec<(u16, Protocol)> {
+    snapshot.services().filter(|service| holds_node_ports(service)).flat_map(ports_of).collect()
+}
+
 /// The ports that load balancers outside the project hold on the nodes. If the user may not list them, the load
 /// balancer reports a conflict later, in [`await_balancers`].
 pub async fn holders(session: &Session<'_>) -> Result<Holders> {
@@ -64,10 +79,7 @@ pub async fn holders(session: &Session<'_>) -> Result<Holders> {
     for service in &services {
         let namespace = text(&service["metadata"]["namespace"]);
         let is_own = namespace == session.namespace && session.owns(service);
-        if !is_own
-            && is_balancer(service)
-            && ingress(service).iter().any(|entry| entry["ipMode"] == "Proxy")
-        {
+        if !is_own && holds_node_ports(service) {
             holders.extend(
                 ports_of(service).map(|port| (port, format!("{namespace}/{}", name(service)))),
             );
@@ -88,7 +100,8 @@ pub fn check(workloads: &[OwnedWorkload], holders: &Holders) -> Result<()> {
     Error::collect(conflicts.collect())
 }
 
-fn published(workloads: &[OwnedWorkload]) -> impl Iterator<Item = (&str, &PublishedPort)> {
+/// The published ports of workloads, each with the name of its service.
+pub fn published(workloads: &[OwnedWorkload]) -> impl Iterator<Item = (&str, &PublishedPort)> {
     let owners = workloads
         .iter()
         .filter(|workload| workload.numbers().contains(&1))
@@ -114,6 +127,7 @@ pub async fn await_balancers(
                 .unwrap_or(&Value::Null);
             let mut conditions = list(&live["status"]["conditions"]).iter();
             match conditions.find(|c| c["type"] == balancer::CONDITION && c["status"] == "False") {
+                _ if awaits_endpoints(live) => Ok(()),
                 None if !ingress(live).is_empty() => Ok(()),
                 objection => Err(objection.map(|condition| text(&condition["message"]).to_owned())),
             }
@@ -240,6 +254,14 @@ pub async fn report(
     if ports.is_empty() || session.simulation.is_some() {
         return Ok(());
     }
+    // With `mode: host`, a port gets its address when a container has started. It is shown as pending otherwise.
+    let has_addresses = tracker.wait_for(|snapshot| {
+        let is_shown = |service: &&Value| {
+            workloads.iter().any(|w| label(service, labels::SERVICE) == Some(w.name()))
+        };
+        !snapshot.services().filter(is_shown).any(awaits_endpoints)
+    });
+    drop(tokio::time::timeout(PUBLISH_TIMEOUT, has_addresses).await);
     let forwarded = Forwarded::read_with(session, &ports).await?;
     for (service, port) in published(workloads) {
         let addresses = tracker.read(|snapshot| forwarded.addresses(snapshot, port))?;

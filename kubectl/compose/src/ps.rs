@@ -117,7 +117,7 @@ fn row(
         publishers: Vec::from_iter(ports.iter().map(|(at, port)| {
             json!({"URL": at.ip(), "PublishedPort": at.port(), "TargetPort": port.target, "Protocol": port.protocol})
         })),
-        node: text(&pod["spec"]["nodeName"]).into(),
+        node: container.node().into(),
     }
 }
 
@@ -129,6 +129,7 @@ pub fn status(container: &Container<'_>, now: Timestamp) -> String {
         State::Running => {
             let uptime = age(&status["state"]["running"]["startedAt"], now);
             match container.health(now) {
+                None if container.awaits_port() => format!("Up {uptime} (not ready)"),
                 None => format!("Up {uptime}"),
                 Some("starting") => format!("Up {uptime} (health: starting)"),
                 Some(health) => format!("Up {uptime} ({health})"),
@@ -137,6 +138,7 @@ pub fn status(container: &Container<'_>, now: Timestamp) -> String {
         State::Restarting(code) => format!("Restarting ({code}) {since_exit} ago"),
         State::Exited(Some(code)) => format!("Exited ({code}) {since_exit} ago"),
         State::Exited(None) => "Exited".into(),
+        State::Unknown => format!("Unknown (node {} is unreachable)", printable(container.node())),
         State::Created => {
             let conditions =
                 container.pod.map(|pod| list(&pod["status"]["conditions"])).unwrap_or_default();

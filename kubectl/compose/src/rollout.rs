@@ -14,19 +14,20 @@ use super::project::{Checked, invalid};
 use super::session::{Session, annotation, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
-use super::{binds, ports};
+use super::{binds, conflicts, ports, pull_secrets, update};
 use rkube_api::docker::VOLUME_GROUP;
 use rkube_api::kinds::{self};
 use rkube_api::object::{name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
-    Binds, External, Inputs, OneOff, Plan, Upload, labels, names, plan, plan_one_off,
+    Binds, External, Inputs, OneOff, Plan, Upload, labels, plan, plan_one_off,
 };
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::plan::Topic;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use tokio::time::Instant;
 
 /// What to roll out, and how.
 #[derive(Clone, Default)]
@@ -49,6 +50,7 @@ pub struct Request {
 }
 
 /// The plan of a project, moved to the session's namespace and sorted by how its objects are applied.
+#[derive(Clone)]
 pub struct Planned {
     pub plan: Plan,
     pub namespace: Value,
@@ -176,7 +178,8 @@ impl<'a> Rollout<'a> {
         );
         let has_ports =
             needed.iter().any(|name| !request.no_start && !model.services[name].ports.is_empty())
-                || run.is_some_and(|run| !run.ports.is_empty());
+                || run.is_some_and(|run| !run.ports.is_empty())
+                || model.has_routes();
         let (tracker, existing, namespace, holders, binds) = tokio::try_join!(
             Tracker::start(session),
             session.list_metadata(&SUPPORTING_KINDS),
@@ -207,6 +210,10 @@ impl<'a> Rollout<'a> {
         // Builds can take long, so whatever does not depend on images is checked first.
         let draft = Planned::new(session, checked, &inputs, run)?;
         ports::check(&draft.runnables(), &holders)?;
+        let routes =
+            Vec::from_iter(draft.supporting.iter().filter(|o| o["kind"] == kinds::INGRESS.name));
+        let started = if request.no_start { Vec::new() } else { draft.runnables() };
+        conflicts::check(session, &tracker, &routes, &started, &holders).await?;
         objects::check_external(session, &draft.external).await?;
         let switched = data::switched_uploads(
             &existing,
@@ -270,48 +277,81 @@ impl<'a> Rollout<'a> {
             planned,
             steps,
         };
-        rollout.add_pull_secret().await?;
+        rollout.check_removals()?;
+        rollout.plan_pull_secrets(&live).await?;
         Ok(rollout)
     }
 
-    /// Gives the pods that will be created the user's Docker credentials for the registries of the project's images.
-    async fn add_pull_secret(&mut self) -> Result<()> {
-        let is_pulled = |workload: &OwnedWorkload| workload.runs_any(&self.images.pulled);
-        let steps = self
-            .steps
-            .iter_mut()
-            .filter(|step| !step.keeps_pods() || step.action == Action::Start)
-            .map(|step| &mut step.workload);
-        let created = steps.chain(self.planned.one_off.iter_mut().map(|(pod, _)| pod));
-        let created = Vec::from_iter(created.filter(|workload| is_pulled(workload)));
-        if created.is_empty() {
-            return Ok(());
+    /// The same rollout for a copy of the cluster.
+    pub async fn for_session<'c>(&'c self, session: &'c Session<'c>) -> Result<Rollout<'c>> {
+        Ok(Rollout {
+            session,
+            checked: self.checked,
+            request: self.request,
+            tracker: Tracker::start(session).await?,
+            namespace: self.namespace,
+            existing: self.existing.clone(),
+            switched: self.switched.clone(),
+            unbound: self.unbound.clone(),
+            images: self.images.clone(),
+            planned: self.planned.clone(),
+            steps: self.steps.clone(),
+        })
+    }
+
+    /// Rejects the rollout if an unreachable node keeps it from removing a workload.
+    fn check_removals(&self) -> Result<()> {
+        let (mut removed, _) = self.obsolete_and_orphans()?;
+        let live = self.tracker.read(|snapshot| snapshot.owned_workloads())?;
+        for step in self.steps.iter().filter(|step| !step.keeps_pods()) {
+            let old = live.iter().find(|old| old.name() == step.workload.name());
+            let is_in_place = old.is_some_and(|old| update::is_in_place(old, step));
+            if !is_in_place || self.request.renew_anonymous_volumes {
+                removed.push(old.unwrap_or(&step.workload).clone());
+            }
         }
-        let services = created.iter().flat_map(|workload| &workload.record.services);
-        let pulled = services.filter(|service| self.images.pulled.contains(&service.name));
-        let credentials =
-            rkube_kubectl_core::images::credentials(pulled.map(|service| service.image.as_str()))
+        let anonymous = anonymous_volumes(&self.existing, &removed);
+        self.lifecycle().discarding(&anonymous).check_removal(&removed)?;
+        let planned = BTreeSet::from_iter(self.planned.supporting.iter().map(reference));
+        let mut discarded = anonymous;
+        if !self.request.renew_anonymous_volumes {
+            discarded.retain(|claim| !planned.contains(&reference(claim)));
+        }
+        self.lifecycle().discarding(&discarded).check_removal(&removed).map_err(|error| {
+            Error::msg(format!(
+                "{}\nThat data is in an anonymous volume. `up -V` deletes it, and starts the service with an empty one.",
+                error.unprefixed()
+            ))
+        })
+    }
+
+    /// Gives the pods that will be created the user's Docker credentials for the registries of the project's images, and
+    /// renews those of the `live` workloads.
+    async fn plan_pull_secrets(&mut self, live: &[OwnedWorkload]) -> Result<()> {
+        let pulled = &self.images.pulled;
+        let steps = self.steps.iter_mut();
+        let steps = steps.filter(|step| !step.keeps_pods() || step.action == Action::Start);
+        let one_off = self.planned.one_off.iter_mut().map(|(pod, _)| pod);
+        let created = steps.map(|step| &mut step.workload).chain(one_off).collect();
+        let mut secrets = Vec::new();
+        if let Some((secret, registries)) = pull_secrets::add(self.session, created, pulled).await?
+        {
+            objects::check_ownership(self.session, std::slice::from_ref(&secret), &self.existing)
                 .await?;
-        let Some(config) = rkube_kubectl_core::images::pull_secret(&credentials) else {
-            return Ok(());
-        };
-        let registries = Vec::from_iter(credentials.keys().map(String::as_str)).join(",");
-        let name = names::label_value(&format!("registry_{}_{registries}", self.session.project));
-        for workload in created {
-            let object = &mut workload.object;
-            let pod =
-                if object["kind"] == "Pod" { object } else { &mut object["spec"]["template"] };
-            pod["spec"]["imagePullSecrets"] = json!([{"name": name}]);
+            let event = format!("Holds your credentials for {registries}");
+            self.session.report("Secret", name(&secret), &event);
+            secrets.push(secret);
         }
-        let secret = kinds::SECRET.typed(json!({
-            "metadata": {"name": name, "labels": {labels::PROJECT: names::label_value(&self.session.project)}},
-            "type": "kubernetes.io/dockerconfigjson",
-            "stringData": {".dockerconfigjson": config},
-        }));
-        objects::check_ownership(self.session, std::slice::from_ref(&secret), &self.existing)
-            .await?;
-        self.session.report("Secret", &name, &format!("Holds your credentials for {registries}"));
-        self.planned.supporting.push(secret);
+        // The copy of a plan needs no credentials.
+        if self.session.simulation.is_none() {
+            for secret in pull_secrets::renew(self.session, live, pulled).await? {
+                if secrets.iter().all(|other| name(other) != name(&secret)) {
+                    self.session.report("Secret", name(&secret), "Gets your current credentials");
+                    secrets.push(secret);
+                }
+            }
+        }
+        self.planned.supporting.append(&mut secrets);
         Ok(())
     }
 
@@ -322,6 +362,7 @@ impl<'a> Rollout<'a> {
     /// Applies the plan, and returns when all services have started.
     pub async fn execute(&self, wait: WaitFlags) -> Result<()> {
         let (session, tracker, planned) = (self.session, &self.tracker, &self.planned);
+        let began = Instant::now();
         if self.namespace == Namespace::Missing {
             objects::create_namespace(session, &planned.namespace).await?;
         }
@@ -359,7 +400,7 @@ impl<'a> Rollout<'a> {
                 )
                 .await;
                 ports::report(session, tracker, &planned.workloads).await?;
-                super::urls::report(session, &planned.plan).await
+                super::urls::report(session, tracker, &planned.plan, wait, began).await
             }
         }
     }
@@ -398,8 +439,9 @@ impl<'a> Rollout<'a> {
         current.map(|(_, planned)| planned.name()).collect()
     }
 
-    /// Removes surplus replicas and workloads whose service has moved to another one, and removes or reports orphans.
-    async fn remove_obsolete(&self) -> Result<()> {
+    /// The workloads to remove, and the orphans that stay. The former are surplus replicas, workloads whose service has
+    /// moved to another one, and orphans on request.
+    fn obsolete_and_orphans(&self) -> Result<(Vec<OwnedWorkload>, Vec<OwnedWorkload>)> {
         let mut live = self.tracker.read(|snapshot| snapshot.owned_workloads())?;
         live.retain(|workload| {
             self.planned.workloads.iter().all(|planned| planned.name() != workload.name())
@@ -413,13 +455,19 @@ impl<'a> Rollout<'a> {
         if self.request.remove_orphans || self.checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS")
         {
             obsolete.append(&mut orphans);
-        } else if !self.checked.project.is_enabled("COMPOSE_IGNORE_ORPHANS") {
+        }
+        Ok((obsolete, orphans))
+    }
+
+    async fn remove_obsolete(&self) -> Result<()> {
+        let (obsolete, orphans) = self.obsolete_and_orphans()?;
+        if !self.checked.project.is_enabled("COMPOSE_IGNORE_ORPHANS") {
             warn_about_orphans(self.session, &orphans);
         }
-        self.lifecycle().remove_all(&obsolete).await?;
         let planned = BTreeSet::from_iter(self.planned.supporting.iter().map(reference));
         let mut claims = anonymous_volumes(&self.existing, &obsolete);
         claims.retain(|claim| !planned.contains(&reference(claim)));
+        self.lifecycle().discarding(&claims).remove_all(&obsolete).await?;
         retire_volumes(self.session, &self.tracker, claims).await
     }
 
@@ -432,8 +480,8 @@ impl<'a> Rollout<'a> {
             .filter(|step| matches!(step.action, Action::Create | Action::Replace));
         let renewed = Vec::from_iter(steps.map(|step| step.workload.clone()));
         replaced.retain(|workload| renewed.iter().any(|other| other.name() == workload.name()));
-        self.lifecycle().remove_all(&replaced).await?;
         let claims = anonymous_volumes(&self.existing, &renewed);
+        self.lifecycle().discarding(&claims).remove_all(&replaced).await?;
         delete_volumes(self.session, &self.tracker, claims.clone()).await?;
         Ok(claims.into_iter().map(uid).collect())
     }

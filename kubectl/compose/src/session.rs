@@ -11,6 +11,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::simulation::Simulation;
 use serde_json::{Value, json};
+use tokio::sync::RwLock;
 
 const FIELD_MANAGER: &str = "rkubectl-compose";
 
@@ -47,12 +48,22 @@ pub struct Session<'a> {
     pub namespace: String,
     /// Set if `ctx` is the copy of a plan. Nothing is then pulled, built or uploaded, and no container is waited for.
     pub simulation: Option<&'a Simulation<'a>>,
+    /// Shared while a workload is removed and created again. An interrupted command acquires it before it exits.
+    pub replacements: RwLock<()>,
 }
 
 impl<'a> Session<'a> {
     pub async fn new(ctx: &'a Context, flags: &'a ProjectFlags, project: &str) -> Result<Self> {
         let (http, namespace) = (ctx.http().await?, namespace_of(ctx, project));
-        Ok(Session { ctx, http, flags, project: project.to_owned(), namespace, simulation: None })
+        Ok(Session {
+            ctx,
+            http,
+            flags,
+            project: project.to_owned(),
+            namespace,
+            simulation: None,
+            replacements: RwLock::default(),
+        })
     }
 
     /// The real cluster, whose nodes have the images and the files.

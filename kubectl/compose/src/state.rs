@@ -202,6 +202,8 @@ pub struct Snapshot<'a> {
     pub one_offs: Vec<Workload<&'a Value>>,
     /// All pods, including one-off pods.
     pub pods: Vec<&'a Value>,
+    /// Empty if the user may not read them.
+    pub nodes: Vec<&'a Value>,
     /// Objects of other kinds.
     pub others: Vec<&'a Value>,
 }
@@ -222,6 +224,7 @@ impl<'a> Snapshot<'a> {
                     }
                     snapshot.pods.push(object);
                 }
+                "Node" => snapshot.nodes.push(object),
                 _ => snapshot.others.push(object),
             }
         }
@@ -257,6 +260,34 @@ impl<'a> Snapshot<'a> {
         self.pods.iter().copied().filter(|pod| workload_of(pod) == Some(workload)).collect()
     }
 
+    /// The pods that the removal of a workload or of a one-off pod deletes.
+    pub fn pods_to_remove(&self, workload: &OwnedWorkload) -> Vec<&'a Value> {
+        if workload.is_one_off() {
+            return self.pod(uid(workload.value())).into_iter().collect();
+        }
+        self.pods_of(workload.name())
+    }
+
+    /// Whether a pod's node is unreachable, so that the pod's status is out of date.
+    pub fn is_stranded(&self, pod: &Value) -> bool {
+        if let Some(node) = self.nodes.iter().find(|node| pod["spec"]["nodeName"] == name(node)) {
+            return is_unreachable(node);
+        }
+        // The control plane changes only this condition of a pod that was ready, and gives no reason.
+        let ready = condition(pod, "Ready");
+        ready["status"] == "False"
+            && ready["reason"].is_null()
+            && condition(pod, "ContainersReady")["status"] == "True"
+    }
+
+    /// Whether a workload has never started a container in its current pods, and waits to pull an image again.
+    pub fn is_stuck_pulling(&self, workload: &Workload<&'a Value>) -> bool {
+        let containers = self.containers(workload);
+        let waits =
+            |c: &Container<'_>| c.status()["state"]["waiting"]["reason"] == "ImagePullBackOff";
+        containers.iter().any(waits) && containers.iter().all(|container| container.id().is_none())
+    }
+
     /// Whether no container of a workload runs, and none will until the workload is started.
     pub fn has_exited(&self, workload: &Workload<&'a Value>) -> bool {
         let is_idle =
@@ -285,7 +316,7 @@ impl<'a> Snapshot<'a> {
         workload.is_rolling() && pods.any(|pod| !is_terminating(pod) && !workload.is_current(pod))
     }
 
-    /// The current pod of each replica, and then the extra pods of a rolling update.
+    /// The current pod of each replica, and then the extra pods of a rolling update or of unreachable nodes.
     fn replicas(&self, workload: &Workload<&'a Value>) -> Vec<Option<&'a Value>> {
         if workload.is_one_off() {
             return vec![Some(workload.object)];
@@ -305,8 +336,8 @@ impl<'a> Snapshot<'a> {
         // A Deployment replaces its evicted pods, but does not delete them.
         pods.retain(|pod| workload.is_suspended() || !is_terminal(pod));
         pods.sort_by_key(|pod| (is_terminating(pod), created(pod), name(pod)));
-        let active =
-            pods.iter().filter(|pod| workload.is_rolling() && !is_terminating(pod)).count();
+        let has_extra_pods = workload.is_rolling() || workload.is_global();
+        let active = pods.iter().filter(|pod| has_extra_pods && !is_terminating(pod)).count();
         (0..indexes.len().max(active)).map(|index| pods.get(index).copied()).collect()
     }
 
@@ -321,6 +352,7 @@ impl<'a> Snapshot<'a> {
                 service,
                 number,
                 pod,
+                is_stranded: pod.is_some_and(|pod| self.is_stranded(pod)),
             }));
         }
         containers
@@ -342,6 +374,11 @@ impl<'a> Snapshot<'a> {
 /// A pod, or the pod template of a workload.
 pub fn pod_of(object: &Value) -> &Value {
     if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
+}
+
+/// Whether a node has stopped reporting to the control plane.
+pub fn is_unreachable(node: &Value) -> bool {
+    condition(node, "Ready")["status"] == "Unknown"
 }
 
 pub fn is_scheduled(pod: &Value) -> bool {
@@ -374,6 +411,8 @@ pub struct Container<'a> {
     /// Counts from 1.
     pub number: u32,
     pub pod: Option<&'a Value>,
+    /// See [`Snapshot::is_stranded`].
+    pub is_stranded: bool,
 }
 
 /// The state of a container, in Docker's terms.
@@ -385,6 +424,8 @@ pub enum State {
     Restarting(i64),
     /// Holds the exit code, unless the pod is gone.
     Exited(Option<i64>),
+    /// Its node is unreachable. Docker has no such state.
+    Unknown,
 }
 
 impl State {
@@ -394,6 +435,7 @@ impl State {
             State::Running => "running",
             State::Restarting(_) => "restarting",
             State::Exited(_) => "exited",
+            State::Unknown => "unknown",
         }
     }
 }
@@ -465,13 +507,31 @@ impl<'a> Container<'a> {
             self.control().or(self.workload.control(self.service).filter(|_| self.pod.is_none()));
         let is_certain =
             !self.pod.is_some_and(is_scheduled) || self.condition()["status"] == "False";
-        match self.state() {
+        match self.reported_state() {
             State::Created => control.is_some_and(|control| control.stopped) && is_certain,
             state => matches!(state, State::Exited(_)),
         }
     }
 
+    /// The name of the container's node; empty if it has none.
+    pub fn node(&self) -> &'a str {
+        self.pod.map_or("", |pod| text(&pod["spec"]["nodeName"]))
+    }
+
+    /// Whether the container runs, but has not passed the probe of its port. One with a health check has no such probe.
+    pub fn awaits_port(&self) -> bool {
+        let mut specs = list(&self.workload.pod_spec()["containers"]).iter();
+        let spec = specs.find(|spec| spec["name"] == self.service.container);
+        let has_probe = spec.is_some_and(|spec| spec["startupProbe"]["tcpSocket"].is_object());
+        has_probe && self.state() == State::Running && self.status()["ready"] != true
+    }
+
     pub fn state(&self) -> State {
+        if self.is_stranded && !self.is_idle() { State::Unknown } else { self.reported_state() }
+    }
+
+    /// The state that the container's node has reported last.
+    fn reported_state(&self) -> State {
         let workload = self.workload;
         let is_over = workload.is_suspended()
             || workload.condition(&["Complete", "Failed"]).is_some()
@@ -497,6 +557,9 @@ impl<'a> Container<'a> {
 
     /// `starting`, `healthy` or `unhealthy` for a running container with a health check.
     pub fn health(&self, now: Timestamp) -> Option<&'static str> {
+        if self.is_stranded {
+            return None;
+        }
         let (limit, started) = (self.service.unhealthy_after()?, self.started_at()?);
         let is_unhealthy = match self.condition() {
             Value::Null => now.duration_since(started).as_secs_f64() >= limit.as_secs_f64(),

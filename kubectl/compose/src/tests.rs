@@ -7,7 +7,7 @@ use super::images::{Source, build_order, source};
 use super::objects::changed;
 use super::order::{Direction, predecessors};
 use super::state::{OwnedWorkload, Snapshot, Workload};
-use super::{ports, ps, up};
+use super::{conflicts, ports, ps, pull_secrets, stranded, up};
 use rkube_compose_loader::Project;
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Inputs, Model, check, labels, plan};
@@ -189,7 +189,7 @@ fn conditions_follow_the_containers() {
         (ONCE, running(true), Goal::Completed, "has not completed"),
         (ONCE, exited(0), Goal::Completed, "met"),
         (ONCE, exited(3), Goal::Completed, "!didn't complete successfully: exit 3"),
-        (ONCE, exited(3), Goal::Settled, "!exited (3)"),
+        (ONCE, exited(3), Goal::SETTLED, "!exited (3)"),
         (ONCE, running(true), Goal::Healthy, "!has no healthcheck configured"),
         (retrying, exited(3), Goal::Completed, "exited (3) and is restarting"),
         (CHECKED, running(false), Goal::Started, "met"),
@@ -200,6 +200,111 @@ fn conditions_follow_the_containers() {
     ] {
         assert_eq!(verdict(&[live(file, json!({})), pod], goal), expected, "{file} {goal:?}");
     }
+}
+
+fn node(ready: &str) -> Value {
+    let conditions = json!([{"type": "Ready", "status": ready}]);
+    json!({"kind": "Node", "metadata": {"name": "node-1"}, "status": {"conditions": conditions}})
+}
+
+#[test]
+fn container_on_an_unreachable_node_is_not_taken_for_running() {
+    let mut marked = running(true);
+    marked["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]);
+    let unreachable = "is on the unreachable node node-1";
+    for (objects, expected) in [
+        (vec![running(true), node("Unknown")], unreachable),
+        (vec![marked.clone()], unreachable),
+        (vec![marked, node("True")], "met"),
+        (vec![exited(0), node("Unknown")], "met"),
+    ] {
+        let cluster = [vec![live(ONCE, json!({}))], objects].concat();
+        assert_eq!(verdict(&cluster, Goal::Started), expected);
+    }
+    let cluster = [live(ALWAYS, json!({})), running(true), node("Unknown")];
+    let snapshot = Snapshot::new(&cluster).unwrap();
+    let status = ps::status(&snapshot.all_containers()[0], jiff::Timestamp::UNIX_EPOCH);
+    assert_eq!(status, "Unknown (node node-1 is unreachable)");
+}
+
+#[test]
+fn pod_with_data_is_left_behind_only_if_it_is_replaced_or_its_data_is_discarded() {
+    let file = "services: {web: {image: a, restart: always, volumes: ['data:/data']}}\nvolumes: {data: {}}";
+    let workload = live(file, json!({}));
+    let mut old = running(true);
+    old["spec"] = workload["spec"]["template"]["spec"].clone();
+    old["spec"]["nodeName"] = "node-1".into();
+    old["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    let claim = old["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"].as_str().unwrap();
+    let is_removable = |successor_node: &str, discarded: &[&str]| {
+        let mut successor = running(true);
+        successor["metadata"]["uid"] = "successor".into();
+        successor["spec"]["nodeName"] = successor_node.into();
+        let cluster = [workload.clone(), old.clone(), successor, node("Unknown")];
+        let discarded = discarded.iter().map(ToString::to_string).collect();
+        stranded::check(&Snapshot::new(&cluster).unwrap(), &workloads(file), &discarded).is_ok()
+    };
+    assert!(!is_removable("", &[]));
+    assert!(is_removable("", &[claim]));
+    assert!(is_removable("node-2", &[]));
+}
+
+#[test]
+fn service_that_has_never_pulled_its_image_is_created_again() {
+    let stuck = pod("Pending", json!({"state": {"waiting": {"reason": "ImagePullBackOff"}}}));
+    let mut has_run = stuck.clone();
+    has_run["status"]["containerStatuses"][0]["containerID"] = "containerd://1".into();
+    for (pod, expected) in [(stuck, Action::Replace), (has_run, Action::Keep)] {
+        assert_eq!(
+            actions(&[live(ALWAYS, json!({})), pod], ALWAYS, Recreate::IfChanged),
+            [expected]
+        );
+    }
+}
+
+#[test]
+fn renewed_credentials_replace_only_their_own_entries() {
+    let stored = json!({"auths": {"a.test": {"auth": "old", "identitytoken": "t"}, "b.test": {"auth": "b"}}});
+    let merged = pull_secrets::merged(&stored, r#"{"auths": {"a.test": {"auth": "new"}}}"#);
+    assert_eq!(
+        merged.unwrap(),
+        json!({"auths": {"a.test": {"auth": "new"}, "b.test": {"auth": "b"}}})
+    );
+}
+
+#[test]
+fn route_stays_with_the_project_that_had_it_first() {
+    let route = |namespace: &str, created: Value| {
+        let all = objects("services: {web: {image: a, x-rkube: {domains: [a.test], port: 80}}}");
+        let mut route = all.into_iter().find(|object| object["kind"] == "Ingress").unwrap();
+        route["metadata"]["namespace"] = namespace.into();
+        route["metadata"]["creationTimestamp"] = created;
+        route
+    };
+    let served = [
+        route("live", "2026-01-01T00:00:00Z".into()),
+        route("copy", "2026-02-01T00:00:00Z".into()),
+    ];
+    for (namespace, is_rejected) in [("live", false), ("copy", true), ("new", true)] {
+        let problems = conflicts::taken_routes(&[&route(namespace, Value::Null)], &served).unwrap();
+        let names_owner = problems.concat().contains("the Ingress live/a.test");
+        assert_eq!(
+            (problems.len(), names_owner),
+            (is_rejected.into(), is_rejected),
+            "{problems:?}"
+        );
+    }
+}
+
+#[test]
+fn start_is_awaited_although_the_runtime_has_not_responded_once() {
+    let message = "rpc error: code = DeadlineExceeded desc = late";
+    let waiting =
+        json!({"state": {"waiting": {"reason": "CreateContainerError", "message": message}}});
+    assert_eq!(
+        verdict(&[live(ONCE, json!({})), pod("Pending", waiting)], Goal::Started),
+        "cannot start, because the container runtime does not respond"
+    );
 }
 
 #[test]

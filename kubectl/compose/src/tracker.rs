@@ -1,5 +1,5 @@
-//! Keeps a copy of a project's workloads, pods and Services up to date with watches, so that commands wait without
-//! polling.
+//! Keeps a copy of a project's workloads, pods and Services, and of the nodes, up to date with watches, so that commands
+//! wait without polling.
 
 use super::session::Session;
 use super::state::Snapshot;
@@ -16,6 +16,9 @@ use tokio::task::JoinSet;
 
 const TRACKED_KINDS: [Kind; 5] =
     [kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD, kinds::SERVICE];
+/// The kinds that a user need not be able to read. Only global services are DaemonSets, and a pod's conditions show most
+/// failures of its node.
+const OPTIONAL_KINDS: [Kind; 2] = [kinds::DAEMON_SET, kinds::NODE];
 
 /// The delay before a watch that has failed is started again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -35,7 +38,8 @@ pub struct Tracker {
 impl Tracker {
     /// Lists the project's objects and starts to watch them.
     pub async fn start(session: &Session<'_>) -> Result<Self> {
-        let paths = TRACKED_KINDS.map(|kind| (kind, session.list_path(kind)));
+        let mut paths = Vec::from(TRACKED_KINDS.map(|kind| (kind, session.list_path(kind))));
+        paths.push((kinds::NODE, format!("{}?labelSelector=", kinds::NODE.collection(""))));
         let mut tracker = Tracker::of(session.http, &paths).await?;
         // Warnings only improve diagnoses, so nothing waits for them or requires the permission to read them.
         let events = kinds::EVENT.collection(&session.namespace);
@@ -55,8 +59,7 @@ impl Tracker {
         let lists = join_all(paths.iter().map(|(_, path)| http.get(path))).await;
         for ((kind, path), list) in paths.iter().zip(lists) {
             let list = match list {
-                // Only global services need this permission.
-                Err(error) if *kind == kinds::DAEMON_SET && error.is_forbidden() => continue,
+                Err(error) if OPTIONAL_KINDS.contains(kind) && error.is_forbidden() => continue,
                 list => list?,
             };
             let revision = store(&tracker.collections, *kind, list);
@@ -69,7 +72,10 @@ impl Tracker {
         let (http, collections) = (http.clone(), self.collections.clone());
         self.watches.spawn(async move {
             let error = keep_current(&http, kind, &path, revision, &collections).await;
-            if kind != kinds::EVENT {
+            let is_denied = OPTIONAL_KINDS.contains(&kind) && error.is_forbidden();
+            if is_denied {
+                collections.send_modify(|all| drop(all.remove(&kind)));
+            } else if kind != kinds::EVENT {
                 let message =
                     format!("failed to watch the {} objects: {}", kind.name, error.unprefixed());
                 collections.send_modify(|all| drop(all.insert(kind, Err(message))));

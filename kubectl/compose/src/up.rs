@@ -9,7 +9,7 @@ use super::rollout::{Planned, Request, Rollout, locate_binds};
 use super::session::Session;
 use super::state::{Container, OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
-use super::{ports, watch};
+use super::{ports, rehearsal, watch};
 use rkube_api::object::uid;
 use rkube_compose_planner::Plan;
 use rkube_compose_planner::model::Condition;
@@ -30,9 +30,32 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
     let request = request(&checked, args)?;
     let session = Session::new(ctx, flags, &checked.project.name).await?;
     let rollout = Rollout::prepare(&session, &checked, &request).await?;
+    rehearsal::rehearse(&session, &rollout).await?;
     match args.detach || args.wait.wait || args.no_start {
-        true => rollout.execute(args.wait).await,
+        true => detached(&session, &rollout, args.wait).await,
         false => attached(&session, &checked, &request, &rollout, args).await,
+    }
+}
+
+/// Executes a rollout. An interrupt ends it only once each workload that it has removed exists again.
+async fn detached(session: &Session<'_>, rollout: &Rollout<'_>, wait: WaitFlags) -> Result<()> {
+    let interruption = async {
+        interrupted().await;
+        if session.replacements.try_write().is_ok() {
+            return;
+        }
+        session
+            .ctx
+            .io
+            .note("Replacing the containers that are stopping... (press Ctrl+C again to force)");
+        tokio::select! {
+            _ = session.replacements.write() => {}
+            () = interrupted() => {}
+        }
+    };
+    tokio::select! {
+        result = rollout.execute(wait) => result,
+        () = interruption => Err(Error::Exit(INTERRUPTED)),
     }
 }
 
@@ -48,7 +71,12 @@ pub async fn simulate(
     let session = Session::new(&simulation.copy, flags, &checked.project.name).await?;
     let session = Session { simulation: Some(simulation), ..session };
     let rollout = Rollout::prepare(&session, &checked, &request).await?;
-    simulation.while_settling(rollout.execute(WaitFlags::default())).await
+    let at_risk = rehearsal::at_risk(&rollout)?;
+    simulation.while_settling(rollout.execute(WaitFlags::default())).await?;
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+    rehearsal::check(&session, &at_risk, &simulation.report().await?)
 }
 
 pub fn check_flags(args: &UpArgs) -> Result<(), String> {

@@ -76,7 +76,7 @@ pub async fn overwrite(
 /// Waits until the current version of a workload's services is ready.
 pub async fn settle(session: &Session<'_>, tracker: &Tracker, live: &OwnedWorkload) -> Result<()> {
     let is_deployment = live.value()["kind"] == "Deployment";
-    let goal = if is_deployment && runs(live) { Goal::Updated } else { Goal::Settled };
+    let goal = if is_deployment && runs(live) { Goal::Updated } else { Goal::SETTLED };
     let services = live.record.services.iter();
     try_join_all(services.map(|service| wait(session, tracker, live, &service.name, goal)))
         .await

@@ -1,20 +1,33 @@
-//! Prints the URLs of a project's routes, and the state of their certificates.
+//! Tests a project's routes, and prints their URLs and the state of their certificates.
 
+use super::args::WaitFlags;
+use super::conditions::PORT_TIMEOUT;
 use super::ports::Forwarded;
+use super::route_tests::{Testers, Verdict};
 use super::session::{Session, annotation, printable};
 use super::state::Snapshot;
 use super::tracker::Tracker;
+use super::wait::{REPORT_DELAY, findings};
+use futures::future::join_all;
 use rkube_api::acme::{self, Status};
 use rkube_api::kinds;
-use rkube_api::object::{name, text};
+use rkube_api::object::{name, number, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Plan, PublishedPort, labels};
-use rkube_kubectl_core::error::Result;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_report::routes::{RouteOutcome, RouteTest};
 use rkube_why::remedy::command;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tokio::time::Instant;
 
+/// How long `up` waits for a route without `--wait`.
+const DETACHED_ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for the test of a route when little of `--wait-timeout` is left.
+const MIN_ROUTE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The host with which a route for all hosts is tested.
+const ANY_HOST: &str = "any-host.invalid";
 /// How long `up` waits for new certificates.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -22,28 +35,144 @@ fn host(ingress: &Value) -> &str {
     text(&ingress["spec"]["rules"][0]["host"])
 }
 
-pub async fn report(session: &Session<'_>, plan: &Plan) -> Result<()> {
+pub fn is_secure(ingress: &Value) -> bool {
+    annotation(ingress, labels::URL).is_some_and(|url| url.starts_with("https:"))
+}
+
+/// Tests and prints the routes of a rollout that began at `began`.
+///
+/// # Errors
+/// A route cannot work. With `--wait`, also if it does not work yet.
+pub async fn report(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    plan: &Plan,
+    wait: WaitFlags,
+    began: Instant,
+) -> Result<()> {
+    if session.simulation.is_some() {
+        return Ok(());
+    }
+    let now = Instant::now();
+    let deadline = match wait.timeout() {
+        Some(limit) => (began + limit).max(now + MIN_ROUTE_TIMEOUT),
+        None if wait.wait => now + PORT_TIMEOUT,
+        None => now + DETACHED_ROUTE_TIMEOUT,
+    };
+    let mut routes = Vec::new();
+    for service in &plan.services {
+        let ingresses = service.objects.iter().filter(|o| o["kind"] == kinds::INGRESS.name);
+        routes.extend(ingresses.map(|ingress| Route { service: &service.record.name, ingress }));
+    }
+    let results =
+        join_all(routes.iter().map(|route| route.publish(session, tracker, wait, deadline)));
+    Error::collect(results.await.into_iter().filter_map(Result::err).collect())?;
     let mut secured = BTreeMap::new();
-    for service in plan.services.iter().filter(|_| session.simulation.is_none()) {
-        for ingress in service.objects.iter().filter(|object| object["kind"] == kinds::INGRESS.name)
-        {
-            session.report(
-                "Service",
-                &service.record.name,
-                &format!("Published at {}", url(session, ingress).await?),
-            );
-            if annotation(ingress, acme::REQUEST).is_some() {
-                secured.entry(host(ingress)).or_insert(ingress);
+    for route in routes.iter().filter(|route| annotation(route.ingress, acme::REQUEST).is_some()) {
+        secured.entry(host(route.ingress)).or_insert(route.ingress);
+    }
+    if secured.is_empty() { Ok(()) } else { report_certificates(session, &secured).await }
+}
+
+/// A planned Ingress, and the service that owns the pods behind it.
+struct Route<'a> {
+    service: &'a str,
+    ingress: &'a Value,
+}
+
+impl Route<'_> {
+    /// Reports the route as published once it has served a response, and otherwise says why it has not.
+    async fn publish(
+        &self,
+        session: &Session<'_>,
+        tracker: &Tracker,
+        wait: WaitFlags,
+        deadline: Instant,
+    ) -> Result<()> {
+        let url = url(session, self.ingress).await?;
+        let warn = |text: String| session.ctx.io.warn(&printable(&text));
+        let test = self.test();
+        let Some(testers) = tracker.read(|s| Testers::choose(s, self.service, test.is_secure))?
+        else {
+            warn(format!("{url} is not served, because service {:?} does not run", self.service));
+            return Ok(());
+        };
+        let mut testing = std::pin::pin!(testers.run(session, &test, deadline));
+        let verdicts = match tokio::time::timeout(REPORT_DELAY, &mut testing).await {
+            Ok(verdicts) => verdicts,
+            Err(_) => {
+                session.report("Service", self.service, &format!("Waiting until {url} responds"));
+                testing.await
+            }
+        };
+        let is_untestable = |verdict: &Verdict| matches!(verdict, Verdict::Untestable(_));
+        let mut failures = verdicts.iter().filter(|(_, v)| !v.is_served() && !is_untestable(v));
+        if verdicts.iter().any(|(_, verdict)| verdict.is_served()) {
+            session.report("Service", self.service, &format!("Published at {url}"));
+            for (node, verdict) in failures {
+                warn(format!("the node {node} does not serve {url}: {}", verdict.cause()));
+            }
+            return Ok(());
+        }
+        // A node that was reached knows more than one that was not.
+        let tested = failures.clone().find(|(_, verdict)| matches!(verdict, Verdict::Tested(_)));
+        match tested.or(failures.next()) {
+            Some((_, verdict)) => self.explain(session, &url, verdict, wait).await,
+            None => {
+                warn(format!("cannot test {url}: {}", verdicts[0].1.cause()));
+                Ok(())
             }
         }
     }
-    if secured.is_empty() { Ok(()) } else { report_certificates(session, &secured).await }
+
+    /// Fails with the cause. Without `--wait`, a service that may still be starting only gets a warning.
+    async fn explain(
+        &self,
+        session: &Session<'_>,
+        url: &str,
+        verdict: &Verdict,
+        wait: WaitFlags,
+    ) -> Result<()> {
+        let cause = verdict.cause();
+        let is_conflict = matches!(
+            verdict,
+            Verdict::Tested(RouteOutcome::Taken | RouteOutcome::PortClosed { .. })
+        );
+        if !wait.wait && !is_conflict {
+            let why = command(&session.namespace, "why ingress {}", &[name(self.ingress)]);
+            let text =
+                format!("{url} does not work yet: {cause}; wait with `up --wait`, or see `{why}`");
+            session.ctx.io.warn(&printable(&text));
+            return Ok(());
+        }
+        let mut lines = vec![format!("failed to publish {url}: {cause}")];
+        // The findings only add to the cause.
+        lines.extend(
+            findings(session, kinds::INGRESS, name(self.ingress)).await.unwrap_or_default(),
+        );
+        Err(Error::msg(Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")))
+    }
+
+    fn test(&self) -> RouteTest {
+        let url = annotation(self.ingress, labels::URL).unwrap_or_default();
+        let prefix = url.splitn(4, '/').nth(3).unwrap_or_default();
+        let backend = &self.ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
+        let host = host(self.ingress);
+        RouteTest {
+            is_secure: is_secure(self.ingress),
+            host: if host.is_empty() { ANY_HOST } else { host }.into(),
+            path: format!("/{prefix}"),
+            ingress: name(self.ingress).into(),
+            service: text(&backend["name"]).into(),
+            port: u16::try_from(number(&backend["port"]["number"])).unwrap_or_default(),
+        }
+    }
 }
 
 /// The URL of an Ingress. `rkube up` uses another port of `localhost` if the usual one is unavailable.
 async fn url(session: &Session<'_>, ingress: &Value) -> Result<String> {
     let (url, host) = (annotation(ingress, labels::URL).unwrap_or_default(), host(ingress));
-    let usual = if url.starts_with("https:") { 443 } else { 80 };
+    let usual = if is_secure(ingress) { 443 } else { 80 };
     let port =
         PublishedPort { target: usual, published: usual, protocol: Protocol::Tcp, host_ip: None };
     if acme::is_local(host)

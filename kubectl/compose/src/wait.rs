@@ -5,7 +5,7 @@ use super::session::{Session, kind_of, printable};
 use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use http::Method;
-use rkube_api::kinds::{self};
+use rkube_api::kinds::{self, Kind};
 use rkube_api::object::uid;
 use rkube_kubectl_core::client::{JSON, query};
 use rkube_kubectl_core::error::{Error, Result};
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// How long an obstacle lasts before it is reported.
-const REPORT_DELAY: Duration = Duration::from_secs(3);
+pub const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// The number of log lines in an error.
 const LOG_LINES: u32 = 20;
 const MAX_LOG_BYTES: u32 = 64 << 10;
@@ -76,6 +76,21 @@ async fn expire<'a>(session: &Session<'_>, obstacle: &'a Obstacle) -> &'a Obstac
     obstacle
 }
 
+/// Explains what keeps a service from reaching a goal now, if anything does.
+pub async fn explain(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    workload: &OwnedWorkload,
+    service: &str,
+    goal: Goal,
+) -> Result<Option<Error>> {
+    let obstacle = tracker.read(|snapshot| {
+        obstacle(snapshot, &session.project, snapshot.workload(workload.name())?, service, goal)
+    })?;
+    let Some(obstacle) = obstacle else { return Ok(None) };
+    Ok(Some(failure(session, workload, service, &obstacle).await))
+}
+
 /// An error with the findings of `rkubectl why` and the end of the container's log, as far as they can be read.
 async fn failure(
     session: &Session<'_>,
@@ -84,7 +99,7 @@ async fn failure(
     obstacle: &Obstacle,
 ) -> Error {
     let mut lines = vec![format!("container {} {}", obstacle.container, obstacle.reason)];
-    let (findings, log) = tokio::join!(findings(session, workload, obstacle), async {
+    let (findings, log) = tokio::join!(findings_of(session, workload, obstacle), async {
         last_lines(session, obstacle.pod.as_ref()?, &workload.service(service)?.container).await
     });
     lines.extend(findings.unwrap_or_default());
@@ -95,7 +110,7 @@ async fn failure(
     Error::msg(Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n"))
 }
 
-async fn findings(
+async fn findings_of(
     session: &Session<'_>,
     workload: &OwnedWorkload,
     obstacle: &Obstacle,
@@ -104,6 +119,11 @@ async fn findings(
         Some(pod) => (kinds::POD, pod.as_str()),
         None => (kind_of(workload.value())?, workload.name()),
     };
+    findings(session, kind, name).await
+}
+
+/// The lines in which `rkubectl why` describes the findings about an object.
+pub async fn findings(session: &Session<'_>, kind: Kind, name: &str) -> Result<Vec<String>> {
     let object = session.http.get(&session.path(kind, name)).await?;
     let options = rkube_why::Options { now: session.ctx.now(), live: true };
     let mut report = rkube_why::explain(session.ctx.http().await?, &[object], &options).await;

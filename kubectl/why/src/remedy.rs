@@ -184,6 +184,18 @@ impl<'a> Workload<'a> {
         remedy.run(self.namespace(), "compose up -d", &[])
     }
 
+    /// A remedy that corrects the port of a Compose service: that of its route, or else a published one.
+    pub fn correct_compose_port(&self, is_routed: bool, port: u16) -> Remedy {
+        let change = if is_routed {
+            format!(
+                "set `x-rkube.port` to {port} in the Compose file, or the port in a proxy's labels"
+            )
+        } else {
+            format!("change the container's port in `ports` to {port} in the Compose file")
+        };
+        Remedy::new(format!("{change}, and apply it")).run(self.namespace(), "compose up -d", &[])
+    }
+
     /// A remedy that applies a strategic merge patch to the pod spec, in the way that the kind requires.
     pub fn patch_spec(&self, action: impl Into<String>, spec: Value) -> Remedy {
         let (remedy, target) = (Remedy::new(action), &self.reference);

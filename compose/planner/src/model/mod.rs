@@ -121,6 +121,11 @@ pub struct BindSource<'a> {
 }
 
 impl Model {
+    /// Whether the built-in proxy publishes any service.
+    pub fn has_routes(&self) -> bool {
+        !self.routes.is_empty()
+    }
+
     /// The name of a service's image: its `image`, or the name that a build gives it.
     pub fn image_name(&self, service: &str) -> String {
         let image = self.services.get(service).and_then(|service| service.image.clone());

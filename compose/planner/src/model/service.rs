@@ -347,6 +347,8 @@ pub struct Port {
     pub protocol: Protocol,
     pub name: Option<String>,
     pub app_protocol: Option<String>,
+    /// `ingress` or `host`.
+    pub mode: Option<String>,
 }
 
 /// The protocol of a port. It is displayed in lowercase, as Compose writes it.

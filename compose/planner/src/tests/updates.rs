@@ -11,13 +11,27 @@ fn start_first_is_a_rolling_update_whose_services_wait_for_the_port() {
     let plan = planned(&web(&format!("ports: ['8080:80'], {START_FIRST}")));
     let spec = &workload(&plan, "web")["spec"];
     assert_eq!(spec["strategy"]["rollingUpdate"], json!({"maxSurge": 1, "maxUnavailable": 0}));
-    assert_eq!(spec["minReadySeconds"], 0);
+    assert_eq!(spec["minReadySeconds"], 10, "an open port does not show that a container works");
     assert_eq!(container(&plan, "web")["startupProbe"]["tcpSocket"]["port"], 80);
     let services = plan.all_objects().into_iter().filter(|object| object["kind"] == "Service");
     let published = services.map(|service| &service["spec"]["publishNotReadyAddresses"]);
     assert_eq!(Vec::from_iter(published), [false, false]);
-    // Without a port or a health check, only time shows that a container works.
-    assert_eq!(workload(&planned(&web(START_FIRST)), "web")["spec"]["minReadySeconds"], 5);
+    let checked = planned(&web(&format!("healthcheck: {{test: ok}}, {START_FIRST}")));
+    assert_eq!(workload(&checked, "web")["spec"]["minReadySeconds"], 0);
+}
+
+#[test]
+fn a_site_is_probed_with_http_and_the_default_of_monitor_is_not_hashed() {
+    let site = |keys: &str| {
+        planned(&web(&format!("restart: always, x-rkube: {{domains: [a.test], port: 80}}, {keys}")))
+    };
+    let default = site("");
+    let annotations = |plan| template(plan, "web")["metadata"]["annotations"].clone();
+    assert_eq!(annotations(&default)[rkube_api::compose::HTTP_PROBE], "a.test");
+    assert_eq!(workload(&default, "web")["spec"]["minReadySeconds"], 10);
+    let unwatched = site("deploy: {update_config: {monitor: 0s}}");
+    assert_eq!(workload(&unwatched, "web")["spec"]["minReadySeconds"], 0);
+    assert_eq!(annotations(&default), annotations(&unwatched));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::kept::Rest;
 use rkube_api::object::{condition, is_finished, list, name, text};
+use rkube_report::diagnostics::is_runtime_unanswered;
 use serde_json::{Value, json};
 
 /// How long an init container may run before it is suspected of waiting in vain.
@@ -133,10 +134,9 @@ fn setup_failure(case: &Case) -> Option<Finding> {
     }
     let scheduled = &condition(case.pod, "PodScheduled")["lastTransitionTime"];
     let is_young = !scheduled.is_null() && case.cluster.age(scheduled) < SETUP_TIMEOUT;
-    if is_progress(event)
-        || is_about_reference(message)
-        || is_young && !message.contains("hostPath")
-    {
+    let is_unsupported = message.ends_with("is not supported");
+    let is_lasting = is_unsupported || message.contains("hostPath");
+    if is_progress(event) || is_about_reference(message) || is_young && !is_lasting {
         return None;
     }
     let node = text(&case.pod["spec"]["nodeName"]);
@@ -167,6 +167,7 @@ fn setup_failure(case: &Case) -> Option<Finding> {
             workload
                 .patch_spec(format!("correct the path {path}, or let the node create it"), patch)
         }
+        _ if is_unsupported => workload.edit("remove what the message names from the volume"),
         _ if message.contains("Multi-Attach") => Remedy::new(
             "stop the pod that uses the volume on the other node; give a Deployment the strategy Recreate",
         ),
@@ -251,6 +252,17 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
             .remedy(workload.edit("set the container's command"))
     } else if pattern!("subPath|error mounting|mount `").is_match(message) {
         bad_mount(case, container, message)
+    } else if is_runtime_unanswered(message) {
+        let node = text(&case.pod["spec"]["nodeName"]);
+        let cause = format!(
+            "the container runtime of node {node} did not respond to the start of {container}"
+        );
+        let check = Remedy::new("wait for the next attempt, or check the node");
+        Finding::error("ContainerNotStarted", workload, cause).remedy(check.run(
+            "",
+            "why node/{}",
+            &[node],
+        ))
     } else {
         Finding::error(
             "ContainerNotStarted",

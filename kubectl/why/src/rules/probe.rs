@@ -6,6 +6,7 @@ use super::{crash, sockets};
 use crate::finding::{Diagnosis, Finding};
 use crate::object::{duration_text, joined, last_seen, plain, time};
 use crate::remedy::Remedy;
+use rkube_api::compose::HTTP_PROBE;
 use rkube_api::object::{list, number, text};
 use rkube_api::text::capitalized;
 use serde_json::{Value, json};
@@ -383,8 +384,13 @@ impl<'c, 'a> Probe<'c, 'a> {
         let shown = port.map_or_else(|| plain(self.port()), |port| port.to_string());
         let kind = self.kind();
         let cause = format!("the {kind} probe checks port {shown}, but {container} {fact}");
-        let remedy =
-            workload.patch_container(format!("probe port {actual}"), container.name(), patch);
+        // A health check of Compose is a command, so this probe stems from a route or a published port.
+        let remedy = if workload.is_compose() {
+            let has_http_probe = self.case.pod["metadata"]["annotations"][HTTP_PROBE].is_string();
+            workload.correct_compose_port(has_http_probe || !self.is_port_declared(), actual)
+        } else {
+            workload.patch_container(format!("probe port {actual}"), container.name(), patch)
+        };
         Some(
             Finding::error("ProbeWrongPort", workload, cause)
                 .evidence(self.failure())

@@ -197,8 +197,13 @@ fn closed(service: &Value, index: usize, target: i64, sample: &Sample<'_>) -> Fi
         Some(socket) => {
             Some(set_field(service, index, "protocol", socket.protocol.as_str().into()))
         }
-        None => meant(service, port, sample)
-            .map(|socket| set_field(service, index, "targetPort", socket.port.into())),
+        None => meant(service, port, sample).map(|socket| {
+            if service["metadata"]["labels"][rkube_api::compose::PROJECT].is_string() {
+                let is_routed = service["spec"]["type"] != "LoadBalancer";
+                return sample.workload.correct_compose_port(is_routed, socket.port);
+            }
+            set_field(service, index, "targetPort", socket.port.into())
+        }),
     };
     let listen =
         sample.workload.edit(format!("configure the application to listen on 0.0.0.0:{target}"));

@@ -1,0 +1,186 @@
+//! Finds, before any change, the routes and the published ports that would get no request because of other Ingresses or
+//! load balancers.
+//!
+//! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
+
+use super::ports::{self, Holders};
+use super::session::{Session, annotation, label, printable};
+use super::state::{OwnedWorkload, Snapshot};
+use super::tracker::Tracker;
+use super::urls::is_secure;
+use jiff::Timestamp;
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use rkube_api::balancer::{INGRESS_PORTS, SETTINGS, Settings};
+use rkube_api::ingress::{Classes, lost};
+use rkube_api::kinds::{self, Kind};
+use rkube_api::object::{is_terminating, name, namespace};
+use rkube_compose_planner::labels;
+use rkube_compose_planner::model::Protocol;
+use rkube_kubectl_core::error::{Error, Result, found};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// The ports on which the nodes' proxy serves Ingresses; 0 stands for none.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct ProxyPorts {
+    http: u16,
+    https: u16,
+}
+
+impl ProxyPorts {
+    const DEFAULT: ProxyPorts = ProxyPorts { http: 80, https: 443 };
+
+    fn of_node(node: &Value) -> Option<Self> {
+        let Some(ports) = annotation(node, INGRESS_PORTS) else { return Some(Self::DEFAULT) };
+        let (http, https) = ports.split_once(',')?;
+        Some(ProxyPorts { http: http.parse().ok()?, https: https.parse().ok()? })
+    }
+
+    /// `None` if the nodes differ, so that a conflict on one of them leaves the others.
+    fn of_cluster(snapshot: &Snapshot<'_>) -> Option<Self> {
+        let mut all = snapshot.nodes.iter().map(|node| Self::of_node(node));
+        let first = all.next().unwrap_or(Some(Self::DEFAULT));
+        if all.all(|other| other == first) { first } else { None }
+    }
+
+    fn contains(self, port: u16) -> bool {
+        [self.http, self.https].contains(&port)
+    }
+}
+
+/// Checks the Ingresses and the workloads that a command is about to apply or start.
+pub async fn check(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    routes: &[&Value],
+    workloads: &[OwnedWorkload],
+    holders: &Holders,
+) -> Result<()> {
+    let proxy = tracker.read(ProxyPorts::of_cluster)?;
+    let mut wanted = Vec::new();
+    for (service, port) in ports::published(workloads) {
+        let is_balanced = port.host_ip.is_none() && port.protocol == Protocol::Tcp;
+        if is_balanced && proxy.is_some_and(|proxy| proxy.contains(port.published)) {
+            wanted.push((service, port.published));
+        }
+    }
+    if !wanted.is_empty() && !uses_node_addresses(session).await? {
+        wanted.clear();
+    }
+    if routes.is_empty() && wanted.is_empty() {
+        return Ok(());
+    }
+    let served = served_ingresses(session).await?;
+    let mut problems = taken_routes(routes, &served)?;
+    if let Some(proxy) = proxy {
+        let mut holders = holders.clone();
+        for (service, port) in &wanted {
+            holders.insert((*port, Protocol::Tcp), format!("of the service {service:?}"));
+        }
+        problems.extend(routes.iter().filter_map(|route| closed_port(route, proxy, &holders)));
+    }
+    let held = tracker.read(ports::held_by_project)?;
+    wanted.retain(|(_, port)| !held.contains(&(*port, Protocol::Tcp)));
+    if let Some(ingress) = served.first() {
+        problems.extend(wanted.iter().map(|(service, port)| {
+            format!(
+                "failed to publish port {port}/tcp of service {service:?}: the built-in proxy uses it for {}; \
+                 publish another port, or remove all routes first",
+                shown(ingress)
+            )
+        }));
+    }
+    Error::collect(problems.iter().map(|problem| Error::msg(printable(problem))).collect())
+}
+
+/// Why the port of a route's scheme is not the proxy's.
+fn closed_port(route: &Value, proxy: ProxyPorts, holders: &Holders) -> Option<String> {
+    let port = if is_secure(route) { proxy.https } else { proxy.http };
+    let holder = holders.get(&(port, Protocol::Tcp))?;
+    Some(format!(
+        "failed to publish {}: port {port}/tcp is already allocated by the Service {holder}; the built-in proxy \
+         cannot share it",
+        url(route)
+    ))
+}
+
+/// Describes each route whose host and path an older Ingress has. `served` are the cluster's Ingresses.
+pub fn taken_routes(routes: &[&Value], served: &[Value]) -> Result<Vec<String>> {
+    let key = |ingress: &Value| (namespace(ingress).to_owned(), name(ingress).to_owned());
+    let mut after = Vec::<Ingress>::new();
+    for other in served.iter().filter(|other| routes.iter().all(|route| key(route) != key(other))) {
+        after.push(typed(other.clone())?);
+    }
+    for route in routes {
+        let mut route = (*route).clone();
+        let existing = served.iter().find(|other| key(other) == key(&route));
+        route["metadata"]["creationTimestamp"] = match existing {
+            Some(existing) => existing["metadata"]["creationTimestamp"].clone(),
+            None => Timestamp::MAX.to_string().into(),
+        };
+        after.push(typed(route)?);
+    }
+    let lost = lost(&after);
+    let describe = |route: &&Value| {
+        let conflict = lost.get(&key(route))?.first()?;
+        let owner = served.iter().find(|other| key(other) == conflict.to)?;
+        Some(format!(
+            "failed to publish {}: it belongs to {}; choose another domain, or remove it there",
+            url(route),
+            shown(owner)
+        ))
+    };
+    Ok(routes.iter().filter_map(describe).collect())
+}
+
+fn url(route: &Value) -> &str {
+    annotation(route, labels::URL).unwrap_or_default()
+}
+
+/// Names an Ingress, and its project if it has one.
+fn shown(ingress: &Value) -> String {
+    let object = format!("the Ingress {}/{}", namespace(ingress), name(ingress));
+    match label(ingress, labels::PROJECT) {
+        Some(project) => format!("{object} of the project {project}"),
+        None => object,
+    }
+}
+
+/// The Ingresses that the nodes serve; none if the user may not list them.
+async fn served_ingresses(session: &Session<'_>) -> Result<Vec<Value>> {
+    let list = async |kind: Kind| {
+        Ok::<_, Error>(kind.items(session.http.get(&kind.collection("")).await?))
+    };
+    let (ingresses, class_objects) =
+        match tokio::try_join!(list(kinds::INGRESS), list(kinds::INGRESS_CLASS)) {
+            Err(error) if error.is_forbidden() => return Ok(Vec::new()),
+            lists => lists?,
+        };
+    let mut classes = Classes::default();
+    for class in class_objects {
+        classes.insert(&typed::<IngressClass>(class)?);
+    }
+    let mut served = Vec::new();
+    for ingress in ingresses {
+        if !is_terminating(&ingress) && classes.serve(&typed(ingress.clone())?) {
+            served.push(ingress);
+        }
+    }
+    Ok(served)
+}
+
+/// Whether load balancers are known to have the nodes' addresses, and not those of a pool.
+async fn uses_node_addresses(session: &Session<'_>) -> Result<bool> {
+    let (namespace, name) = SETTINGS;
+    let settings = match found(session.http.get(&kinds::CONFIG_MAP.path(namespace, name)).await) {
+        Err(error) if error.is_forbidden() => return Ok(false),
+        settings => settings?.map(typed).transpose()?,
+    };
+    Ok(Settings::read(settings.as_ref()).pool.is_none())
+}
+
+fn typed<T: DeserializeOwned>(object: Value) -> Result<T> {
+    let shown = rkube_why::object::shown(&object);
+    serde_json::from_value(object)
+        .map_err(|error| Error::msg(format!("failed to read {shown}: {error}")))
+}

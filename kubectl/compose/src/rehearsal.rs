@@ -1,0 +1,105 @@
+//! Runs a rollout on the copy of a plan first, if it would remove running containers whose successors might not start.
+
+use super::args::WaitFlags;
+use super::decide::{Action, Step};
+use super::rollout::Rollout;
+use super::session::{Session, printable};
+use super::state::{Container, Snapshot, State};
+use super::update;
+use rkube_api::object::{list, name};
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::io::Io;
+use rkube_kubectl_core::simulation::{is_unavailable, on_copy};
+use rkube_report::plan::{Cause, Report};
+use serde_json::Value;
+
+/// The fields of a pod's spec, and of its containers, for which the scheduler or admission may refuse it.
+const POD_DEMANDS: [&str; 7] = [
+    "affinity",
+    "hostIPC",
+    "hostNetwork",
+    "hostPID",
+    "nodeSelector",
+    "runtimeClassName",
+    "securityContext",
+];
+const CONTAINER_DEMANDS: [&str; 3] = ["ports", "resources", "securityContext"];
+const VOLUME_DEMANDS: [&str; 2] = ["hostPath", "persistentVolumeClaim"];
+
+/// Rejects a rollout that would replace a running container with one that cannot start.
+pub async fn rehearse(session: &Session<'_>, rollout: &Rollout<'_>) -> Result<()> {
+    let at_risk = at_risk(rollout)?;
+    if at_risk.is_empty() {
+        return Ok(());
+    }
+    let outcome = on_copy(session.ctx, async |simulation| {
+        // The real rollout repeats all warnings.
+        let (silent, ..) = Io::memory("");
+        let ctx = simulation.copy.for_command(Some(session.namespace.clone()), silent);
+        let copy = Session::new(&ctx, session.flags, &session.project).await?;
+        let copy = Session { simulation: Some(simulation), ..copy };
+        let rollout = rollout.for_session(&copy).await?;
+        simulation.while_settling(rollout.execute(WaitFlags::default())).await
+    });
+    let failure = match outcome.await {
+        Ok((report, Ok(()))) => return check(session, &at_risk, &report),
+        Err(error @ Error::Exit(_)) => return Err(error),
+        Err(error) if is_unavailable(&error) => return Ok(()),
+        Ok((_, Err(error))) | Err(error) => error.unprefixed(),
+    };
+    session.ctx.io.warn(&format!("cannot predict whether the new containers can start: {failure}"));
+    Ok(())
+}
+
+/// Fails if the report of a plan shows that one of the workloads `at_risk` gets a pod that cannot start.
+pub fn check(session: &Session<'_>, at_risk: &[String], report: &Report) -> Result<()> {
+    let errors = report.blocked.iter().filter_map(|blocked| {
+        let workload = &blocked.workload;
+        let is_at_risk =
+            workload.namespace == session.namespace && at_risk.contains(&workload.name);
+        let is_refused = matches!(blocked.cause, Cause::Rejected | Cause::Unschedulable);
+        (is_at_risk && is_refused).then(|| {
+            Error::msg(printable(&format!(
+                "nothing was changed, because the new container of {workload} could not start: {}",
+                blocked.message
+            )))
+        })
+    });
+    Error::collect(errors.collect())
+}
+
+/// The names of the workloads that stop before their successors start, which have other demands or lose their node.
+pub fn at_risk(rollout: &Rollout<'_>) -> Result<Vec<String>> {
+    rollout.tracker.read(|snapshot| {
+        let steps = rollout.steps.iter().filter(|step| is_at_risk(snapshot, step));
+        steps.map(|step| step.workload.name().to_owned()).collect()
+    })
+}
+
+fn is_at_risk(snapshot: &Snapshot<'_>, step: &Step) -> bool {
+    let Some(live) = snapshot.workload(step.workload.name()) else { return false };
+    if step.action != Action::Replace || update::is_in_place(&live.owned(), step) {
+        return false;
+    }
+    let mut running = snapshot.containers(live);
+    running.retain(|container| container.state() == State::Running);
+    let is_on_closed_node = |container: &Container<'_>| {
+        let mut nodes = snapshot.nodes.iter();
+        let spec = nodes.find(|node| name(node) == container.node()).map(|node| &node["spec"]);
+        spec.is_some_and(|spec| spec["unschedulable"] == true || !list(&spec["taints"]).is_empty())
+    };
+    let has_other_demands = demands(live.pod_spec()) != demands(step.workload.pod_spec());
+    !running.is_empty() && (has_other_demands || running.iter().any(is_on_closed_node))
+}
+
+/// The demands of a pod's spec, without the empty objects that the API server adds.
+fn demands(spec: &Value) -> Vec<(&'static str, &Value)> {
+    let pod = POD_DEMANDS.map(|field| (field, &spec[field]));
+    let containers = list(&spec["containers"]).iter();
+    let containers = containers.flat_map(|one| CONTAINER_DEMANDS.map(|field| (field, &one[field])));
+    let volumes = list(&spec["volumes"]).iter();
+    let volumes = volumes.flat_map(|one| VOLUME_DEMANDS.map(|field| (field, &one[field])));
+    let is_empty =
+        |value: &Value| value.is_null() || value.as_object().is_some_and(|o| o.is_empty());
+    pod.into_iter().chain(containers).chain(volumes).filter(|(_, value)| !is_empty(value)).collect()
+}
