@@ -53,6 +53,7 @@ mod pod_network;
 mod policies;
 mod pool;
 mod prober;
+mod random_compose;
 mod random_volumes;
 mod readme;
 mod recoveries;
@@ -139,6 +140,7 @@ const SHARDS: &[Shard] = &[
         name: "machines",
         groups: &[
             ("acme", Standalone(acme::TESTS)),
+            ("random_compose", Standalone(random_compose::TESTS)),
             ("failover", Standalone(failover::TESTS)),
             ("operators", Standalone(operators::TESTS)),
             ("site_restore", Standalone(site_restore::TESTS)),
@@ -195,6 +197,9 @@ fn main() -> ExitCode {
         return code;
     }
     if let Some(code) = prober::as_prober() {
+        return code;
+    }
+    if let Some(code) = random_compose::as_proxy() {
         return code;
     }
     let arguments = Arguments::from_args();

@@ -29,7 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STATUS_DELAY: Duration = Duration::from_secs(7);
 const PROFILE: &str = "test ! -e no-flags || unset $(env | grep -o '^RKUBE_BACKUP_[A-Z_]*')";
 
-fn variable(name: &str) -> Option<u64> {
+/// The number in an environment variable, if that is set.
+pub fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect(name))
 }
 
