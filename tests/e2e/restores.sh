@@ -124,9 +124,12 @@ conversion() {
 
     site exec -T web sh -c 'echo second >/data/text'
     volume move grown_data
-    is second "$(get grown_data)"
-    volume move grown_data
+    site exec -T web grep second /data/text
+    site stop
+    prints 'moved to node' volume move grown_data
+    is 0 "$(grep -c Warning printed)"
+    site start
     volume restore grown_data --from "$(volume backups grown_data | awk '$4 == "previous" { print $1 }')" --yes
-    retry 'site exec -T web grep first /data/text'
+    site exec -T web grep first /data/text
     site down -v
 }

@@ -1,5 +1,6 @@
 //! Runs an operation on the server, and shows its progress.
 
+use super::successors::Successors;
 use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -101,6 +102,14 @@ pub async fn call_if_known<T: DeserializeOwned>(
 pub async fn perform(ctx: &Context, namespace: &str, claim: &str, action: Action) -> Result<()> {
     let lines: Vec<String> = call(ctx, namespace, claim, action).await?;
     lines.iter().for_each(|line| ctx.io.line(line));
+    Ok(())
+}
+
+/// Performs an operation that replaces the claim's pods, and returns when their successors have started.
+pub async fn switch(ctx: &Context, namespace: &str, claim: &str, action: Action) -> Result<()> {
+    let successors = Successors::expect(ctx, namespace, claim).await?;
+    perform(ctx, namespace, claim, action).await?;
+    successors.wait(ctx).await;
     Ok(())
 }
 

@@ -4,11 +4,12 @@ mod call;
 pub mod drain;
 mod names;
 mod restore;
+mod successors;
 mod tables;
 
 use super::listing::Output;
 use super::undo::confirm;
-use call::{call, perform};
+use call::{call, perform, switch};
 use jiff::Timestamp;
 use restore::RestoreArgs;
 use rkube_api::kinds::CLAIM;
@@ -202,7 +203,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                     effect(&name, "the archive")
                 )));
             }
-            perform(ctx, namespace, &name, Action::Replace(Source::Archive)).await?;
+            switch(ctx, namespace, &name, Action::Replace(Source::Archive)).await?;
         }
         VolumeCommand::Export { .. } if std::io::stdout().is_terminal() => {
             return Err(Error::msg("stdout is a terminal; redirect it to a file"));
@@ -222,7 +223,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                 ));
                 confirm(ctx)?;
             }
-            perform(ctx, namespace, &name, Action::Promote(plan)).await?
+            switch(ctx, namespace, &name, Action::Promote(plan)).await?
         }
         VolumeCommand::DiscardDiverged(Confirmed { claim: Claim { name }, yes }) => {
             if !yes {
@@ -245,10 +246,10 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                 ));
                 confirm(ctx)?;
             }
-            perform(ctx, namespace, &name, Action::SetClass { class, size }).await?
+            switch(ctx, namespace, &name, Action::SetClass { class, size }).await?
         }
         VolumeCommand::Move { claim, to } => {
-            perform(ctx, namespace, &claim.name, Action::Move(to)).await?
+            switch(ctx, namespace, &claim.name, Action::Move(to)).await?
         }
     }
     Ok(())

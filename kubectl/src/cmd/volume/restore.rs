@@ -1,8 +1,10 @@
 //! `volume restore`.
 
-use super::call::{call, call_if_known, perform};
+use super::call::{call, call_if_known, perform, switch};
+use super::successors::Successors;
 use super::{claim_name, effect, get};
 use crate::cmd::undo::confirm;
+use futures::future::join_all;
 use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
@@ -37,7 +39,7 @@ pub struct RestoreArgs {
 pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()> {
     let Some(name) = &args.claim else { return restore_lost(ctx).await };
     if args.lost {
-        return perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await;
+        return switch(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await;
     }
     if args.previous {
         if !args.yes {
@@ -45,7 +47,7 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
             ctx.io.line(effect(&claims, "their previous data"));
             confirm(ctx)?;
         }
-        return perform(ctx, namespace, name, Action::Replace(Source::Previous)).await;
+        return switch(ctx, namespace, name, Action::Replace(Source::Previous)).await;
     }
     let claim = find(ctx, namespace, name).await?;
     let backup = select(ctx, namespace, name, &args, claim.is_some()).await?;
@@ -82,7 +84,7 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
     } else {
         Source::BackupSet { id, with }
     };
-    perform(ctx, namespace, name, Action::Replace(source)).await
+    switch(ctx, namespace, name, Action::Replace(source)).await
 }
 
 async fn find(ctx: &Context, namespace: &str, claim: &str) -> Result<Option<Value>> {
@@ -218,16 +220,23 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
     let within = ctx.flags.namespace.as_deref().unwrap_or_default();
     let rows: Vec<Row> = call(ctx, within, "", Action::List).await?;
     let mut errors = Vec::new();
+    let mut successors = Vec::new();
     for Row { namespace, name, node, lost, unreadable, used_bytes, .. } in &rows {
         let is_claim = !name.contains('/');
         if !is_claim {
             continue;
         }
         if *lost {
-            if let Err(error) =
-                perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await
-            {
-                errors.push(Error::msg(format!("{namespace}/{name}: {}", error.unprefixed())));
+            let restore = async {
+                let expected = Successors::expect(ctx, namespace, name).await?;
+                perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await?;
+                Ok::<_, Error>(expected)
+            };
+            match restore.await {
+                Ok(expected) => successors.push(expected),
+                Err(error) => {
+                    errors.push(Error::msg(format!("{namespace}/{name}: {}", error.unprefixed())))
+                }
             }
         } else if *unreadable {
             ctx.io.warn(&format!(
@@ -243,6 +252,8 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
             ));
         }
     }
+    // A pod may need several of the claims.
+    join_all(successors.iter().map(|successors| successors.wait(ctx))).await;
     if !rows.iter().any(|row| row.lost) {
         ctx.io.note("No volume is known to be lost.");
     }
