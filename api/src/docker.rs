@@ -188,17 +188,28 @@ pub fn localhost_key(port: u16, protocol: &str) -> String {
     format!("{port}.{protocol}")
 }
 
-fn read<T: DeserializeOwned>(metadata: &ObjectMeta, key: &str) -> Result<Option<T>, String> {
+/// An annotation whose value does not have the expected form.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to parse the annotation {key}: {cause}")]
+pub struct MalformedAnnotation {
+    key: &'static str,
+    cause: serde_json::Error,
+}
+
+fn read<T: DeserializeOwned>(
+    metadata: &ObjectMeta,
+    key: &'static str,
+) -> Result<Option<T>, MalformedAnnotation> {
     let text = metadata.annotations.as_ref().and_then(|all| all.get(key));
     let parsed = text.map(|text| serde_json::from_str(text)).transpose();
-    parsed.map_err(|error| format!("failed to parse the annotation {key}: {error}"))
+    parsed.map_err(|cause| MalformedAnnotation { key, cause })
 }
 
 /// A pod's networks; `None` without the annotation.
 ///
 /// # Errors
 /// The annotation is malformed.
-pub fn networks(pod: &ObjectMeta) -> Result<Option<PodNetworks>, String> {
+pub fn networks(pod: &ObjectMeta) -> Result<Option<PodNetworks>, MalformedAnnotation> {
     read(pod, NETWORKS)
 }
 
@@ -206,7 +217,7 @@ pub fn networks(pod: &ObjectMeta) -> Result<Option<PodNetworks>, String> {
 ///
 /// # Errors
 /// The annotation is malformed.
-pub fn network_aliases(service: &ObjectMeta) -> Result<NetworkAliases, String> {
+pub fn network_aliases(service: &ObjectMeta) -> Result<NetworkAliases, MalformedAnnotation> {
     read(service, NETWORK_ALIASES).map(Option::unwrap_or_default)
 }
 
@@ -214,7 +225,7 @@ pub fn network_aliases(service: &ObjectMeta) -> Result<NetworkAliases, String> {
 ///
 /// # Errors
 /// The annotation is malformed.
-pub fn replica_names(service: &ObjectMeta) -> Result<Vec<ReplicaNames>, String> {
+pub fn replica_names(service: &ObjectMeta) -> Result<Vec<ReplicaNames>, MalformedAnnotation> {
     read(service, REPLICA_NAMES).map(Option::unwrap_or_default)
 }
 
@@ -222,7 +233,7 @@ pub fn replica_names(service: &ObjectMeta) -> Result<Vec<ReplicaNames>, String> 
 ///
 /// # Errors
 /// The annotation is malformed.
-pub fn host_gateway_names(pod: &ObjectMeta) -> Result<Vec<String>, String> {
+pub fn host_gateway_names(pod: &ObjectMeta) -> Result<Vec<String>, MalformedAnnotation> {
     read(pod, HOST_GATEWAY).map(Option::unwrap_or_default)
 }
 
@@ -230,7 +241,10 @@ pub fn host_gateway_names(pod: &ObjectMeta) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// The annotation is malformed.
-pub fn container_options(pod: &ObjectMeta, container: &str) -> Result<ContainerOptions, String> {
+pub fn container_options(
+    pod: &ObjectMeta,
+    container: &str,
+) -> Result<ContainerOptions, MalformedAnnotation> {
     let all: Option<BTreeMap<String, ContainerOptions>> = read(pod, CONTAINER_OPTIONS)?;
     Ok(all.and_then(|mut all| all.remove(container)).unwrap_or_default())
 }

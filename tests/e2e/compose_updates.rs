@@ -27,7 +27,7 @@ services:
 fn start_first(cluster: &Cluster) {
     let project = Project::new(cluster, "start-first", "");
     let up = |version: &str, command: &str, action: &str, flags: &str| {
-        let update = format!("{{order: start-first, monitor: 0s, failure_action: {action}}}");
+        let update = format!("{{order: start-first, monitor: 1s, failure_action: {action}}}");
         project.write(&file(
             command,
             &format!("ports: ['8063:80'], deploy: {{replicas: 2, update_config: {update}}}"),

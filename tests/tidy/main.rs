@@ -398,7 +398,7 @@ fn no_file_exceeds_800_lines() {
 /// Lower the limit when the count falls.
 #[test]
 fn string_errors_do_not_spread() {
-    const LIMIT: usize = 348;
+    const LIMIT: usize = 343;
     let has_string_error = |arguments: &&str| {
         let mut depth = 1;
         let end = arguments.find(|c| {

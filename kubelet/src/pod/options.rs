@@ -22,8 +22,7 @@ impl Job {
         config: &mut ContainerConfig,
     ) -> Result<()> {
         let (context, uid) = (&self.context, self.uid());
-        let options = docker::container_options(&self.pod.metadata, &spec.name)
-            .map_err(anyhow::Error::msg)?;
+        let options = docker::container_options(&self.pod.metadata, &spec.name)?;
         let invalid = || format!("the annotation {CONTAINER_OPTIONS} cannot be applied");
         config.devices.extend(devices(&self.pod, &options).with_context(invalid)?);
         let security =

@@ -149,7 +149,7 @@ fn dns(spec: &PodSpec, namespace: &str, config: &KubeletConfig, host: &str) -> D
 /// A pod's Docker networks. As in Docker, a container on the host's network has none.
 fn networks(pod: &Pod) -> Result<Option<docker::PodNetworks>> {
     let has_own_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
-    Ok(docker::networks(&pod.metadata).map_err(anyhow::Error::msg)?.filter(|_| has_own_network))
+    Ok(docker::networks(&pod.metadata)?.filter(|_| has_own_network))
 }
 
 /// The `resolv.conf` of a pod with Docker networks. The cluster's search domains would reveal Services of other
@@ -291,7 +291,7 @@ pub fn host_gateway_entries(
     pod_ips: &[IpAddr],
     config: &KubeletConfig,
 ) -> Result<String> {
-    let names = docker::host_gateway_names(&pod.metadata).map_err(anyhow::Error::msg)?.join("\t");
+    let names = docker::host_gateway_names(&pod.metadata)?.join("\t");
     let is_reachable =
         |ip: &IpAddr| pod_ips.is_empty() || pod_ips.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
     let gateway = config.host_gateway_ip.or(config.node_ip).filter(|_| !names.is_empty());

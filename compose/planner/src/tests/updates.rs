@@ -21,17 +21,20 @@ fn start_first_is_a_rolling_update_whose_services_wait_for_the_port() {
 }
 
 #[test]
-fn a_site_is_probed_with_http_and_the_default_of_monitor_is_not_hashed() {
-    let site = |keys: &str| {
-        planned(&web(&format!("restart: always, x-rkube: {{domains: [a.test], port: 80}}, {keys}")))
-    };
-    let default = site("");
-    let annotations = |plan| template(plan, "web")["metadata"]["annotations"].clone();
-    assert_eq!(annotations(&default)[rkube_api::compose::HTTP_PROBE], "a.test");
+fn a_site_is_probed_with_http() {
+    let plan = planned(&web("restart: always, x-rkube: {domains: [a.test], port: 80}"));
+    let annotations = &template(&plan, "web")["metadata"]["annotations"];
+    assert_eq!(annotations[rkube_api::compose::HTTP_PROBE], "a.test");
+    assert_eq!(workload(&plan, "web")["spec"]["minReadySeconds"], 10);
+}
+
+#[test]
+fn default_of_monitor_has_the_hash_of_the_earlier_one() {
+    let default = planned(&web(START_FIRST));
+    let earlier = planned(&web("deploy: {update_config: {order: start-first, monitor: 5s}}"));
     assert_eq!(workload(&default, "web")["spec"]["minReadySeconds"], 10);
-    let unwatched = site("deploy: {update_config: {monitor: 0s}}");
-    assert_eq!(workload(&unwatched, "web")["spec"]["minReadySeconds"], 0);
-    assert_eq!(annotations(&default), annotations(&unwatched));
+    assert_eq!(workload(&earlier, "web")["spec"]["minReadySeconds"], 5);
+    assert_eq!(hash(&default, "web"), hash(&earlier, "web"));
 }
 
 #[test]

@@ -72,8 +72,8 @@ pub(super) fn service(object: &core::Service) -> Option<Service> {
 }
 
 fn aliases(object: &core::Service) -> Option<Box<Aliases>> {
-    let warn = |error: &String| {
-        tracing::warn!(error, service = object.metadata.name, "cannot resolve a Service's aliases");
+    let warn = |error: &docker::MalformedAnnotation| {
+        tracing::warn!(%error, service = object.metadata.name, "cannot resolve a Service's aliases");
     };
     let by_network = docker::network_aliases(&object.metadata).inspect_err(warn).ok()?;
     if by_network.is_empty() {

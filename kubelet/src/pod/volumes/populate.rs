@@ -30,9 +30,7 @@ pub async fn run(
     image: &str,
     env: &Env,
 ) -> Result<()> {
-    let paths = rkube_api::docker::container_options(&pod.metadata, &container.name)
-        .map_err(anyhow::Error::msg)?
-        .populate;
+    let paths = rkube_api::docker::container_options(&pod.metadata, &container.name)?.populate;
     let mounts = container.volume_mounts.iter().flatten();
     for mount in mounts.filter(|mount| paths.contains(&mount.mount_path)) {
         let path = &mount.mount_path;

@@ -58,7 +58,7 @@ mod tests {
         format!("{START_OF_CERTIFICATE}\n{content}\n{END_OF_CERTIFICATE}\n")
     }
 
-    fn projected(mut source: Value) -> Result<String, String> {
+    fn projected(mut source: Value) -> Result<String> {
         let bundle = |name: &str, signer: &str, tier: &str, text: String| {
             let metadata = json!({"name": name, "labels": {"tier": tier}});
             let spec = json!({"signerName": signer, "trustBundle": text});
@@ -70,7 +70,7 @@ mod tests {
             bundle("a.b:d:1", "a.b/d", "live", pem("DD")),
         ];
         source["path"] = "ca.pem".into();
-        certificates(&from_value(source).unwrap(), &bundles).map_err(|error| error.to_string())
+        certificates(&from_value(source).unwrap(), &bundles)
     }
 
     #[test]
@@ -83,15 +83,15 @@ mod tests {
             (json!({"signerName": "a.b/c", "optional": true}), &[]),
             (json!({"name": "absent", "optional": true}), &[]),
         ] {
-            let expected = expected.iter().copied().map(pem).collect();
-            assert_eq!(projected(source.clone()), Ok(expected), "{source}");
+            let expected = String::from_iter(expected.iter().copied().map(pem));
+            assert_eq!(projected(source.clone()).unwrap(), expected, "{source}");
         }
     }
 
     #[test]
     fn a_required_bundle_must_exist() {
         let error = projected(json!({"name": "absent"})).unwrap_err();
-        assert_eq!(error, r#"clustertrustbundle "absent" not found"#);
+        assert_eq!(error.to_string(), r#"clustertrustbundle "absent" not found"#);
         assert!(projected(json!({"signerName": "a.b/c"})).is_err());
     }
 }
