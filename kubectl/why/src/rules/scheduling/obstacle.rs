@@ -9,8 +9,9 @@ use crate::rules::capacity::{
 };
 use crate::rules::node;
 use crate::{Finding, Remedy, Severity};
-use rkube_api::kinds;
+use rkube_api::claims::SELECTED_NODE;
 use rkube_api::object::{claims_of, containers, is_finished, list, name, namespace, text};
+use rkube_api::{compose, kinds};
 use rkube_report::diagnostics::{NodeGroup, Obstacle, Shortage};
 use serde_json::{Value, json};
 
@@ -194,13 +195,9 @@ impl<'a> Pending<'a, '_> {
                     ),
                     None => "correct the claim that the message names".into(),
                 };
-                let places = claims_of(self.pod).into_iter().filter_map(|name| {
-                    let claim =
-                        self.cluster.get(kinds::CLAIM, namespace(self.pod), &name).found()?;
-                    let node = claim["metadata"]["annotations"][rkube_api::claims::SELECTED_NODE]
-                        .as_str()?;
-                    Some(format!("claim {name} is on node {node}"))
-                });
+                let places = self.placed_claims().into_iter();
+                let places =
+                    places.map(|(claim, node)| format!("claim {} is on node {node}", name(claim)));
                 Finding::error("VolumeUnavailable", workload, self.cause(message))
                     .all_evidence(places)
                     .remedy(workload.edit(action))
@@ -214,6 +211,30 @@ impl<'a> Pending<'a, '_> {
             }
         };
         vec![finding]
+    }
+
+    /// The pod's claims that have their data on one node, each with that node.
+    fn placed_claims(&self) -> Vec<(&'a Value, &'a str)> {
+        let placed = |name: String| {
+            let claim = self.cluster.get(kinds::CLAIM, namespace(self.pod), &name).found()?;
+            Some((claim, claim["metadata"]["annotations"][SELECTED_NODE].as_str()?))
+        };
+        claims_of(self.pod).into_iter().filter_map(placed).collect()
+    }
+
+    /// Adds the claims that keep the pod on a node. A user of Compose may not know that an image has declared one.
+    fn with_claims_on(&self, node: &str, mut finding: Finding) -> Finding {
+        for (claim, place) in self.placed_claims() {
+            if place != node {
+                continue;
+            }
+            let symptom = match claim["metadata"]["annotations"][compose::NAME].as_str() {
+                Some(volume) => format!("the Compose volume {volume}, which keeps its pod there"),
+                None => "keeps its pod there".into(),
+            };
+            finding = finding.affects(claim, symptom);
+        }
+        finding
     }
 
     /// Whether a message is about a claim in which `claim::of_pod` found no fault: its volume is being provisioned, or
@@ -265,7 +286,7 @@ impl<'a> Pending<'a, '_> {
                 );
                 findings.push(finding.remedy(remedy));
             }
-            return findings;
+            return findings.into_iter().map(|found| self.with_claims_on(node, found)).collect();
         }
         let mut tolerations = list(&workload.pod_spec()["tolerations"]).to_vec();
         let is_near = |own: &Value| {
