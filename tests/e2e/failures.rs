@@ -82,6 +82,14 @@ fn killed_control_plane(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "rollout", "status", "deploy/d", "--timeout=60s"]).ok();
 }
 
+/// The MAC addresses of a node and of its gateway.
+fn hardware_addresses(cluster: &Cluster, node: &str) -> String {
+    let netns = cluster.data_dir().join(format!("nodes/{node}/netns"));
+    let links =
+        format!("nsenter --net={} ip link show eth0; ip link show type bridge", netns.display());
+    crate::run::sh(&format!("({links}) | grep link/ether | cut -c16-32"))
+}
+
 fn killed_node(cluster: &Cluster) {
     let namespace = cluster.namespace("node");
     let ns = namespace.name.as_str();
@@ -92,8 +100,10 @@ fn killed_node(cluster: &Cluster) {
     overview.shows_node(node, "Ready");
     overview.shows_pods("pods run on the node", |nodes| nodes.contains(&node));
     // An immediate restart looks like a brief outage.
+    let addresses = hardware_addresses(cluster, node);
     cluster.node("kill", node);
     cluster.node("start", node);
+    assert_eq!(hardware_addresses(cluster, node), addresses, "other nodes have cached them");
     cluster.node("kill", node);
     eventually("NotReady", 60, || {
         let path = "{.status.conditions[?(@.type=='Ready')].status}";

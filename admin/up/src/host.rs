@@ -42,7 +42,9 @@ impl Host {
         let keeper = AbortOnDropHandle::new(tokio::spawn(keeper));
         let forwarding = forwarding::enable(families)?;
         let connect = connect(&bridge, names.gateway(), names.subnet);
-        let add = format!("link set lo up\nlink add {bridge} type bridge\n{connect}");
+        let address = hardware_address(0);
+        let add =
+            format!("link set lo up\nlink add {bridge} address {address} type bridge\n{connect}");
         ip_batch(&add).await.context("failed to create the node bridge")?;
         nft(&rules).await.context("failed to apply nftables rules for the node network")?;
         Ok(Host { names: names.clone(), forwarding, keeper })
@@ -61,8 +63,9 @@ impl Host {
         // The veth of a recently killed node may still exist.
         crate::leftovers::remove_link(&veth).await;
         ip_batch(&format!(
-            "link add {veth} type veth peer name eth0 netns {pid}\n\
+            "link add {veth} type veth peer name eth0 address {} netns {pid}\n\
              link set {veth} master {} up\n",
+            hardware_address(index),
             self.names.bridge()
         ))
         .await
@@ -87,6 +90,12 @@ impl Host {
             tracing::warn!(%error, "failed to tear down the node network");
         }
     }
+}
+
+/// The MAC address of a node, or of the bridge for the index 0. The kernel would choose a new one when a node is started
+/// again, for the bridge too, and the others would send to the old one for up to half a minute.
+fn hardware_address(index: u8) -> String {
+    format!("02:72:6b:00:00:{index:02x}")
 }
 
 /// Returns the `ip` commands that configure a device for the node network. The link-local address is set explicitly:
