@@ -1,7 +1,7 @@
 //! Compose commands while a node is dead, and after an interrupt.
 
 use crate::Test;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, demo_images};
 use crate::compose_project::{Project, assert_has};
 use crate::lost_nodes::KilledNode;
 use crate::run::{eventually, run};
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 pub const TESTS: &[Test] = &[
     ("commands leave a dead node's pods behind, unless they have data", dead_node),
+    ("the failure of the node that pulls images does not change a service's version", moved_tag),
     ("an interrupted up creates the containers that it has removed", interrupt),
     ("a running container stays if its successor could not start", unstartable),
 ];
@@ -49,10 +50,43 @@ fn dead_node(cluster: &Cluster) {
         assert_has(&project.compose(command).fails(), &[&cause, "`up -V`"]);
     }
     assert_eq!(project.compose("ps -q web").ok(), running, "nothing has changed");
+    let why = || cluster.rkubectl(&["-n", "dead-node", "why", "deploy/cache"]).stdout;
+    eventually("the volume's name", 60, || why().contains("volume cache:/data").then_some(()));
     project.progress("up -d -V cache");
     assert_eq!(project.sh("cache", "echo $GREETING"), "two\n");
     project.progress("down -v");
     assert_eq!(project.names("pod,deployment,job,persistentvolumeclaim"), "");
+}
+
+fn moved_tag(cluster: &Cluster) {
+    let gateway = cluster.get(&["endpointslice", "kubernetes"], "{.endpoints[0].addresses[0]}");
+    let push = |version: u8| {
+        let source = format!("oci:{}/web_{version}", demo_images().display());
+        let target = format!("docker://{gateway}:5000/moving:1");
+        run("skopeo", &["copy", "-q", "--dest-tls-verify=false", &source, &target]).ok();
+    };
+    let by_age = r#"{range .items[*]}{.metadata.creationTimestamp} {.metadata.name}{"\n"}{end}"#;
+    let nodes = cluster.get(&["nodes"], by_age);
+    let (_, oldest) = nodes.lines().min().unwrap().split_once(' ').unwrap();
+    let file = format!(
+        "services: {{web: {{image: 'registry.rkube.local/moving:1', stop_grace_period: 0s, \
+         deploy: {{placement: {{constraints: ['node.hostname != {oldest}']}}}}}}}}"
+    );
+    let project = Project::new(cluster, "moved-tag", &file);
+    let image =
+        || cluster.get(&["-n", "moved-tag", "pods"], "{.items[*].spec.containers[0].image}");
+    push(1);
+    project.progress("up -d");
+    let first = image();
+    push(2);
+
+    cluster.node("kill", oldest);
+    let _killed = KilledNode { cluster, node: oldest.into() };
+    assert_has(&project.progress("up -d"), &["web-1  Running"]);
+    assert_eq!(image(), first);
+    assert_has(&project.progress("up -d --pull always"), &["Recreated"]);
+    assert_ne!(image(), first);
+    project.progress("down");
 }
 
 fn interrupt(cluster: &Cluster) {

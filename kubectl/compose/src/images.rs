@@ -4,7 +4,9 @@ use super::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs}
 use super::exec::variables;
 use super::project::Checked;
 use super::session::Session;
+use super::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
+use rkube_api::object::{containers, text};
 use rkube_compose_planner::model::{self, Build, Service};
 use rkube_compose_planner::{Image, Model};
 use rkube_dockerfile::Network;
@@ -52,11 +54,28 @@ pub fn source(service: &Service, flags: ImageFlags) -> Source {
     if can_build { Source::BuildUnless(policy) } else { Source::Resolve(policy) }
 }
 
-/// Pulls and builds the images of services concurrently.
+/// For each image name that `up` has pinned to a digest, the reference with that digest.
+fn deployed_references(workloads: &[OwnedWorkload]) -> BTreeMap<&str, &str> {
+    let mut references = BTreeMap::new();
+    for workload in workloads {
+        for container in containers(workload.pod_spec()) {
+            let reference = text(&container["image"]);
+            let Some((name, _digest)) = reference.split_once('@') else { continue };
+            // A digest that the file itself had must not outlast its removal there.
+            if workload.record.services.iter().any(|service| service.image == name) {
+                references.insert(name, reference);
+            }
+        }
+    }
+    references
+}
+
+/// Pulls and builds the images of services concurrently. `live` are the project's workloads.
 pub async fn obtain(
     session: &Session<'_>,
     checked: &Checked,
     services: &BTreeSet<String>,
+    live: &[OwnedWorkload],
     flags: ImageFlags,
 ) -> Result<Obtained> {
     let (ctx, model) = (session.cluster(), &checked.model);
@@ -72,9 +91,11 @@ pub async fn obtain(
     let is_only_named = sources.values().all(|(_, source)| matches!(source, Source::Resolve(_)));
     let resolved = async {
         let node = build::choose_node(ctx).await?;
-        let all = sources
-            .iter()
-            .map(|(image, (_, source))| resolve(session, &node, image, *source, flags));
+        let deployed = deployed_references(live);
+        let all = sources.iter().map(|(image, (_, source))| {
+            let deployed = deployed.get(image.as_str()).copied();
+            resolve(session, &node, image, deployed, *source, flags)
+        });
         try_join_all(all).await
     };
     let found = match resolved.await {
@@ -114,14 +135,13 @@ pub async fn obtain(
     Ok(obtained)
 }
 
-/// Finds an image without pulling or building it, and records which of the two `up` would do.
-async fn find_for_plan(
+/// Records whether `up` would pull or build an image, of which the node has the version `found`.
+fn plan_image(
     simulation: &Simulation<'_>,
-    node: &str,
     image: &str,
+    found: Option<images::Image>,
     source: Source,
 ) -> Result<Option<images::Image>> {
-    let found = images::find(simulation.cluster, node, image).await?;
     let action = match (source, &found) {
         (Source::Resolve(PullPolicy::Never), None) => return Err(no_such_image(image)),
         (Source::Build, _) | (Source::BuildUnless(PullPolicy::Never), None) => "built",
@@ -143,24 +163,43 @@ fn no_such_image(image: &str) -> Error {
 }
 
 /// Finds or pulls an image. `None` means that it must be built.
+///
+/// A node that lacks the name gets the `deployed` version, because the tag may have moved in the registry. Otherwise the
+/// failure of the usual node would upgrade a database, and its return would downgrade it.
 async fn resolve(
     session: &Session<'_>,
     node: &str,
-    image: &str,
+    name: &str,
+    deployed: Option<&str>,
     source: Source,
     flags: ImageFlags,
 ) -> Result<Option<images::Image>> {
-    if let Some(simulation) = session.simulation {
-        return find_for_plan(simulation, node, image, source).await;
+    let policy = match source {
+        Source::BuildUnless(policy) | Source::Resolve(policy) => Some(policy),
+        Source::Build => None,
+    };
+    let may_reuse = matches!(policy, Some(PullPolicy::Missing | PullPolicy::Never));
+    let mut image = name;
+    let mut found = None;
+    if may_reuse || session.simulation.is_some() {
+        found = images::find(session.cluster(), node, name).await?;
     }
-    let (Source::BuildUnless(policy) | Source::Resolve(policy)) = source else { return Ok(None) };
+    if let Some(deployed) = deployed
+        && found.is_none()
+        && policy == Some(PullPolicy::Missing)
+    {
+        image = deployed;
+        found = images::find(session.cluster(), node, deployed).await?;
+    }
+    if let Some(simulation) = session.simulation {
+        return plan_image(simulation, image, found, source);
+    }
+    let Some(policy) = policy else { return Ok(None) };
     let can_build = matches!(source, Source::BuildUnless(_));
-    if policy != PullPolicy::Always {
-        match images::find(session.ctx, node, image).await? {
-            None if policy == PullPolicy::Never && !can_build => return Err(no_such_image(image)),
-            None if policy == PullPolicy::Missing => {}
-            found => return Ok(found),
-        }
+    match (&found, policy) {
+        (None, PullPolicy::Never) if !can_build => return Err(no_such_image(image)),
+        (None, PullPolicy::Missing | PullPolicy::Always) => {}
+        _ => return Ok(found),
     }
     match pull_image(session, node, image, policy, flags.quiet_pull).await {
         Err(Error::Message(cause)) if can_build => {

@@ -239,7 +239,7 @@ impl<'a> Rollout<'a> {
             is_live && session.simulation.is_none(),
         )?;
 
-        let images = images::obtain(session, checked, &needed, request.images).await?;
+        let images = images::obtain(session, checked, &needed, &live, request.images).await?;
         inputs.images = images.by_service.clone();
         let planned = Planned::new(session, checked, &inputs, run)?;
         for warning in planned.plan.warnings.iter().filter(|w| !draft.plan.warnings.contains(w)) {

@@ -119,6 +119,11 @@ impl<'a> User<'a> {
         assert_eq!(output.code == 0, model.accepts(command), "{output:?}");
         model.apply(command);
         model.is_published &= output.stderr.contains("Published at");
+        // A node that has just returned may be late, if `up` says so.
+        for warning in output.stderr.lines().filter(|line| line.contains("does not serve")) {
+            eprintln!("  {warning}");
+            model.is_published = false;
+        }
     }
 
     fn exec(&self, index: usize, service: Service, script: &str) -> CommandOutput {

@@ -1,13 +1,18 @@
 //! Chooses the node that builds. The choice is stable, so that later builds find the cache of earlier ones.
 
 use super::agent::explain_denial;
-use crate::client::escape;
+use crate::client::{Http, escape};
 use crate::context::Context;
 use crate::error::{Error, Result};
+use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1 as core;
 use rkube_dockerfile::Platform;
+use std::time::Duration;
+use tokio::time::timeout;
 
 const SIMULATED: &str = "is simulated";
+/// Exceeds the time for which the API server tries to connect to an agent.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node that can build.
 pub struct Node {
@@ -26,16 +31,38 @@ pub async fn is_simulated(ctx: &Context) -> bool {
     !nodes.is_empty() && nodes.iter().all(|node| platform(node).is_err_and(|why| why == SIMULATED))
 }
 
-/// The named node, or the best one for images of `platform`.
+/// The named node, or the best one for images of `platform` that responds. A failed node stays Ready for some seconds.
 pub async fn select(
     ctx: &Context,
     name: Option<&str>,
     platform: Option<&Platform>,
 ) -> Result<Node> {
     let mut nodes = builders(ctx, name).await?;
-    let native =
-        nodes.iter().position(|node| platform.is_some_and(|wanted| node.platform.executes(wanted)));
-    Ok(nodes.swap_remove(native.unwrap_or(0)))
+    let is_native = |node: &Node| platform.is_some_and(|wanted| node.platform.executes(wanted));
+    if nodes.iter().any(is_native) {
+        nodes.retain(is_native);
+    }
+    let last = nodes.pop().expect("a node that can build");
+    let http = ctx.http().await?;
+    for node in nodes {
+        match silence(http, &node.name).await {
+            Some(cause) => ctx.io.warn(&format!("skipping node {}: {cause}", node.name)),
+            None => return Ok(node),
+        }
+    }
+    Ok(last)
+}
+
+/// Why a node's agent cannot be reached. Any other error is left to the request that needs the node.
+async fn silence(http: &Http, node: &str) -> Option<String> {
+    let path = format!("/api/v1/nodes/{}/proxy/livez", escape(node));
+    let request = http.bytes(Method::GET, &path, "*/*", "", Vec::new());
+    let Ok(response) = timeout(RESPONSE_TIMEOUT, request).await else {
+        return Some("its agent does not respond".into());
+    };
+    let error = response.err()?;
+    let status = error.status()?;
+    (status.code == StatusCode::SERVICE_UNAVAILABLE).then(|| status.message.clone())
 }
 
 /// The named node, or all nodes that can build, best first. The list is never empty.
