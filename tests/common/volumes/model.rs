@@ -120,6 +120,11 @@ impl Application {
         self.adopts_disks && self.class != Class::Plain
     }
 
+    /// The target of a move has a later role, which may name a primary that is off.
+    pub fn meet_later_role(&mut self) {
+        self.has_failed = true;
+    }
+
     pub fn write(&mut self, version: Version) {
         self.allowed = BTreeSet::from([version]);
     }
@@ -353,8 +358,9 @@ impl Model {
             }
         }
         for (application, saved) in self.applications.iter_mut().zip(&self.objects.applications) {
-            let has_survived =
-                application.node == saved.node && fates.get(&saved.node) == Some(&Fate::Survives);
+            // The model knows only the node of the first claim.
+            let is_on_saved_node = application.node == saved.node && !saved.is_divided;
+            let has_survived = is_on_saved_node && fates.get(&saved.node) == Some(&Fate::Survives);
             application.may_be_lost |= !has_survived;
             application.adopts_disks = true;
             application.has_failed = true;

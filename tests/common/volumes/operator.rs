@@ -280,6 +280,9 @@ impl<'a> Operator<'a> {
         let application = &mut self.model.applications[index];
         let is_rejected = is_rejected_by_later_role(application, &result);
         assert!(result.is_ok() || !application.is_running || is_rejected, "the move failed");
+        if is_rejected {
+            application.meet_later_role();
+        }
         // A volume with a standby copy leaves no previous data.
         let leaves_previous = result.is_ok() && application.class == Class::Plain;
         application.previous = leaves_previous.then(|| application.version());
@@ -298,6 +301,9 @@ impl<'a> Operator<'a> {
             if application.node == machine {
                 let is_rejected = is_rejected_by_later_role(application, &result);
                 is_possible &= application.is_running && !is_rejected;
+                if is_rejected {
+                    application.meet_later_role();
+                }
                 application.previous = None;
             }
         }
