@@ -5,6 +5,7 @@ use crate::cluster::{Cluster, demo_images};
 use crate::compose_project::{Project, assert_has};
 use crate::lost_nodes::KilledNode;
 use crate::run::{eventually, run};
+use rkube_api::claims::SELECTED_NODE;
 use serde_json::Value;
 
 pub const TESTS: &[Test] = &[
@@ -35,7 +36,11 @@ fn dead_node(cluster: &Cluster) {
     cluster.node("kill", &node);
     let _killed = KilledNode { cluster, node: node.clone() };
 
-    // The control plane has not noticed the failure yet.
+    // The control plane has not noticed the failure yet, so the scheduler might still choose the node for a volume.
+    cluster.apply(&format!(
+        "{{apiVersion: v1, kind: PersistentVolumeClaim, spec: {{accessModes: [ReadWriteOnce], resources: {{requests: \
+         {{storage: 1Mi}}}}}}, metadata: {{name: late, namespace: dead-node, annotations: {{{SELECTED_NODE}: {node}}}}}}}"
+    ));
     project.write(&file("two", "one"));
     assert_has(&project.progress("up -d web"), &["Left behind", "Recreated"]);
     assert_eq!(project.sh("web", "echo $GREETING"), "two\n");
@@ -54,6 +59,11 @@ fn dead_node(cluster: &Cluster) {
     eventually("the volume's name", 60, || why().contains("volume cache:/data").then_some(()));
     project.progress("up -d -V cache");
     assert_eq!(project.sh("cache", "echo $GREETING"), "two\n");
+    eventually("the claim's release from the node", 90, || {
+        let annotations = cluster.get(&["-n", "dead-node", "pvc/late"], "{.metadata.annotations}");
+        (!annotations.contains(SELECTED_NODE)).then_some(())
+    });
+    cluster.rkubectl(&["-n", "dead-node", "delete", "pvc/late"]).ok();
     project.progress("down -v");
     assert_eq!(project.names("pod,deployment,job,persistentvolumeclaim"), "");
 }

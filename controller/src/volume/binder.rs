@@ -97,8 +97,11 @@ impl Binder {
         });
         let binder = self.clone();
         queue.feed(&self.nodes, move |change: &Change<Node>| {
-            let free = |node: &Arc<Node>| annotation(&node.metadata, LOCAL_FREE).to_owned();
-            if change.old.as_ref().map(free) == change.new.as_ref().map(free) {
+            let facts = |node: &Arc<Node>| {
+                let free = annotation(&node.metadata, LOCAL_FREE).to_owned();
+                (free, crate::node::is_unreachable(node))
+            };
+            if change.old.as_ref().map(facts) == change.new.as_ref().map(facts) {
                 return Vec::new();
             }
             waiting(&binder.claims, |claim| {

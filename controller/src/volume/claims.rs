@@ -179,16 +179,19 @@ fn unbound(view: &View) -> Vec<Action> {
 fn select_node(view: &View, node: &Node) -> Action {
     let provisioner = view.class.as_ref().map_or("", |class| &class.provisioner);
     let free: u64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
+    let is_unreachable = crate::node::is_unreachable(node);
     let node = name(&node.metadata);
     let is_replicated = view.class.as_deref().and_then(standby::Policy::of).is_some();
     let needed = |bytes| if is_replicated { standby::image_size(bytes) } else { bytes };
+    // In the last two cases, the provisioner would remove the annotation again, in an endless loop.
     let problem = if provisioner.starts_with("kubernetes.io/") {
         "no available volume matches the claim".to_owned()
     } else if provisioner == LOCAL_PROVISIONER
         && requested(&view.claim).is_some_and(|size| needed(size.value().unsigned_abs()) > free)
     {
-        // Otherwise the provisioner would remove the annotation again, in an endless loop.
         format!("only {} MiB are free for volumes", free >> 20)
+    } else if provisioner == LOCAL_PROVISIONER && is_unreachable {
+        "it is unreachable".to_owned()
     } else {
         return Action::Patch(json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
     };

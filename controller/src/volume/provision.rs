@@ -2,11 +2,12 @@
 //! expands it.
 //!
 //! Before a directory is requested from a node, the node is recorded on the claim together with a finalizer. So
-//! whatever fails in between, a directory without a PersistentVolume is found and removed. An unreachable node blocks
-//! the claim's deletion, but not provisioning on another node.
+//! whatever fails in between, a directory without a PersistentVolume is found and removed. The exception is a node that
+//! is deleted or fails meanwhile: another one is selected, and an empty directory may stay behind.
 
 use super::dirs::VolumeKind;
 use crate::common::{annotation as find, name, seconds, uid};
+use crate::node::is_unreachable;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{
@@ -55,7 +56,7 @@ pub enum Action {
     Provision(Arc<Node>),
     /// Remove the directory from this node, unless it has a PersistentVolume.
     Remove(String),
-    /// Verify that the selected node is gone, then let the scheduler select another.
+    /// Verify that the selected node is gone or unreachable, then let the scheduler select another.
     ChooseAgain(String),
     /// Expand the directory to this size, then update the volume's capacity.
     Expand(Arc<PersistentVolume>, String, i64),
@@ -113,6 +114,7 @@ fn provision(view: &View, is_held: bool) -> Vec<Action> {
     let requested_on = requested_nodes(&view.claim);
     vec![match &view.node {
         None => Action::ChooseAgain(chosen.to_owned()),
+        Some(node) if is_unreachable(node) => Action::ChooseAgain(chosen.to_owned()),
         Some(node) if is_held && requested_on.first() == Some(&chosen) => {
             Action::Provision(node.clone())
         }
@@ -365,6 +367,15 @@ mod tests {
         assert!(is_provisioned(unlimited(), "pods"));
         assert!(!is_provisioned(unlimited(), "requests.storage"));
         assert!(!is_provisioned(unlimited(), "local.storageclass.storage.k8s.io/requests.storage"));
+    }
+
+    #[test]
+    fn another_node_is_chosen_if_the_selected_one_fails_first() {
+        let conditions = json!([{"type": "Ready", "status": "Unknown"}]);
+        let failed = json!({"metadata": {"name": "n1"}, "status": {"conditions": conditions}});
+        let node = serde_json::from_value(failed).unwrap();
+        let view = View { node, ..view(requested_from("n1", Some("n1"))) };
+        assert_eq!(actions(&view), [Action::ChooseAgain("n1".into())]);
     }
 
     #[test]

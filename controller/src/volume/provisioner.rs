@@ -11,6 +11,7 @@ use crate::{
     claim::{if_same_uid, if_same_version, ignore_not_found, stale_cache_error, this_version},
     common::{annotation, name},
     context::Context,
+    node::is_unreachable,
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
@@ -298,11 +299,13 @@ impl Controller for ProvisionController {
                 }
             }
             provision::Action::ChooseAgain(node) => {
-                if !self.0.is_gone(&node).await? {
-                    return Err(stale_cache_error::<Node>(&ObjectKey::cluster(node)).into());
-                }
-                let message =
-                    format!("node {node} no longer exists; another node must be selected");
+                let key = ObjectKey::cluster(node.as_str());
+                let state = match self.0.client.get_live::<Node>(&key).await? {
+                    None => "no longer exists",
+                    Some(live) if is_unreachable(&live) => "is unreachable",
+                    Some(_) => return Err(stale_cache_error::<Node>(&key).into()),
+                };
+                let message = format!("node {node} {state}; another node must be selected");
                 self.warn(claim, "ProvisioningFailed", &message);
                 Ok(self.choose_again(claim, &node).await?)
             }
