@@ -60,8 +60,8 @@ fn dead_node(cluster: &Cluster) {
     project.progress("up -d -V cache");
     assert_eq!(project.sh("cache", "echo $GREETING"), "two\n");
     eventually("the claim's release from the node", 90, || {
-        let annotations = cluster.get(&["-n", "dead-node", "pvc/late"], "{.metadata.annotations}");
-        (!annotations.contains(SELECTED_NODE)).then_some(())
+        let path = format!("{{.metadata.annotations.{}}}", SELECTED_NODE.replace('.', "\\."));
+        (cluster.get(&["-n", "dead-node", "pvc/late"], &path) != node).then_some(())
     });
     cluster.rkubectl(&["-n", "dead-node", "delete", "pvc/late"]).ok();
     project.progress("down -v");
