@@ -208,6 +208,7 @@ impl<'a> User<'a> {
             model.is_published = false;
         }
         self.await_reports(node);
+        self.await_restarts();
         // The failure has ended containers without a restart policy. `rm` would remove those too, and `start` resumes them.
         if command.verb == Verb::Remove {
             self.run(index, Command { verb: Verb::Stop, ..command });
@@ -236,6 +237,14 @@ impl<'a> User<'a> {
         });
     }
 
+    /// As in Docker, `start` does not wait for a container that its restart policy is about to start.
+    fn await_restarts(&self) {
+        eventually("the restarts after the node's start", START_SECONDS, || {
+            let mut containers = self.projects.iter().flat_map(Project::containers);
+            containers.all(|container| container["State"] != "restarting").then_some(())
+        });
+    }
+
     /// Whether each container that `ps` lists runs.
     fn states(&self, index: usize) -> BTreeMap<Service, bool> {
         let containers = self.projects[index].containers();
@@ -249,7 +258,8 @@ impl<'a> User<'a> {
     fn compare(&self, index: usize) {
         let model = &self.models[index];
         let expected = model.containers.iter().map(|(service, c)| (*service, c.is_running));
-        assert_eq!(self.states(index), expected.collect(), "which containers exist and run");
+        let listing = || self.projects[index].compose("ps -a").stdout;
+        assert_eq!(self.states(index), expected.collect(), "the containers differ:\n{}", listing());
         for service in Service::ALL {
             if let Some(container) = model.running(service) {
                 self.compare_container(index, service, container);
