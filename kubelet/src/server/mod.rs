@@ -110,6 +110,8 @@ async fn accept(
 }
 
 async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &ConnectionPermit) {
+    // Otherwise the first response waits 40 ms for the acknowledgement of the handshake. It works without the option.
+    let _ = stream.set_nodelay(true);
     let stream = Revocable::new(stream, &trust.distrusted);
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, trust.acceptor.accept(stream)).await;
     let Ok(Ok(stream)) = handshake else { return };
