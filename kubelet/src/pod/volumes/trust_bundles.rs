@@ -1,20 +1,19 @@
 //! The file of a `clusterTrustBundle` projection. Pure.
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::ClusterTrustBundleProjection;
+use kube::ResourceExt;
 use rkube_api::selector::LabelSelector;
+use rkube_api::tls_secret::to_pem;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeSet;
-
-const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
-const START_OF_CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
-/// The length of a line of Base64 in PEM.
-const LINE_LEN: usize = 64;
 
 /// The distinct certificates of the bundles that a projection selects, in PEM and without the text between them.
 ///
 /// # Errors
-/// The projection selects no bundle, and is not optional.
+/// The projection selects no bundle, and is not optional; or a certificate is not valid PEM.
 pub fn certificates(
     source: &ClusterTrustBundleProjection,
     bundles: &[ClusterTrustBundle],
@@ -35,18 +34,15 @@ pub fn certificates(
             None => bail!("no clustertrustbundle has the signer name and the labels"),
         }
     }
-    let blocks = selected.iter().flat_map(|bundle| pem_blocks(&bundle.spec.trust_bundle));
-    Ok(BTreeSet::from_iter(blocks).into_iter().collect())
-}
-
-/// Each certificate of a text, with uniform line breaks.
-fn pem_blocks(text: &str) -> impl Iterator<Item = String> {
-    text.split(START_OF_CERTIFICATE).skip(1).filter_map(|rest| {
-        let (encoded, _) = rest.split_once(END_OF_CERTIFICATE)?;
-        let digits = Vec::from_iter(encoded.chars().filter(|c| !c.is_whitespace()));
-        let lines = Vec::from_iter(digits.chunks(LINE_LEN).map(String::from_iter));
-        Some(format!("{START_OF_CERTIFICATE}\n{}\n{END_OF_CERTIFICATE}\n", lines.join("\n")))
-    })
+    let mut blocks = BTreeSet::new();
+    for bundle in selected {
+        for der in CertificateDer::pem_slice_iter(bundle.spec.trust_bundle.as_bytes()) {
+            let der =
+                der.with_context(|| format!("invalid clustertrustbundle {:?}", bundle.name_any()))?;
+            blocks.insert(to_pem(&der));
+        }
+    }
+    Ok(blocks.into_iter().collect())
 }
 
 #[cfg(test)]
@@ -55,7 +51,7 @@ mod tests {
     use serde_json::{Value, from_value, json};
 
     fn pem(content: &str) -> String {
-        format!("{START_OF_CERTIFICATE}\n{content}\n{END_OF_CERTIFICATE}\n")
+        format!("-----BEGIN CERTIFICATE-----\n{content}\n-----END CERTIFICATE-----\n")
     }
 
     fn projected(mut source: Value) -> Result<String> {
@@ -65,9 +61,14 @@ mod tests {
             from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
         };
         let bundles = [
-            bundle("a.b:c:1", "a.b/c", "live", format!("A comment\n{}{}", pem("BB"), pem("AA"))),
-            bundle("a.b:c:2", "a.b/c", "next", pem("A\r\nA") + &pem("CC")),
-            bundle("a.b:d:1", "a.b/d", "live", pem("DD")),
+            bundle(
+                "a.b:c:1",
+                "a.b/c",
+                "live",
+                format!("A comment\n{}{}", pem("BBBB"), pem("AAAA")),
+            ),
+            bundle("a.b:c:2", "a.b/c", "next", pem("AA\r\nAA") + &pem("CCCC")),
+            bundle("a.b:d:1", "a.b/d", "live", pem("DDDD")),
         ];
         source["path"] = "ca.pem".into();
         certificates(&from_value(source).unwrap(), &bundles)
@@ -77,9 +78,9 @@ mod tests {
     fn selected_bundles_are_joined_without_duplicates_and_comments() {
         let live = json!({"matchLabels": {"tier": "live"}});
         for (source, expected) in [
-            (json!({"name": "a.b:d:1"}), &["DD"][..]),
-            (json!({"signerName": "a.b/c", "labelSelector": {}}), &["AA", "BB", "CC"]),
-            (json!({"signerName": "a.b/c", "labelSelector": live}), &["AA", "BB"]),
+            (json!({"name": "a.b:d:1"}), &["DDDD"][..]),
+            (json!({"signerName": "a.b/c", "labelSelector": {}}), &["AAAA", "BBBB", "CCCC"]),
+            (json!({"signerName": "a.b/c", "labelSelector": live}), &["AAAA", "BBBB"]),
             (json!({"signerName": "a.b/c", "optional": true}), &[]),
             (json!({"name": "absent", "optional": true}), &[]),
         ] {
