@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Secret};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams};
 use rkube_api::authority::CA_HASHES;
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_apiserver::membership::rotation::{PATH, SharedKey, Status, Step};
 use rkube_apiserver::membership::store_setup;
 use rkube_apiserver::pki::shared_keys::Stage;
@@ -112,7 +113,7 @@ async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
     let (status, began) = (wait_for_agreement(args).await?, Instant::now());
     let left = loop {
         let behind = within(args.timeout, || nodes_behind(&args.admin, &status)).await?;
-        if behind.iter().all(is_unreachable) || began.elapsed() >= args.timeout {
+        if behind.iter().all(is_node_unreachable) || began.elapsed() >= args.timeout {
             break behind;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -250,11 +251,6 @@ async fn nodes_behind(admin: &AdminArgs, status: &Status) -> Result<Vec<Node>> {
         !node.annotations().get(CA_HASHES).is_some_and(|cas| cas.starts_with(&status.ca_hash))
     });
     Ok(behind)
-}
-
-fn is_unreachable(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
 fn names(nodes: &[Node]) -> String {

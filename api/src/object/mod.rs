@@ -63,6 +63,11 @@ pub fn is_ready(pod: &Value) -> bool {
     !is_terminating(pod) && condition(pod, "Ready")["status"] == "True"
 }
 
+/// Whether a node has stopped reporting to the control plane.
+pub fn is_node_unreachable(node: &Value) -> bool {
+    condition(node, "Ready")["status"] == "Unknown"
+}
+
 /// Whether a node reports that it is ready.
 pub fn is_node_ready(node: &Value) -> bool {
     condition(node, "Ready")["status"] == "True"

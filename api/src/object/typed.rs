@@ -1,6 +1,6 @@
 //! The rules of the parent module, for the structs of k8s-openapi.
 
-use k8s_openapi::api::core::v1::{Container, PodStatus};
+use k8s_openapi::api::core::v1::{Container, Node, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 /// The owner reference of an object's controller.
@@ -16,6 +16,12 @@ pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
 /// Whether a pod with this status has succeeded or failed.
 pub fn is_finished(status: Option<&PodStatus>) -> bool {
     status.and_then(|status| status.phase.as_deref()).is_some_and(super::is_final_phase)
+}
+
+/// Whether a node has stopped reporting to the control plane.
+pub fn is_node_unreachable(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
 /// Whether an init container keeps running beside the pod's containers.

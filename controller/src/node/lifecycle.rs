@@ -5,6 +5,7 @@ use super::taint::{condition, eviction, wanted};
 use crate::common::{is_ready, is_terminal, pod_condition, seconds};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_runtime::{Plan, Pod, Reconcile};
 use std::{sync::Arc, time::Duration};
 
@@ -135,7 +136,7 @@ fn is_stale(pod: &Pod, node: &Node) -> bool {
         at.clone().map(|t: k8s_openapi::apimachinery::pkg::apis::meta::v1::Time| t.0)
     };
     let of_pod = pod_condition(pod, "Ready").and_then(|c| since(&c.last_transition_time));
-    condition(node, "Ready") != "Unknown" || of_pod < unready_since(node)
+    !is_node_unreachable(node) || of_pod < unready_since(node)
 }
 
 fn unready_since(node: &Node) -> Option<Timestamp> {

@@ -14,4 +14,4 @@ mod taint;
 pub(crate) use addresses::external_addresses;
 pub(crate) use controller::start;
 pub use lifecycle::{Action, Reconciler, View};
-pub(crate) use taint::{condition, is_out_of_service, is_unreachable};
+pub(crate) use taint::{condition, is_out_of_service};

@@ -26,11 +26,6 @@ pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> &'a str {
     conditions.filter(|c| c.type_ == kind).map(|c| c.status.as_str()).next().unwrap_or("")
 }
 
-/// Whether a node has stopped reporting.
-pub(crate) fn is_unreachable(node: &Node) -> bool {
-    condition(node, "Ready") == "Unknown"
-}
-
 /// Whether a node is not ready and has the `out-of-service` taint. An operator sets it after making sure that the
 /// machine is off; nothing else can know that its pods have stopped.
 pub(crate) fn is_out_of_service(node: &Node) -> bool {

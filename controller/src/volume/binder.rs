@@ -15,6 +15,7 @@ use rkube_api::claims::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_FREE, annotation,
     class_of_claim, class_of_volume, find_class, refers_to, volume_name,
 };
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_runtime::{
     ActError, Change, Client, Controller, Index, ObjectKey, Pod, Recorder, Store, WorkQueue,
 };
@@ -99,7 +100,7 @@ impl Binder {
         queue.feed(&self.nodes, move |change: &Change<Node>| {
             let facts = |node: &Arc<Node>| {
                 let free = annotation(&node.metadata, LOCAL_FREE).to_owned();
-                (free, crate::node::is_unreachable(node))
+                (free, is_node_unreachable(node))
             };
             if change.old.as_ref().map(facts) == change.new.as_ref().map(facts) {
                 return Vec::new();

@@ -11,6 +11,7 @@ use rkube_api::claims::{
     PROVISIONER, SELECTED_NODE, annotation, capacity, class_of_claim, class_of_volume, is_enough,
     is_of_mode, reaches, refers_to, requested, smallest, volume_name,
 };
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_api::standby;
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
@@ -179,7 +180,7 @@ fn unbound(view: &View) -> Vec<Action> {
 fn select_node(view: &View, node: &Node) -> Action {
     let provisioner = view.class.as_ref().map_or("", |class| &class.provisioner);
     let free: u64 = annotation(&node.metadata, LOCAL_FREE).parse().unwrap_or(0);
-    let is_unreachable = crate::node::is_unreachable(node);
+    let is_unreachable = is_node_unreachable(node);
     let node = name(&node.metadata);
     let is_replicated = view.class.as_deref().and_then(standby::Policy::of).is_some();
     let needed = |bytes| if is_replicated { standby::image_size(bytes) } else { bytes };

@@ -7,7 +7,6 @@
 
 use super::dirs::VolumeKind;
 use crate::common::{annotation as find, name, seconds, uid};
-use crate::node::is_unreachable;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{
@@ -21,6 +20,7 @@ use rkube_api::claims::{
     annotation, capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited,
     requested, volume_name,
 };
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_api::standby::{Policy, ROLES, Roles};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
@@ -114,7 +114,7 @@ fn provision(view: &View, is_held: bool) -> Vec<Action> {
     let requested_on = requested_nodes(&view.claim);
     vec![match &view.node {
         None => Action::ChooseAgain(chosen.to_owned()),
-        Some(node) if is_unreachable(node) => Action::ChooseAgain(chosen.to_owned()),
+        Some(node) if is_node_unreachable(node) => Action::ChooseAgain(chosen.to_owned()),
         Some(node) if is_held && requested_on.first() == Some(&chosen) => {
             Action::Provision(node.clone())
         }

@@ -11,7 +11,6 @@ use crate::{
     claim::{if_same_uid, if_same_version, ignore_not_found, stale_cache_error, this_version},
     common::{annotation, name},
     context::Context,
-    node::is_unreachable,
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
@@ -20,6 +19,7 @@ use k8s_openapi::api::{
 };
 use kube::api::DeleteParams;
 use rkube_api::claims::{SELECTED_NODE, class_of_claim, find_class, requested, volume_name};
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_runtime::{
     ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
     Recorder, Store, WorkQueue,
@@ -302,7 +302,7 @@ impl Controller for ProvisionController {
                 let key = ObjectKey::cluster(node.as_str());
                 let state = match self.0.client.get_live::<Node>(&key).await? {
                     None => "no longer exists",
-                    Some(live) if is_unreachable(&live) => "is unreachable",
+                    Some(live) if is_node_unreachable(&live) => "is unreachable",
                     Some(_) => return Err(stale_cache_error::<Node>(&key).into()),
                 };
                 let message = format!("node {node} {state}; another node must be selected");

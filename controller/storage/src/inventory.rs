@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use rkube_api::claims::{self, LOCAL_NODE, annotation};
 use rkube_api::images::is_ready;
-use rkube_api::object::typed::is_finished;
+use rkube_api::object::typed::{is_finished, is_node_unreachable};
 use rkube_api::standby::{Policy, Roles};
 use rkube_report::volumes::{MODE, Mode, STATUS, Status, standby};
 use rkube_runtime::{Cached, Caches, Index, ObjectKey};
@@ -265,10 +265,7 @@ impl Inventory {
 
     /// Whether a node does not exist or has stopped reporting.
     pub fn is_silent(&self, node: &str) -> bool {
-        let Some(node) = self.nodes.get(node) else { return true };
-        let mut conditions =
-            node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+        self.nodes.get(node).is_none_or(|node| is_node_unreachable(node))
     }
 
     /// The pods that use any of these claims.

@@ -7,7 +7,7 @@ use crate::file_sync::Route;
 use futures::future::{join_all, try_join_all};
 use http::Method;
 use rkube_api::file_sync::Identity;
-use rkube_api::object::{list, text};
+use rkube_api::object::{is_node_unreachable, list, text};
 use rkube_compose_planner::Upload;
 use rkube_compose_planner::model::BindSource;
 use rkube_kubectl_core::context::Context;
@@ -58,8 +58,7 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
     let here = here.filter(|node| node["status"]["nodeInfo"]["bootID"] == own.boot_id);
     let look = async |node: &Value| {
         let name = text(&node["metadata"]["name"]).to_owned();
-        let mut conditions = list(&node["status"]["conditions"]).iter();
-        if conditions.any(|c| c["type"] == "Ready" && c["status"] == "Unknown") {
+        if is_node_unreachable(node) {
             return (name, Sight::Unknown(Error::msg("the node is unreachable")));
         }
         let route = Route::new(&name, &["files", "identity"]).with_query("path", path);

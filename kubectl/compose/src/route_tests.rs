@@ -1,10 +1,10 @@
 //! Asks the nodes whether their proxies get a response through a route.
 
 use super::session::{Session, annotation, label};
-use super::state::{Snapshot, State, is_unreachable};
+use super::state::{Snapshot, State};
 use futures::future::join_all;
 use rkube_api::ingress::{CLOSED_PORTS, EXCLUDED};
-use rkube_api::object::{name, text};
+use rkube_api::object::{is_node_unreachable, name, text};
 use rkube_report::routes::{RouteOutcome, RouteTest};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -76,7 +76,7 @@ impl Testers {
         let entrances = snapshot.nodes.iter().filter(|node| {
             let is_closed = annotation(node, CLOSED_PORTS)
                 .is_some_and(|closed| closed.split(',').any(|other| other == scheme));
-            !is_closed && !is_unreachable(node) && label(node, EXCLUDED).is_none()
+            !is_closed && !is_node_unreachable(node) && label(node, EXCLUDED).is_none()
         });
         let mut nodes = Vec::from_iter(entrances.take(MAX_NODES).map(|node| name(node).to_owned()));
         if nodes.is_empty() {

@@ -4,7 +4,9 @@ use super::session::{annotation, label};
 use jiff::Timestamp;
 use rkube_api::compose::workload_of;
 use rkube_api::kept::{self, Control, Rest};
-use rkube_api::object::{condition, is_finished, is_terminating, list, name, number, text, uid};
+use rkube_api::object::{
+    condition, is_finished, is_node_unreachable, is_terminating, list, name, number, text, uid,
+};
 use rkube_compose_planner::labels::{self, Record, ServiceRecord};
 use rkube_compose_planner::names;
 use rkube_kubectl_core::RESTARTED_AT;
@@ -271,7 +273,7 @@ impl<'a> Snapshot<'a> {
     /// Whether a pod's node is unreachable, so that the pod's status is out of date.
     pub fn is_stranded(&self, pod: &Value) -> bool {
         if let Some(node) = self.nodes.iter().find(|node| pod["spec"]["nodeName"] == name(node)) {
-            return is_unreachable(node);
+            return is_node_unreachable(node);
         }
         // The control plane changes only this condition of a pod that was ready, and gives no reason.
         let ready = condition(pod, "Ready");
@@ -374,11 +376,6 @@ impl<'a> Snapshot<'a> {
 /// A pod, or the pod template of a workload.
 pub fn pod_of(object: &Value) -> &Value {
     if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
-}
-
-/// Whether a node has stopped reporting to the control plane.
-pub fn is_unreachable(node: &Value) -> bool {
-    condition(node, "Ready")["status"] == "Unknown"
 }
 
 pub fn is_scheduled(pod: &Value) -> bool {

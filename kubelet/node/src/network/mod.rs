@@ -16,6 +16,7 @@ use kube::{Api, Client, ResourceExt};
 use probes::{Neighbor, Neighbors};
 use rkube_api::family::{Dual, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
+use rkube_api::object::typed::is_node_unreachable;
 use rkube_api::reachability;
 use rkube_net::firewall::{self, Allow};
 use rkube_net::notices::Guard;
@@ -193,7 +194,7 @@ impl NodeNetwork {
             false => state.probeable.remove(&name),
         };
         match reachability::is_in_ring(node) {
-            true => state.ring.insert(name.clone(), node_status::is_unknown(node)),
+            true => state.ring.insert(name.clone(), is_node_unreachable(node)),
             false => state.ring.remove(&name),
         };
         if name == self.name {

@@ -45,19 +45,10 @@ pub fn are_blocked(node: &Node) -> bool {
     has_condition(node, BLOCKED_CONDITION)
 }
 
-/// Whether the control plane has marked the node as unreachable.
-pub fn is_unknown(node: &Node) -> bool {
-    has_status(node, "Ready", "Unknown")
-}
-
 pub fn has_condition(node: &Node, kind: &str) -> bool {
-    has_status(node, kind, "True")
-}
-
-fn has_status(node: &Node, kind: &str, wanted: &str) -> bool {
     let status = node.status.as_ref();
     let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == kind && condition.status == wanted)
+    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
 }
 
 /// Publishes this node's configured mode, unless the annotation is up to date.
