@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::compose_project::{Project, assert_has};
-use crate::ingress::{curl, nodes};
+use crate::ingress::{curl, nodes, site_page};
 use crate::run::{eventually, finish};
 
 pub const TESTS: &[Test] = &[
@@ -27,9 +27,7 @@ fn site(keys: &str) -> String {
 #[track_caller]
 fn assert_served(cluster: &Cluster, greeting: &str) {
     for node in nodes(cluster) {
-        let resolve = format!("site.localhost:443:{node}");
-        let page = curl(&["-k", "--noproxy", "*", "--resolve", &resolve, "https://site.localhost"]);
-        assert_has(&page.ok(), &[greeting]);
+        assert_has(&site_page("site.localhost", &node).ok(), &[greeting]);
     }
 }
 

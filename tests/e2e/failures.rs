@@ -87,7 +87,9 @@ fn hardware_addresses(cluster: &Cluster, node: &str) -> String {
     let netns = cluster.data_dir().join(format!("nodes/{node}/netns"));
     let links =
         format!("nsenter --net={} ip link show eth0; ip link show type bridge", netns.display());
-    crate::run::sh(&format!("({links}) | grep link/ether | cut -c16-32"))
+    let addresses = crate::run::sh(&format!("({links}) | grep link/ether | cut -c16-32"));
+    assert_eq!(addresses.lines().count(), 2, "{addresses}");
+    addresses
 }
 
 fn killed_node(cluster: &Cluster) {

@@ -42,6 +42,12 @@ pub fn curl(options: &[&str]) -> CommandOutput {
     run("curl", &[&["-sS", "-m", "10"], options].concat())
 }
 
+/// Requests the front page of a site from one node, and accepts any certificate. A status of 400 or more is a failure.
+pub fn site_page(host: &str, node: &str) -> CommandOutput {
+    let resolve = format!("{host}:443:{node}");
+    curl(&["-fk", "--noproxy", "*", "--resolve", &resolve, &format!("https://{host}")])
+}
+
 fn curl_status(options: &[&str]) -> String {
     curl(&[&["-o", "/dev/null", "-w", "%{http_code}"], options].concat()).stdout
 }

@@ -184,11 +184,14 @@ impl<'a> Lifecycle<'a> {
 
     /// Launches the steps and, with `--wait`, waits until their services are healthy, running or completed.
     pub async fn launch_and_wait(&self, steps: &[Step], flags: WaitFlags) -> Result<()> {
+        if !flags.wait {
+            return self.launch(steps).await;
+        }
         let goal = Goal::Settled { port_timeout: flags.timeout().unwrap_or(PORT_TIMEOUT) };
-        let awaited = steps.iter().filter(|_| flags.wait);
-        let awaited = Vec::from_iter(
-            awaited.flat_map(|step| step.starts.iter().map(|service| (&step.workload, service))),
-        );
+        let mut awaited = Vec::new();
+        for step in steps {
+            awaited.extend(step.starts.iter().map(|service| (&step.workload, service)));
+        }
         let work = async {
             self.launch(steps).await?;
             let waits = awaited.iter().map(|(workload, service)| async move {

@@ -31,10 +31,11 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
     let session = Session::new(ctx, flags, &checked.project.name).await?;
     let rollout = Rollout::prepare(&session, &checked, &request).await?;
     rehearsal::rehearse(&session, &rollout).await?;
-    match args.detach || args.wait.wait || args.no_start {
-        true => detached(&session, &rollout, args.wait).await,
-        false => attached(&session, &checked, &request, &rollout, args).await,
+    let is_detached = args.detach || args.wait.wait || args.no_start;
+    if is_detached {
+        return detached(&session, &rollout, args.wait).await;
     }
+    attached(&session, &checked, &request, &rollout, args).await
 }
 
 /// Executes a rollout. An interrupt ends it only once each workload that it has removed exists again.

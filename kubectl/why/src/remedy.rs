@@ -180,8 +180,11 @@ impl<'a> Workload<'a> {
         let patch = patch.to_string();
         let key = COMPOSE_KEYS.iter().find(|(part, _)| patch.contains(part));
         let place = key.map_or_else(String::new, |(_, key)| format!("`{key}` in "));
-        let remedy = Remedy::new(format!("{action}: change {place}the Compose file, and apply it"));
-        remedy.run(self.namespace(), "compose up -d", &[])
+        self.apply_compose_file(&format!("{action}: change {place}the Compose file"))
+    }
+
+    fn apply_compose_file(&self, change: &str) -> Remedy {
+        Remedy::new(format!("{change}, and apply it")).run(self.namespace(), "compose up -d", &[])
     }
 
     /// A remedy that corrects the port of a Compose service: that of its route, or else a published one.
@@ -193,7 +196,7 @@ impl<'a> Workload<'a> {
         } else {
             format!("change the container's port in `ports` to {port} in the Compose file")
         };
-        Remedy::new(format!("{change}, and apply it")).run(self.namespace(), "compose up -d", &[])
+        self.apply_compose_file(&change)
     }
 
     /// A remedy that applies a strategic merge patch to the pod spec, in the way that the kind requires.

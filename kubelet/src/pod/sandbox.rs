@@ -149,7 +149,8 @@ fn dns(spec: &PodSpec, namespace: &str, config: &KubeletConfig, host: &str) -> D
 /// A pod's Docker networks. As in Docker, a container on the host's network has none.
 fn networks(pod: &Pod) -> Result<Option<docker::PodNetworks>> {
     let has_own_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true));
-    Ok(docker::networks(&pod.metadata)?.filter(|_| has_own_network))
+    let networks = docker::networks(&pod.metadata)?;
+    Ok(if has_own_network { networks } else { None })
 }
 
 /// The `resolv.conf` of a pod with Docker networks. The cluster's search domains would reveal Services of other

@@ -4,7 +4,7 @@ use super::model::{Action, Command, Container, Model, PROJECTS, Service, Step, V
 use super::runtime::Faults;
 use crate::cluster::Cluster;
 use crate::compose_project::Project;
-use crate::ingress::{curl, nodes};
+use crate::ingress::{nodes, site_page};
 use crate::lost_nodes::KilledNode;
 use crate::run::{CommandOutput, eventually, finish, run};
 use std::collections::BTreeMap;
@@ -289,16 +289,8 @@ impl<'a> User<'a> {
         let host = format!("{}.localhost", PROJECTS[index]);
         let expected = model.running(Service::Web).map(|web| format!("release {}\n", web.release));
         for address in &self.addresses {
-            let resolve = format!("{host}:443:{address}");
             let page = || {
-                let output = curl(&[
-                    "-fk",
-                    "--noproxy",
-                    "*",
-                    "--resolve",
-                    &resolve,
-                    &format!("https://{host}"),
-                ]);
+                let output = site_page(&host, address);
                 (output.code == 0).then_some(output.stdout)
             };
             if model.is_published || expected.is_none() {

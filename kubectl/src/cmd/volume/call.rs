@@ -107,10 +107,21 @@ pub async fn perform(ctx: &Context, namespace: &str, claim: &str, action: Action
 
 /// Performs an operation that replaces the claim's pods, and returns when their successors have started.
 pub async fn switch(ctx: &Context, namespace: &str, claim: &str, action: Action) -> Result<()> {
-    let successors = Successors::expect(ctx, namespace, claim).await?;
-    perform(ctx, namespace, claim, action).await?;
+    let successors = switch_without_waiting(ctx, namespace, claim, action).await?;
     successors.wait(ctx).await;
     Ok(())
+}
+
+/// Like [`switch`], but leaves the wait to the caller.
+pub async fn switch_without_waiting(
+    ctx: &Context,
+    namespace: &str,
+    claim: &str,
+    action: Action,
+) -> Result<Successors> {
+    let successors = Successors::expect(ctx, namespace, claim).await?;
+    perform(ctx, namespace, claim, action).await?;
+    Ok(successors)
 }
 
 fn upload(io: &Io, to: &Sender) -> std::io::Result<()> {

@@ -1,7 +1,6 @@
 //! `volume restore`.
 
-use super::call::{call, call_if_known, perform, switch};
-use super::successors::Successors;
+use super::call::{call, call_if_known, perform, switch, switch_without_waiting};
 use super::{claim_name, effect, get};
 use crate::cmd::undo::confirm;
 use futures::future::join_all;
@@ -227,12 +226,8 @@ async fn restore_lost(ctx: &Context) -> Result<()> {
             continue;
         }
         if *lost {
-            let restore = async {
-                let expected = Successors::expect(ctx, namespace, name).await?;
-                perform(ctx, namespace, name, Action::Replace(Source::BackupIfLost)).await?;
-                Ok::<_, Error>(expected)
-            };
-            match restore.await {
+            let restore = Action::Replace(Source::BackupIfLost);
+            match switch_without_waiting(ctx, namespace, name, restore).await {
                 Ok(expected) => successors.push(expected),
                 Err(error) => {
                     errors.push(Error::msg(format!("{namespace}/{name}: {}", error.unprefixed())))
