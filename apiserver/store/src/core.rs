@@ -265,11 +265,55 @@ impl Core {
     /// unacknowledged. A heartbeat of a durable term needs no write, so it still gets a response and the leader keeps
     /// its leadership.
     pub(crate) fn step(&mut self, message: Message) {
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse && message.reject {
+            return self.forget_progress(&message);
+        }
+        if self.has_lost_entries(&message) {
+            return self.report_lost_entries(&message);
+        }
         let needs_no_write = message.get_msg_type() == MessageType::MsgHeartbeat
             && message.term == self.persisted_term
             && message.term == self.raw.raft.term;
         if needs_no_write || !self.is_write_queue_full() {
             let _ = self.raw.step(message);
+        }
+    }
+
+    /// Whether a message is a heartbeat that commits entries beyond the log. A leader sends no higher commit index than
+    /// this member has acknowledged, so its disk was rolled back, as by the snapshot of a virtual machine.
+    pub(crate) fn has_lost_entries(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.term >= self.term()
+            && message.commit > self.last_index()
+    }
+
+    /// Rejects a heartbeat, which Raft itself never does. A leader of 4c84ab52 takes that for an ordinary response.
+    fn report_lost_entries(&mut self, heartbeat: &Message) {
+        let mut rejection = Message {
+            from: self.id,
+            to: heartbeat.from,
+            term: heartbeat.term,
+            reject: true,
+            reject_hint: self.last_index(),
+            ..Message::default()
+        };
+        rejection.set_msg_type(MessageType::MsgHeartbeatResponse);
+        self.raw.raft.msgs.push(rejection);
+    }
+
+    /// Finds the end of a follower's log again, as a new leader would. Assuming less of a follower is always safe,
+    /// because the commit index never decreases.
+    fn forget_progress(&mut self, rejection: &Message) {
+        if !self.is_leader() || rejection.term != self.term() {
+            return;
+        }
+        let next_index = self.last_index() + 1;
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(rejection.from)
+            && progress.matched > rejection.reject_hint
+        {
+            progress.become_probe();
+            progress.matched = 0;
+            progress.next_idx = next_index;
         }
     }
 

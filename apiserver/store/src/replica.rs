@@ -518,8 +518,9 @@ impl<T> Replica<T> {
         let away = if away.is_empty() { "none".into() } else { away.join(", ") };
         let reason = format!(
             "no leader for {seconds} s; {} of {voters} voting members must reach each other, and these are \
-             unreachable: {away}",
-            voters / 2 + 1
+             unreachable from member {}: {away}",
+            voters / 2 + 1,
+            self.config.info.name
         );
         StoreError::NoQuorum { reason }
     }
@@ -740,6 +741,14 @@ impl<T> Replica<T> {
             [MessageType::MsgAppend, MessageType::MsgHeartbeat, MessageType::MsgSnapshot];
         if from_leader.contains(&message.get_msg_type()) && message.term >= self.core.term() {
             self.last_leader_contact = self.now;
+        }
+        if self.core.has_lost_entries(&message) {
+            tracing::warn!(
+                last_index = self.core.last_index(),
+                acknowledged = message.commit,
+                "this member's disk was rolled back, as by a snapshot of the machine; it gets the cluster's state \
+                 from the leader, but its local volumes keep their earlier content"
+            );
         }
         match message.get_msg_type() {
             MessageType::MsgReadIndex => self.handle_read_index(message),

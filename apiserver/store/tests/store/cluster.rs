@@ -74,6 +74,42 @@ async fn any_member_serves_and_reads_its_own_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_whose_disk_was_rolled_back_catches_up() {
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second, third] = three_voters(&net, dir.path()).await;
+    let disk = dir.path().join("3");
+    let snapshot = dir.path().join("snapshot");
+    let bootstrap = Bootstrap::Join(third.identity());
+    let start = || {
+        let store = Store::open(named(&disk, "c", bootstrap)).unwrap();
+        net.connect(&store);
+        store
+    };
+    third.shutdown().await.unwrap();
+    let copied = std::process::Command::new("cp").arg("-a").args([&disk, &snapshot]).status();
+    assert!(copied.unwrap().success());
+
+    let third = start();
+    for number in 0..20 {
+        apply(&third, put(&pod("x", &format!("later-{number}")), "1")).await;
+    }
+    third.shutdown().await.unwrap();
+    std::fs::remove_dir_all(&disk).unwrap();
+    std::fs::rename(&snapshot, &disk).unwrap();
+
+    let term = first.status().term;
+    let third = start();
+    let has_all = || third.view().count(&Scope::all("pods")) == 21;
+    within(WAIT_TIMEOUT, "the lost entries", has_all).await;
+    assert_eq!(first.status().term, term, "no election was needed");
+    apply(&third, put(&pod("x", "after"), "1")).await;
+    for store in [first, second, third] {
+        store.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_is_elected_when_the_leader_dies() {
     let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
     let [first, second, third] = three_voters(&net, dir.path()).await;
