@@ -147,8 +147,9 @@ fn warnings(members: &[Member]) -> Vec<String> {
         voters.iter().filter(|m| !m.is_reachable()).map(|m| &*m.metadata.name).collect();
     if voters.len() - unreachable.len() < voters.len() / 2 + 1 {
         warnings.push(format!(
-            "No quorum: {} of {} voting members are reachable, {} are needed; missing: {}. If they are \
-             permanently lost: rkube member recover",
+            "No quorum: {} of {} voting members are reachable, {} are needed; missing: {}. This is the view of one \
+             member, which may be isolated, so also run this command on the others. Only if they are permanently \
+             lost: rkube member recover",
             voters.len() - unreachable.len(),
             voters.len(),
             voters.len() / 2 + 1,

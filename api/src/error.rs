@@ -2,6 +2,10 @@
 
 use serde_json::{Value, json};
 
+/// The response header of a member that has not executed a request, because it has no contact with a leader. The other
+/// members may have one.
+pub const NO_LEADER_HEADER: &str = "rkube-no-leader";
+
 /// `metav1.StatusReason`, with the HTTP code that upstream pairs it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
@@ -241,6 +245,8 @@ pub struct ApiError {
     pub causes: Vec<Cause>,
     /// `details.retryAfterSeconds`; also sent as the `Retry-After` header.
     pub retry_after_seconds: Option<u32>,
+    /// Whether the response has [`NO_LEADER_HEADER`].
+    pub lacks_leader: bool,
     /// `metadata.continue`: a token to resume an expired list, without consistency.
     pub continue_token: Option<String>,
     /// A complete `Status` to respond with, if a webhook supplied one.
@@ -261,6 +267,7 @@ impl ApiError {
             uid: String::new(),
             causes: Vec::new(),
             retry_after_seconds: None,
+            lacks_leader: false,
             continue_token: None,
             status: None,
             generic: false,

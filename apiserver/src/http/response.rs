@@ -47,6 +47,9 @@ pub fn error(error: &ApiError, accepted: Accepted) -> Response<Body> {
     if let Some(seconds) = error.retry_after_seconds {
         headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
+    if error.lacks_leader {
+        headers.insert(rkube_api::error::NO_LEADER_HEADER, HeaderValue::from_static("true"));
+    }
     if error.reason == Reason::Unauthorized {
         headers
             .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"rkube\""));

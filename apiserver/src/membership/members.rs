@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// How long to wait for the status of other members.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Two clocks that differ by no more than this agree.
+const MAX_CLOCK_DIFFERENCE_SECONDS: i64 = 4;
 
 /// The health of a member that cannot write.
 const DISK_FULL: &str =
@@ -135,26 +137,35 @@ impl ClusterState {
         claims.max_by_key(|s| s.term).map_or(0, |s| s.leader)
     }
 
+    /// The health of a member whose clock is this many seconds ahead of the reporting member's. The median of all clocks
+    /// counts as right; with two members, that of the reporting one does.
+    fn clock_health(&self, ahead: i64) -> String {
+        let others = self.statuses.values().flatten().map(|status| status.clock_ahead);
+        let mut clocks = Vec::from_iter(others.chain([0]));
+        clocks.sort_unstable();
+        let middle = &clocks[(clocks.len() - 1) / 2..=clocks.len() / 2];
+        let median = middle.iter().min_by_key(|clock| clock.abs()).unwrap_or(&0);
+        match ahead - median {
+            skew if skew.abs() <= MAX_CLOCK_DIFFERENCE_SECONDS => "Ok".into(),
+            skew if skew > 0 => format!("ClockSkew: {skew} s ahead of the other members"),
+            skew => format!("ClockSkew: {} s behind the other members", -skew),
+        }
+    }
+
     /// The health of a member: `Ok`, a description of its problem, or empty if unknown.
     fn health(&self, member: &Member) -> String {
         if member.id == self.own {
             let silence = self.silence.as_secs();
             return match silence {
                 0..=2 if self.status.disk_full => DISK_FULL.into(),
-                0..=2 => "Ok".into(),
+                0..=2 => self.clock_health(0),
                 _ => format!("NoLeader: no contact with a leader for {silence} s"),
             };
         }
         match self.statuses.get(&member.id) {
             Some(Ok(status)) if status.leader == 0 => "NoLeader".into(),
             Some(Ok(status)) if status.disk_full => DISK_FULL.into(),
-            Some(Ok(PeerStatus { clock_ahead: ahead @ 1.., .. })) => {
-                format!("ClockSkew: {ahead} s ahead of the reporting member")
-            }
-            Some(Ok(PeerStatus { clock_ahead: ahead @ ..=-1, .. })) => {
-                format!("ClockSkew: {} s behind the reporting member", -ahead)
-            }
-            Some(Ok(_)) => "Ok".into(),
+            Some(Ok(status)) => self.clock_health(status.clock_ahead),
             Some(Err(why)) => format!("Unreachable: {why:#}"),
             None => {
                 let progress = self.progress.iter().find(|p| p.id == member.id);
@@ -263,7 +274,18 @@ mod tests {
         let list = objects(&known, 7);
         let health = |member: usize| list[member]["status"]["health"].as_str().unwrap();
         assert!(health(0).starts_with("DiskFull") && health(1).starts_with("DiskFull"));
-        assert_eq!(health(3), "ClockSkew: 90 s behind the reporting member");
+        assert_eq!(health(3), "ClockSkew: 90 s behind the other members");
+    }
+
+    #[test]
+    fn reporting_member_is_blamed_if_only_its_clock_differs() {
+        let mut known = known();
+        for status in known.statuses.values_mut().flatten() {
+            status.clock_ahead = -7200;
+        }
+        let list = objects(&known, 7);
+        assert_eq!(list[0]["status"]["health"], "ClockSkew: 7200 s ahead of the other members");
+        assert_eq!(list[1]["status"]["health"], "Ok");
     }
 
     #[test]

@@ -244,7 +244,10 @@ pub(crate) fn store_error(error: &StoreError) -> ApiError {
         }
         // The store has already waited for an election. Without `Retry-After`, the caller sees the error instead of its
         // client library retrying silently.
-        StoreError::NoQuorum { .. } => ApiError::new(Reason::ServiceUnavailable, error.to_string()),
+        StoreError::NoQuorum { .. } => {
+            let unavailable = ApiError::new(Reason::ServiceUnavailable, error.to_string());
+            ApiError { lacks_leader: true, ..unavailable }
+        }
         StoreError::Removed | StoreError::Closed | StoreError::DiskFull { .. } => {
             unavailable(&error.to_string())
         }

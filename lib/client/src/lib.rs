@@ -3,7 +3,7 @@
 //!
 //! Each member has its own connection pool, so requests in flight on the previous member can finish. HTTP/2 pings
 //! detect a partitioned or stopped member within seconds. Reads, requests that were certainly not sent, and requests
-//! rejected with `Retry-After` are retried on another member. A write that may have arrived is not retried.
+//! rejected with `Retry-After` or for lack of a leader are retried on another member. A write that may have arrived is not retried.
 //!
 //! A kubeconfig names one server. rkube's kubeconfigs list the other members in an extension of the cluster entry, in
 //! failover order ([`members`]):
@@ -28,6 +28,7 @@ use http::{Method, Request, Response, StatusCode, Uri};
 use jiff::Timestamp;
 use kube::client::Body;
 use parking_lot::Mutex;
+use rkube_api::error::NO_LEADER_HEADER;
 use rkube_transport::Cause;
 use rkube_transport::CertificateError::{NotValidYet, NotValidYetContext};
 use serde_json::{Value, json};
@@ -305,11 +306,13 @@ async fn gone_as_event(response: Response<Body>) -> Result<Response<Body>, kube:
     Ok(Response::new(Body::from(format!("{event}\n").into_bytes())))
 }
 
-/// Whether the member rejected the request without executing it and allows a retry, because its disk is full or it was
-/// removed.
+/// Whether the member rejected the request without executing it, and another one may accept it: its disk is full, it was
+/// removed, or it has no leader.
 fn is_retryable(response: &Response<Body>) -> bool {
-    response.status() == StatusCode::SERVICE_UNAVAILABLE
-        && response.headers().contains_key(http::header::RETRY_AFTER)
+    let headers = response.headers();
+    let allows_retry =
+        headers.contains_key(http::header::RETRY_AFTER) || headers.contains_key(NO_LEADER_HEADER);
+    response.status() == StatusCode::SERVICE_UNAVAILABLE && allows_retry
 }
 
 /// Clones a request if its body is in memory.
@@ -512,7 +515,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_rejected_with_retry_after_goes_to_the_next_member() {
+    async fn a_write_that_was_rejected_unexecuted_goes_to_the_next_member() {
+        for header in ["retry-after", NO_LEADER_HEADER] {
+            assert_write_moves_on(header).await;
+        }
+    }
+
+    async fn assert_write_moves_on(header: &'static str) {
         let requested = Arc::new(Mutex::new(Vec::new()));
         let log = requested.clone();
         let make = move |url: &str| {
@@ -521,7 +530,7 @@ mod tests {
                 log.lock().push(url.clone());
                 let full = url == "https://full";
                 let builder = Response::builder().status(if full { 503 } else { 201 });
-                let response = if full { builder.header("retry-after", "1") } else { builder };
+                let response = if full { builder.header(header, "1") } else { builder };
                 async move { response.body(Body::empty()) }
             };
             Ok(kube::Client::new(tower::service_fn(send), "default"))
