@@ -145,6 +145,7 @@ fails_over() {
     are_intact
     retry 'k get events --field-selector reason=FailedOver | grep "pg .*writes after .* are lost"'
     retry 'site exec -T web grep first /data/page'
+    retry 'k why -A | grep -E "^warning: .*left: (it left the failed node|a former primary keeps writes)"'
 }
 
 # Before version 6.10.1, btrfs cannot receive this clone on the node that took the base snapshot.
@@ -158,7 +159,7 @@ keeps_lost_writes() {
     rejects 'confirm with --yes' volume discard-diverged left
     prints deleted volume discard-diverged left --yes
     protected pg left right
-    is 0 "$(status left '.diverged | length')"
+    is '0 false' "$(status left '"\(.diverged | length) \(.failover.unsettled)"')"
     retry 'volume list -n site | grep -E "data .*  [abc], [0-9]+s old"'
 }
 
@@ -310,6 +311,9 @@ promote_by_hand() {
     prints 'right continues on node' volume promote left --yes
     find_lost left
     is '' "$(cat left.lost)"
+    prints 'it left the failed node' k why -A
+    prints 'accepted the loss' volume discard-diverged left --yes
+    is false "$(status left .failover.unsettled)"
 }
 
 # Changes of every kind, and after their copy one that may be lost.

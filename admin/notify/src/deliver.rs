@@ -2,16 +2,20 @@
 
 use crate::message::request;
 use crate::tracker::Changes;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use http::Response;
 use jiff::Timestamp;
 use rkube_api::text::shortened;
-use rkube_report::notifications::Target;
+use rkube_report::notifications::{Format, Target};
 use rkube_transport::http::{connect, exchange};
 use rkube_transport::tls::{self, Verifier};
 use std::sync::Arc;
 use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The bodies with which the hosted Healthchecks ignores a request, although its status is 200.
+const IGNORED_HEARTBEATS: [&str; 2] = ["OK (not found)", "OK (rate limited)"];
 
 /// Redirects are not followed, because they would pass the token on. An error has neither the URL nor the response's
 /// body, which may repeat the URL.
@@ -20,11 +24,35 @@ pub async fn deliver(target: &Target, changes: &Changes<'_>) -> Option<String> {
         let mut request = request(target, changes, Timestamp::now())?;
         let config = || Arc::new(tls::client(Verifier::system()).with_no_client_auth());
         let stream = connect(&mut request, config).await.map_err(anyhow::Error::from_boxed);
-        let status = exchange(stream.context("failed to connect")?, request).await?.status();
-        ensure!(status.is_success(), "the server responded with {status}");
-        Ok(())
+        let response = exchange(stream.context("failed to connect")?, request).await?;
+        check(target.format, &response)
     };
     let result: Result<()> =
         tokio::time::timeout(REQUEST_TIMEOUT, send).await.context("no response").flatten();
     result.err().map(|error| shortened(&format!("{error:#}"), 300))
+}
+
+fn check(format: Format, response: &Response<Bytes>) -> Result<()> {
+    let status = response.status();
+    ensure!(status.is_success(), "the server responded with {status}");
+    let body = response.body().trim_ascii();
+    match IGNORED_HEARTBEATS.into_iter().find(|ignored| ignored.as_bytes() == body) {
+        Some(ignored) if format == Format::Heartbeat => {
+            bail!("the server ignored the heartbeat, and responded with {ignored:?}")
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeat_that_healthchecks_ignores_has_failed() {
+        let is_accepted =
+            |body: &'static str| check(Format::Heartbeat, &Response::new(body.into())).is_ok();
+        assert!(is_accepted("OK") && is_accepted(""));
+        assert!(!is_accepted("OK (not found)") && !is_accepted("OK (rate limited)\n"));
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! A message is recorded after it was delivered, so only a leader that fails between the two steps causes a duplicate.
 
+mod capacity;
 mod deliver;
 mod message;
 mod tracker;
@@ -146,7 +147,7 @@ async fn test(target: &Target, status: &mut Status) {
     status.tested = target.test.clone();
 }
 
-/// Returns whether the target's last request succeeded.
+/// Returns whether the target could be notified of every error.
 async fn notify(
     target: &Target,
     status: &mut Status,
@@ -155,15 +156,21 @@ async fn notify(
 ) -> bool {
     let findings = report.findings.iter();
     let findings = findings.filter(|one| one.severity == Severity::Error || !target.errors_only);
-    let changes = tracker.observe(findings, &status.open, (Instant::now(), delay(target)));
-    if !changes.is_empty() {
+    let findings = Vec::from_iter(findings.map(|finding| message::disclosed(target, finding)));
+    let mut changes =
+        tracker.observe(findings.iter(), &status.open, (Instant::now(), delay(target)));
+    let withheld = capacity::withhold(&mut changes, &status.open);
+    status.withheld = withheld.len();
+    // Without changes, the message is a test, which shows when a failed target has recovered.
+    if !changes.is_empty() || status.error.is_some() {
         status.error = deliver(target, &changes).await;
         match &status.error {
             None => changes.record(&mut status.open),
             Some(error) => tracing::warn!(error, "failed to deliver a notification, will retry"),
         }
     }
-    status.error.is_none()
+    let withholds_error = withheld.iter().any(|finding| finding.severity == Severity::Error);
+    status.error.is_none() && !withholds_error
 }
 
 /// Runs `why -A` on a separate thread, because its future is not `Send` and computes for long.

@@ -20,8 +20,14 @@ use serde_json::{Value, json};
 const MAX_TEXT_BYTES: usize = 2900;
 const MAX_TITLE_BYTES: usize = 140;
 
-/// Logs, evidence, changed fields and patches may all contain secrets.
+/// A finding as a target may know it.
+pub fn disclosed(target: &Target, finding: &Finding) -> Finding {
+    if target.include_logs { finding.clone() } else { without_details(finding) }
+}
+
+/// Logs, evidence, quotations, changed fields and patches may all contain secrets.
 fn without_details(finding: &Finding) -> Finding {
+    let finding = finding.clone().without_quotations();
     let remedies = finding.remedies.iter().take(1).map(|remedy| Remedy::new(&remedy.action));
     let object = &finding.object;
     let details = Remedy::new("show the details and all remedies");
@@ -30,7 +36,7 @@ fn without_details(finding: &Finding) -> Finding {
         namespace => details.run(namespace, "why {}", &[&object.to_string()]),
     };
     let remedies = remedies.chain([details]).collect();
-    Finding { evidence: Vec::new(), log: None, change: None, remedies, ..finding.clone() }
+    Finding { evidence: Vec::new(), log: None, change: None, remedies, ..finding }
 }
 
 /// Returns the title and the text. Without changes, the message is a test.
@@ -55,10 +61,9 @@ fn words(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String
     (shortened(&title, MAX_TITLE_BYTES), shortened(text.trim_end(), MAX_TEXT_BYTES))
 }
 
+/// The findings of `changes` must be [`disclosed`] ones.
 pub fn request(target: &Target, changes: &Changes, now: Timestamp) -> Result<Request<Full<Bytes>>> {
-    let shown =
-        |one: &&Finding| if target.include_logs { (*one).clone() } else { without_details(one) };
-    let findings = changes.begun.iter().map(shown).collect();
+    let findings = changes.begun.iter().copied().cloned().collect();
     let begun = Report { time: now, scope: Some(String::new()), findings, ..Report::default() };
     let (title, text) = words(target, &begun, &Vec::from_iter(changes.ended.values()));
     let mut request = Request::post(&target.url).header(USER_AGENT, "rkube");
@@ -109,12 +114,14 @@ mod tests {
             "includeLogs": include_logs, "delaySeconds": 1, "test": ""});
         let web = ObjectRef::new(kinds::DEPLOYMENT, "shop", "web");
         let log = Log { pod: "p".into(), container: "c".into(), lines: vec!["SECRET 1".into()] };
-        let finding = Finding::error("ContainerCrashed", &web, cause)
+        let finding = Finding::error("ContainerCrashed", &web, format!("{cause} in SECRET 4"))
+            .quoting("SECRET 4")
             .evidence("SECRET 2")
             .log(log)
             .remedy(Remedy::new("change the port").patch(&web, &json!({"env": "SECRET 3"})));
-        let changes = Changes { begun: vec![&finding], ..Changes::default() };
         let target = serde_json::from_value(target).unwrap();
+        let finding = disclosed(&target, &finding);
+        let changes = Changes { begun: vec![&finding], ..Changes::default() };
         let (head, body) = request(&target, &changes, Timestamp::UNIX_EPOCH).unwrap().into_parts();
         (head.headers, String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap())
     }
@@ -126,7 +133,7 @@ mod tests {
             let has = |part| short.contains(part);
             assert!(has("it exits") && has("change the port") && !has("SECRET"), "{short}");
             let (_, full) = sent(format, true, "it exits").await;
-            assert!((1..=3).all(|n| full.contains(&format!("SECRET {n}"))), "{full}");
+            assert!((1..=4).all(|n| full.contains(&format!("SECRET {n}"))), "{full}");
         }
     }
 

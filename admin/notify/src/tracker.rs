@@ -11,8 +11,6 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Keeps the statuses of all targets below the size limit of a ConfigMap.
-const MAX_OPEN: usize = 200;
 const MAX_SUMMARY_BYTES: usize = 160;
 
 pub fn id(finding: &Finding) -> String {
@@ -76,8 +74,7 @@ impl Tracker {
         }
 
         let new = findings.into_iter().filter(|finding| !open.contains_key(&id(finding)));
-        let mut begun = due(new.map(|finding| (finding, now - self.0[&id(finding)].0)), delay);
-        begun.truncate(MAX_OPEN.saturating_sub(open.len()));
+        let begun = due(new.map(|finding| (finding, now - self.0[&id(finding)].0)), delay);
         let absent = open.iter().filter(|(id, _)| !present.contains(*id));
         let absent = absent.map(|(id, one)| ((id.clone(), one.clone()), now - self.0[id].1));
         Changes { begun, ended: due(absent, delay).into_iter().collect() }

@@ -49,6 +49,8 @@ pub struct Status {
     pub error: Option<String>,
     /// The findings that were sent and whose end was not, by ID.
     pub open: BTreeMap<String, Summary>,
+    /// How many lasting findings were not sent, because too many are open.
+    pub withheld: usize,
 }
 
 /// What the message about the end of a finding says.

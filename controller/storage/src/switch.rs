@@ -288,7 +288,7 @@ impl<'a> Switch<'a> {
             keepers
                 .iter()
                 .flatten()
-                .map(|node| format!("; the previous data stays on node {node} for a day"))
+                .map(|node| rkube_report::volumes::previous_data_remark(node))
                 .collect()
         };
         Ok(self.group.iter().map(remark).collect())

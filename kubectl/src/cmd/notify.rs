@@ -202,18 +202,23 @@ async fn await_test(ctx: &Context, name: &str, target: &Target) -> Result<()> {
 async fn list(ctx: &Context, output: &Output, all: BTreeMap<String, Result<Target>>) -> Result<()> {
     let mut statuses = statuses(ctx.http().await?).await?;
     let rows = Vec::from_iter(all.into_iter().map(|(name, target)| {
-        let status = statuses.remove(&name).map(|status| (status.open.len(), status.error));
-        let (open, error) = status.unwrap_or((0, Some("the leader has not seen it".into())));
+        let unseen = || Status { error: Some("the leader has not seen it".into()), ..Status::default() };
+        let Status { open, error, withheld, .. } = statuses.remove(&name).unwrap_or_else(unseen);
         let target = target.ok();
         let host = target.as_ref().and_then(|one| Some(one.url.parse::<Uri>().ok()?.host()?.to_owned()));
-        json!({"name": name, "format": target.map(|one| one.format), "host": host, "open": open, "error": error})
+        json!({"name": name, "format": target.map(|one| one.format), "host": host, "open": open.len(),
+            "withheld": withheld, "error": error})
     }));
     output.print(ctx, "targets", &rows, &["NAME", "FORMAT", "HOST", "OPEN", "STATUS"], |row| {
         let cell = |(field, absent): (&str, &str)| match &row[field] {
             Value::Null => absent.into(),
             value => rkube_why::object::plain(value),
         };
-        [("name", ""), ("format", "-"), ("host", "-"), ("open", ""), ("error", "Ok")]
+        let state = match row["withheld"].as_u64() {
+            Some(count @ 1..) => format!("Full: {count} not sent"),
+            _ => "Ok".into(),
+        };
+        [("name", ""), ("format", "-"), ("host", "-"), ("open", ""), ("error", &state)]
             .map(cell)
             .into()
     });

@@ -6,6 +6,9 @@ use jiff::Timestamp;
 use rkube_report::diagnostics::ALMOST_FULL_REASON;
 use serde::{Deserialize, Serialize};
 
+/// What replaces a quotation.
+pub const OMITTED: &str = "[omitted]";
+
 /// How serious a finding is. The worst sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -32,6 +35,10 @@ pub struct Finding {
     pub part: String,
     /// One sentence without a final period. The output puts the object before it.
     pub cause: String,
+    /// The parts of the cause and of the remedies that repeat a command line, a query or a program's output. They may
+    /// contain secrets.
+    #[serde(skip)]
+    pub quotations: Vec<String>,
     pub evidence: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Log>,
@@ -94,6 +101,7 @@ impl Finding {
             object: object.into(),
             part: String::new(),
             cause: cause.into(),
+            quotations: Vec::new(),
             evidence: Vec::new(),
             log: None,
             remedies: Vec::new(),
@@ -122,6 +130,35 @@ impl Finding {
 
     pub fn since(self, since: Option<Timestamp>) -> Self {
         Finding { since, ..self }
+    }
+
+    /// Marks a text as one of the [`Finding::quotations`].
+    pub fn quoting(mut self, text: impl Into<String>) -> Self {
+        let text = text.into();
+        if !text.is_empty() {
+            self.quotations.push(text);
+        }
+        self
+    }
+
+    /// Marks the causes in an error message of rkube, which may end with a program's output. Its first clause is rkube's.
+    pub fn quoting_causes_in(self, message: &str) -> Self {
+        let (_, causes) = message.split_once(": ").unwrap_or_default();
+        self.quoting(causes)
+    }
+
+    /// Replaces the quotations.
+    pub fn without_quotations(mut self) -> Self {
+        let mut quotations = std::mem::take(&mut self.quotations);
+        // One may be a part of another.
+        quotations.sort_by_key(|quotation| std::cmp::Reverse(quotation.len()));
+        let actions = self.remedies.iter_mut().map(|remedy| &mut remedy.action);
+        for text in [&mut self.cause, &mut self.part].into_iter().chain(actions) {
+            for quotation in &quotations {
+                *text = text.replace(quotation, OMITTED);
+            }
+        }
+        self
     }
 
     /// Adds a line of evidence, unless it is empty or present.

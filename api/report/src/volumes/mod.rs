@@ -262,3 +262,8 @@ pub fn size_text(bytes: u64) -> String {
     let scaled = rkube_api::amounts::in_binary_unit(bytes.try_into().unwrap_or(i64::MAX));
     scaled.map_or_else(|| bytes.to_string(), |(number, prefix)| number + prefix)
 }
+
+/// What follows the result of a restore or a move, for each node that keeps the replaced data.
+pub fn previous_data_remark(node: &str) -> String {
+    format!("; the previous data stays on node {node} for a day")
+}

@@ -111,6 +111,9 @@ pub struct Failover {
     pub from: String,
     /// Later writes were lost.
     pub copied_at: Timestamp,
+    /// Whether the former primary has not reported those writes yet, and the user has not accepted their loss.
+    #[serde(default, rename = "unsettled")]
+    pub is_unsettled: bool,
 }
 
 impl Status {

@@ -6,7 +6,7 @@ use crate::inventory::{Inventory, LocalClaim, standby_status};
 use crate::node::Node;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use rkube_report::volumes::standby::Diverged;
+use rkube_report::volumes::standby::{Diverged, Status};
 use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
 use std::collections::BTreeSet;
@@ -38,10 +38,10 @@ pub async fn export(
 pub async fn discard(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<Vec<String>> {
     let local = replicated(inventory, name)?;
     let nodes = BTreeSet::from_iter(list(local).into_iter().map(|diverged| diverged.node));
-    if nodes.is_empty() {
+    let mut lines = Vec::from_iter(accept_loss(cluster, local).await?);
+    if nodes.is_empty() && lines.is_empty() {
         return Ok(vec![format!("persistentvolumeclaim/{name} has no diverged data")]);
     }
-    let mut lines = Vec::new();
     for node in nodes {
         let task = Task::DiscardDiverged { volume: local.volume_name() };
         Node::connect(cluster, &node).await?.run::<()>(task).await?;
@@ -50,4 +50,23 @@ pub async fn discard(cluster: &Cluster, inventory: &Inventory, name: &str) -> Re
         lines.push(format!("persistentvolumeclaim/{name}: {done}"));
     }
     Ok(lines)
+}
+
+/// Settles a failover whose former primary has not returned. Returns the line for the user.
+async fn accept_loss(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Option<String>> {
+    let failover = standby_status(local.claim).and_then(|status| status.failover);
+    let Some(failover) = failover.filter(|failover| failover.is_unsettled) else { return Ok(None) };
+    let settle = |status: &mut Status| {
+        if let Some(recorded) = &mut status.failover
+            && recorded.time == failover.time
+        {
+            recorded.is_unsettled = false;
+        }
+    };
+    super::status::update(cluster, local.claim, settle).await?;
+    let name = local.name();
+    let from = &failover.from;
+    Ok(Some(format!(
+        "persistentvolumeclaim/{name}: accepted the loss of the last writes on node {from}"
+    )))
 }

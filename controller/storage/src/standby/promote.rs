@@ -156,7 +156,7 @@ async fn record_failover(
             &format!("The volume {message}"),
         );
         tracing::warn!(claim = local.name(), from, to, %copied_at, "promoted standby copy");
-        let failover = Failover { time, from: from.clone(), copied_at };
+        let failover = Failover { time, from: from.clone(), copied_at, is_unsettled: true };
         status::update(cluster, local.claim, |status| status.failover = Some(failover.clone()))
             .await?;
         lines.push(format!("persistentvolumeclaim/{} {message}", local.name()));

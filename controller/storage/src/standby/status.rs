@@ -7,7 +7,7 @@ use crate::operation::is_switching;
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, STATUS, State, Status};
+use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, Report, STATUS, State, Status};
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
 use serde_json::json;
@@ -72,6 +72,17 @@ fn apply_reports(status: &mut Status, inventory: &Inventory, volume: &Observed) 
         );
     }
     status.diverged.sort();
+
+    if let Some(failover) = &mut status.failover {
+        let is_informed = |report: &Report| match &report.roles {
+            Some(known) => known.primary != failover.from,
+            // A node that has lost the volume cannot show whether writes were lost.
+            None => !report.diverged.is_empty(),
+        };
+        if reports.get(&failover.from).is_some_and(is_informed) {
+            failover.is_unsettled = false;
+        }
+    }
 }
 
 /// Updates a claim's status, and records an event for each change that a user should know of.

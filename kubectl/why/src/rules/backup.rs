@@ -26,7 +26,8 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
             "BackupProblem",
             claim,
             format!("its last backup succeeded, but {problem}"),
-        );
+        )
+        .quoting_causes_in(problem);
         let remedy = retry(
             "correct what the message names, and create a backup; damaged backups expire by themselves",
         );
@@ -38,9 +39,8 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
              file out of the repository; earlier backups then lack its data, unless the volume still has it")
             .run(namespace(claim), "volume backup {}", &[name(claim)])
             .run(namespace(claim), "volume verify {}", &[name(claim)]);
-        diagnosis
-            .findings
-            .push(Finding::warning("BackupUnverified", claim, failure).remedy(remedy));
+        let finding = Finding::warning("BackupUnverified", claim, failure);
+        diagnosis.findings.push(finding.quoting_causes_in(failure).remedy(remedy));
     } else if let Some(time) = verification.verified {
         diagnosis.details.push(format!(
             "its backups were verified {} ago",
@@ -54,6 +54,7 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
             claim,
             format!("its backup failed: {}", failure.message),
         )
+        .quoting_causes_in(&failure.message)
         .since(Some(failure.time))
         .evidence(format!("the next attempt is at {due:.0}"))
         .remedy(retry("correct what the message names, and try again")),

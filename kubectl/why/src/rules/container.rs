@@ -285,7 +285,8 @@ fn not_found(case: &Case, container: Container, program: &str) -> Finding {
             text(&volume["name"])
         );
         let action = "mount the volume elsewhere, or mount single files with subPath, or correct the command";
-        return Finding::error("CommandNotFound", workload, cause).remedy(workload.edit(action));
+        let finding = Finding::error("CommandNotFound", workload, cause);
+        return finding.quoting(format!("{program:?}")).remedy(workload.edit(action));
     }
     let remedy = match list(&container.spec["command"]) {
         [only] if program.contains(' ') => {
@@ -308,7 +309,8 @@ fn not_found(case: &Case, container: Container, program: &str) -> Finding {
         _ => workload.edit("correct the command, or use an image that has it"),
     };
     let cause = format!("the command {program:?} of {container} does not exist in image {image}");
-    Finding::error("CommandNotFound", workload, cause).remedy(remedy)
+    let finding = Finding::error("CommandNotFound", workload, cause);
+    finding.quoting(format!("{program:?}")).remedy(remedy)
 }
 
 pub fn not_executable(case: &Case, container: Container, program: &str) -> Finding {
@@ -323,7 +325,8 @@ pub fn not_executable(case: &Case, container: Container, program: &str) -> Findi
         workload.edit("correct the command, or make the file executable in the image")
     });
     let cause = format!("the command {program:?} of {container} is not executable");
-    Finding::error("CommandNotExecutable", workload, cause).remedy(remedy)
+    let finding = Finding::error("CommandNotExecutable", workload, cause);
+    finding.quoting(format!("{program:?}")).remedy(remedy)
 }
 
 /// The volume that provides a path in a container.

@@ -2,7 +2,7 @@
 
 use super::backup::MAX_DELAY;
 use crate::cluster::Cluster;
-use crate::object::ObjectRef;
+use crate::object::{ObjectRef, counted};
 use crate::{Finding, Remedy};
 use rkube_api::kinds;
 use rkube_api::object::{is_node_ready, list, name, text};
@@ -37,6 +37,9 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
         let action = match health.split(':').next()? {
             "" | "Ok" => return None,
             "Unreachable" if is_down => return None,
+            "Unreachable" if health.contains("certificate") => {
+                "check the clock of that machine and of the other members, because certificates are valid for a limited time"
+            }
             "Unreachable" | "NoLeader" => {
                 "check that it runs, and that the members reach each other's peer port"
             }
@@ -115,5 +118,17 @@ fn deliveries(map: &Value) -> Vec<Finding> {
         let remedy = remedy.run("", "notify test {}", &[&target]);
         Some(Finding::warning("NotificationFailed", map, cause).part(target).remedy(remedy))
     };
-    notifications::Status::all(map).into_iter().filter_map(finding).collect()
+    let statuses = notifications::Status::all(map);
+    let full = statuses.iter().filter(|(_, status)| status.withheld > 0);
+    let mut findings = Vec::from_iter(full.map(|(target, status)| withheld(map, target, status)));
+    findings.extend(statuses.into_iter().filter_map(finding));
+    findings
+}
+
+fn withheld(map: &Value, target: &str, status: &notifications::Status) -> Finding {
+    let count = counted(status.withheld, "finding");
+    let cause = format!("{target} has not been notified of {count}, because too many are open");
+    let remedy = Remedy::new("resolve findings, beginning with the namespace that has the most");
+    let finding = Finding::warning("NotificationsWithheld", map, cause);
+    finding.part(format!("{target} is full")).remedy(remedy.run("", "why -A", &[]))
 }

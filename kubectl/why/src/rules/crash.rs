@@ -70,6 +70,9 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         return container::start_failure(case, container, text(&exit["message"]));
     } else if exit["reason"] == "Unknown" && exit["exitCode"] == 255 {
         // That is how containerd records a container that it no longer finds when it starts.
+        if container.is_running() {
+            return None;
+        }
         let node = text(&case.pod["spec"]["nodeName"]);
         let cause = format!("{container} ended when node {node} was shut down or restarted");
         let again = Remedy::new("start it again");
@@ -169,7 +172,8 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let (workload, exit) = (&case.workload, container.last_exit());
     let (code, log) = (number(&exit["exitCode"]), container.exit_log(case));
     let mut last_lines = log.unwrap_or_default().lines().rev().take(DECISIVE_LINES);
-    let known = || last_lines.find_map(|line| known_error(case, container, line, code));
+    let recognize = |line| Some(known_error(case, container, line, code)?.quoting(path_in(line)));
+    let known = || last_lines.find_map(recognize);
     let known =
         (code != 0).then(known).flatten().or_else(|| container::unknown_sub_path(case, container));
     let finding = known.unwrap_or_else(|| {
@@ -225,6 +229,12 @@ fn meaning(code: i64) -> &'static str {
     }
 }
 
+/// The last absolute path in a line of a log, or `""`.
+fn path_in(line: &str) -> &str {
+    let found = pattern!(r#"(?:^|[ '"(‘`])(/[\w.@+/-]+)"#).captures_iter(line).last();
+    found.and_then(|found| found.get(1)).map_or("", |path| path.as_str())
+}
+
 /// Recognizes an error of the operating system in a line of a log.
 fn known_error<'a>(
     case: &Case<'_, 'a>,
@@ -233,8 +243,7 @@ fn known_error<'a>(
     code: i64,
 ) -> Option<Finding> {
     let (workload, lower) = (&case.workload, line.to_lowercase());
-    let path = pattern!(r#"(?:^|[ '"(‘`])(/[\w.@+/-]+)"#).captures_iter(line).last();
-    let path = path.as_ref().map_or("", |path| &path[1]);
+    let path = path_in(line);
     if lower.contains("exec format error") {
         Some(wrong_format(case, container))
     } else if lower.contains("read-only file system") {
@@ -268,6 +277,7 @@ fn known_error<'a>(
         );
         Some(
             Finding::error("CommandNotFound", workload, cause)
+                .quoting(format!("{command:?}"))
                 .remedy(workload.edit("correct the command, or use an image that has it")),
         )
     } else if lower.contains("no space left on device") || lower.contains("disk quota exceeded") {

@@ -99,7 +99,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
                     finding.code.starts_with("Backup")
                         || matches!(
                             &*finding.code,
-                            "VolumeUnprotected" | "VolumeDiverged" | "VolumeAlmostFull"
+                            "VolumeUnprotected"
+                                | "VolumeFailedOver"
+                                | "VolumeDiverged"
+                                | "VolumeAlmostFull"
                         )
                 })
                 && object["status"]["phase"] == "Bound"

@@ -1,15 +1,25 @@
 //! The conditions of nodes, and pods whose node is lost.
 
 use crate::cluster::{Cluster, Read};
-use crate::object::{condition_text, time};
+use crate::object::{condition_text, joined, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
+use rkube_api::reachability::UNREACHABLE_NODES;
+use rkube_report::node_conditions;
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
     let mut findings = condition_faults(node);
+    if cluster.is_survey() {
+        // Starting from the reports, a healthy cluster needs no search among all nodes for each one.
+        let reported =
+            reported_by(node).filter_map(|other| cluster.get(kinds::NODE, "", other).found());
+        findings.extend(reported.filter_map(|other| missed_probes(cluster, other)));
+    } else {
+        findings.extend(missed_probes(cluster, node));
+    }
     let summary = match (is_node_ready(node), findings.is_empty()) {
         (true, true) => "ready",
         (true, false) => "degraded",
@@ -30,6 +40,40 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
         );
     }
     Diagnosis { findings, ..Diagnosis::new(summary) }
+}
+
+/// The nodes that do not respond to a node's probes.
+fn reported_by(node: &Value) -> impl Iterator<Item = &str> {
+    let names = text(&node["metadata"]["annotations"][UNREACHABLE_NODES]);
+    names.split_terminator(',')
+}
+
+/// Reports a ready node that does not respond to the probes of other ready nodes.
+fn missed_probes(cluster: &Cluster<'_>, node: &Value) -> Option<Finding> {
+    if !is_node_ready(node) {
+        return None;
+    }
+    let reports =
+        |reporter: &Value, suspect: &Value| reported_by(reporter).any(|one| one == name(suspect));
+    let is_witness = |other: &&Value| reports(other, node) && is_node_ready(other);
+    let all = cluster.quietly(|| cluster.list(kinds::NODE, ""))?;
+    let witnesses = Vec::from_iter(all.iter().filter(is_witness));
+    // An isolated node reports all others, which are not at fault.
+    let is_isolated =
+        |witness: &Value| all.iter().filter(|other| reports(other, witness)).count() > 1;
+    match witnesses[..] {
+        [] => return None,
+        [only] if is_isolated(only) => return None,
+        _ => {}
+    }
+    let witnesses = joined(witnesses.into_iter().map(name));
+    let cause =
+        format!("it does not respond to the probes of {witnesses}, which therefore avoid its pods");
+    let remedy = Remedy::new(
+        "check that the machine runs, that its network passes packets with pod IPs, and that it responds to ICMP echo \
+         requests (the sysctl net.ipv4.icmp_echo_ignore_all must be 0)",
+    );
+    Some(Finding::error("NodeProbesFailing", node, cause).remedy(remedy))
 }
 
 /// The faults that a node's conditions report.
@@ -87,7 +131,8 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
             pressure("disk space", "free space on the file system of the agent's data directory")
         }
         "PIDPressure" => pressure("process IDs", "stop the pod that creates too many processes"),
-        _ => Finding::warning("NodeCondition", node, format!("it reports {kind}: {state}"))
+        _ => Finding::error("NodeCondition", node, format!("it reports {kind}: {state}"))
+            .warning_if(!node_conditions::ERRORS.contains(&kind))
             .remedy(Remedy::new(advice)),
     };
     Some(finding.part(kind).since(time(&condition["lastTransitionTime"])))

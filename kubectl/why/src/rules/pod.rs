@@ -10,6 +10,7 @@ use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::kept::Rest;
+use rkube_api::kinds;
 use rkube_api::object::{condition, is_ready, is_terminating, list, name, namespace, number, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -242,6 +243,23 @@ fn unrecognized(case: &Case, diagnosis: &mut Diagnosis) {
     diagnosis.findings.push(finding.remedy(status::inspect(pod)));
 }
 
+/// The server of one of a pod's NFS volumes.
+fn nfs_server(case: &Case) -> Option<String> {
+    let cluster = case.cluster;
+    let of_claim = |volume: &Value| {
+        let claim = volume["persistentVolumeClaim"]["claimName"].as_str()?;
+        let claim =
+            cluster.quietly(|| cluster.get(kinds::CLAIM, case.namespace(), claim)).found()?;
+        let bound = claim["spec"]["volumeName"].as_str()?;
+        let bound = cluster.quietly(|| cluster.get(kinds::VOLUME, "", bound)).found()?;
+        bound["spec"]["nfs"]["server"].as_str()
+    };
+    let mut volumes = list(&case.pod["spec"]["volumes"]).iter();
+    let server =
+        volumes.find_map(|volume| volume["nfs"]["server"].as_str().or_else(|| of_claim(volume)));
+    server.map(Into::into)
+}
+
 fn terminating(case: &Case) -> Option<Finding> {
     let (cluster, pod) = (case.cluster, case.pod);
     // The timestamp is the end of the grace period.
@@ -258,12 +276,19 @@ fn terminating(case: &Case) -> Option<Finding> {
         duration_text(overdue)
     );
     let event = case.event(&["FailedKillPod", "FailedUnmount", "FailedPreStopHook"]);
+    let nfs = nfs_server(case).map(|server| {
+        Remedy::new(format!(
+            "check that the NFS server {server} responds: a process that waits for it cannot exit, and its volume \
+             cannot be unmounted"
+        ))
+    });
     let force = Remedy::new(
         "repair the node; if the pod's processes have certainly stopped, force the deletion",
     )
     .run(case.namespace(), "delete pod {} --force --grace-period=0", &[name(pod)]);
     Some(
         Finding::error("PodStuckTerminating", pod, cause)
+            .remedy(nfs)
             .all_evidence(event.map(event_text))
             .remedy(force),
     )

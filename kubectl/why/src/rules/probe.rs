@@ -63,11 +63,15 @@ pub fn unready<'a>(
             duration_text(running)
         ));
     }
-    finding
+    finding.map(|finding| quoting_probes(finding, container))
 }
 
 /// Explains a container that the kubelet restarts because of its liveness or startup probe.
 pub fn killed<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: bool) -> Finding {
+    quoting_probes(explain_kill(case, container, is_startup), container)
+}
+
+fn explain_kill<'a>(case: &Case<'_, 'a>, container: Container<'a>, is_startup: bool) -> Finding {
     let probe =
         Probe::new(case, container, if is_startup { "startupProbe" } else { "livenessProbe" });
     let allowed = number(&probe.spec["initialDelaySeconds"]) + probe.window();
@@ -110,7 +114,7 @@ pub fn inoperative<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<
         .filter(|e| last_seen(e) >= started)?;
     let finding = Probe::new(case, container, "livenessProbe").mistake()?;
     Some(
-        finding
+        quoting_probes(finding, container)
             .evidence("the node cannot run the probe, so it never restarts the container")
             .warning_if(true),
     )
@@ -436,10 +440,24 @@ impl fmt::Display for Probe<'_, '_> {
             }
             Some("tcpSocket") => write!(f, "(connection to port {port})"),
             Some(_) => write!(f, "(gRPC on port {port})"),
-            None => {
-                let words = Vec::from_iter(list(&self.spec["exec"]["command"]).iter().map(text));
-                write!(f, "(command {:?})", words.join(" "))
-            }
+            None => write!(f, "(command {})", command_line(self.spec)),
         }
     }
+}
+
+/// The command of a probe, in quotes.
+fn command_line(probe: &Value) -> String {
+    let words = Vec::from_iter(list(&probe["exec"]["command"]).iter().map(text));
+    format!("{:?}", words.join(" "))
+}
+
+/// Marks the commands and the queries of a container's probes as quotations.
+fn quoting_probes(mut finding: Finding, container: Container) -> Finding {
+    for field in FIELDS {
+        let probe = &container.spec[field];
+        let path = text(&probe["httpGet"]["path"]);
+        let query = path.find('?').map_or("", |start| &path[start..]);
+        finding = finding.quoting(query).quoting(command_line(probe));
+    }
+    finding
 }

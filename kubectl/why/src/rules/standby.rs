@@ -21,17 +21,20 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
                 claim,
                 format!("it is unprotected: {}", status.message),
             )
+            .quoting_causes_in(&status.message)
             .evidence(copy)
             .remedy(Remedy::new(
                 "correct what the message names; protection then returns without a command",
             )),
         ),
     }
-    diagnosis.details.extend(status.failover.iter().map(|Failover { time, from, copied_at }| {
-        format!(
-            "it left the failed node {from} at {time:.0}, without the writes after {copied_at:.0}"
-        )
-    }));
+    if let Some(failover) = &status.failover {
+        if failover.is_unsettled {
+            diagnosis.findings.push(failed_over(claim, failover));
+        } else {
+            diagnosis.details.push(failover_text(failover));
+        }
+    }
     if let Some(newest) = status.diverged.last() {
         let (within, claim_name) = (namespace(claim), name(claim));
         let export = Remedy::new("write that data to a tar file, to recover the writes by hand")
@@ -50,9 +53,28 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
             .diverged
             .iter()
             .map(|one| format!("on node {}, since {:.0}", one.node, one.time));
-        let finding = Finding::info("VolumeDiverged", claim, cause).all_evidence(all);
+        let finding = Finding::warning("VolumeDiverged", claim, cause).all_evidence(all);
         diagnosis.findings.push(finding.since(Some(newest.time)).remedy(export).remedy(discard));
     }
+}
+
+fn failover_text(Failover { time, from, copied_at, .. }: &Failover) -> String {
+    format!("it left the failed node {from} at {time:.0}, without the writes after {copied_at:.0}")
+}
+
+/// Reports a failover whose former primary has not shown yet whether writes were lost.
+fn failed_over(claim: &Value, failover: &Failover) -> Finding {
+    let recover = Remedy::new(format!(
+        "start node {} with its disk; it then keeps any such writes for an export",
+        failover.from
+    ));
+    let accept = Remedy::new("if the machine is permanently gone, accept the loss").run(
+        namespace(claim),
+        "volume discard-diverged {}",
+        &[name(claim)],
+    );
+    let finding = Finding::warning("VolumeFailedOver", claim, failover_text(failover));
+    finding.since(Some(failover.time)).remedy(recover).remedy(accept)
 }
 
 fn copy_text(cluster: &Cluster<'_>, status: &Status) -> String {
@@ -82,6 +104,7 @@ pub fn stranded(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
             claim,
             format!("it is unavailable: {}", status.message),
         )
+        .quoting_causes_in(&status.message)
         .evidence(copy_text(cluster, &status))
         .remedy(Remedy::new(format!(
             "bring node {} back with its data, which loses nothing",

@@ -108,6 +108,19 @@ fn node_conditions_are_reported_with_their_remedy() {
     );
 }
 
+#[test]
+fn ready_node_that_misses_probes_is_blamed_instead_of_the_nodes_that_it_reports() {
+    let reporting = |name: &str, unreachable: &str| {
+        let mut node = node(name, json!([{"type": "Ready", "status": "True"}]));
+        node["metadata"]["annotations"] = json!({"rkube.dev/unreachable-nodes": unreachable});
+        node
+    };
+    let report =
+        Fake::new([reporting("a", "c"), reporting("b", "c"), reporting("c", "a,b")]).survey();
+    assert_finds(&report, "NodeProbesFailing", &["node/c", "probes of a, b"]);
+    assert_eq!(report.findings.len(), 1);
+}
+
 fn claim(patch: Value, others: &[Value]) -> Report {
     let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "status": {"phase": "Pending"},
         "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}});

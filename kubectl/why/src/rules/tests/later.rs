@@ -164,6 +164,64 @@ fn claim_reports_the_state_of_its_standby_copy() {
 }
 
 #[test]
+fn lost_writes_are_a_warning_until_they_are_dealt_with() {
+    let survey = |is_unsettled: bool, diverged: Value| {
+        let failover =
+            json!({"time": ago(60), "from": "n3", "copiedAt": ago(70), "unsettled": is_unsettled});
+        let status =
+            json!({"uid": "u", "state": "protected", "failover": failover, "diverged": diverged});
+        let metadata =
+            json!({"uid": "u", "annotations": {"rkube.dev/standby-status.v1": status.to_string()}});
+        Fake::new([claim(json!({"metadata": metadata})), volume(), node()]).survey()
+    };
+    assert_finds(
+        &survey(true, json!([])),
+        "VolumeFailedOver",
+        &["failed node n3", "discard-diverged data"],
+    );
+    assert_finds(
+        &survey(false, json!([{"node": "n3", "time": ago(5)}])),
+        "VolumeDiverged",
+        &["warning"],
+    );
+    assert_eq!(survey(false, json!([])).findings, []);
+}
+
+#[test]
+fn container_that_runs_again_after_two_reboots_is_healthy() {
+    let status = with(crashed(255, "Unknown"), json!({"state": {"waiting": null}}));
+    let status = with(with(status, running(1)), json!({"ready": true}));
+    assert_eq!(why(&app(&spec(json!({})), status, [])).findings, []);
+}
+
+#[test]
+fn command_lines_queries_and_output_can_be_omitted_from_a_cause() {
+    let probed =
+        |probe: Value| why(&app(&spec(json!({"readinessProbe": probe})), running(100), []));
+    let not_found = r#"exec: "psql -p SECRET": executable file not found in $PATH"#;
+    let failure = json!({"time": ago(5), "count": 1, "message": "the backup command failed: postgres://u:SECRET@db"});
+    let backups = json!({"uid": "u", "due": ago(1), "failure": failure});
+    let metadata =
+        json!({"uid": "u", "annotations": {"rkube.dev/backup-status.v1": backups.to_string()}});
+    let reports = [
+        probed(json!({"exec": {"command": ["redis-cli", "-a", "SECRET", "ping"]}})),
+        probed(json!({"httpGet": {"port": 80, "path": "/health?token=SECRET"}})),
+        why(&app(
+            &spec(json!({"command": ["psql -p SECRET"]})),
+            waiting("RunContainerError", not_found),
+            [],
+        )),
+        why_claim(&Fake::new([claim(json!({"metadata": metadata})), volume(), node()])),
+    ];
+    for mut report in reports {
+        let finding = report.findings.remove(0);
+        assert!(finding.cause.contains("SECRET"), "{}", finding.cause);
+        let cause = finding.without_quotations().cause;
+        assert!(!cause.contains("SECRET") && cause.contains("[omitted]"), "{cause}");
+    }
+}
+
+#[test]
 fn claim_names_the_deleted_node_of_its_volume() {
     let parts = ["on node n1, which has been deleted", "Fix: if the machine still has its disk"];
     assert_finds(&why_claim(&Fake::new([claim(json!({})), volume()])), "VolumeNodeDeleted", &parts);

@@ -1,0 +1,19 @@
+//! The conditions that rkube's agent adds to its Node. Each is `True` while there is a fault, and its message has the
+//! cause, a semicolon and the remedy. A Node has such a condition only if it has had the fault.
+
+/// The machine lacks an address of the node.
+pub const NODE_IP_MISSING: &str = "NodeIPMissing";
+/// The host lacks something that the node needs and cannot repair.
+pub const HOST_MISCONFIGURED: &str = "HostMisconfigured";
+/// The machine's clock differs from that of the API server.
+pub const CLOCK_SKEW: &str = "ClockSkew";
+/// Packets of this node's pods do not reach the pods of another node.
+pub const POD_NETWORK_BLOCKED: &str = "PodNetworkBlocked";
+/// The node's own DNS server or Ingress proxy does not respond.
+pub const NOT_SERVING: &str = "NotServing";
+/// Another machine acts as this node.
+pub const DUPLICATE_AGENT: &str = "DuplicateAgent";
+
+/// The conditions with which requests fail or pods cannot start. The others are warnings.
+pub const ERRORS: [&str; 5] =
+    [NODE_IP_MISSING, HOST_MISCONFIGURED, POD_NETWORK_BLOCKED, NOT_SERVING, DUPLICATE_AGENT];
