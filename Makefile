@@ -29,7 +29,7 @@ TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
 	restic:restic btrfs:btrfs-progs jq:jq
 
-.PHONY: up simulate anywhere test-userns build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
+.PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
 	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
@@ -147,7 +147,7 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
-OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-s3 test-userns
+OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-s3 test-userns test-containerd-upgrade
 $(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
 # Use the same property test cases in every run; `make properties` tries new ones.
 $(TEST_TARGETS): export PROPTEST_RNG_SEED ?= 1
@@ -379,6 +379,10 @@ USERNS_DIR ?= target/userns
 ## Test pods with `hostUsers: false`, with containerd 2 from Debian and runc from conda-forge
 test-userns: packages images $(USERNS_DIR)/bin/containerd
 	PATH="$(abspath $(USERNS_DIR))/bin:$$PATH" cargo test --test e2e -- --include-ignored user_namespaces::
+
+## Replace a running node's containerd by the later one of `make test-userns`
+test-containerd-upgrade: packages images $(USERNS_DIR)/bin/containerd
+	RKUBE_NEW_CONTAINERD=$(abspath $(USERNS_DIR))/bin cargo test --test e2e -- --ignored containerd_is_upgraded
 
 $(USERNS_DIR)/bin/containerd:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs runc from conda-forge." >&2; exit 1; }

@@ -17,6 +17,9 @@ const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Runs until SIGTERM or SIGINT. Containers keep running after the agent exits.
 pub async fn run(args: AgentArgs) -> Result<()> {
     let stop = shutdown::token()?;
+    let check = rkube_node::ensure_original(&args.node, &args.data.data_dir, false);
+    let Some(checked) = stop.run_until_cancelled(check).await else { return Ok(()) };
+    checked?;
     let node = Node::new(&args.node, &args.data.data_dir, args.server)?;
     node.run(args.token.as_deref(), &Tasks::default(), stop).await
 }

@@ -39,7 +39,18 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let stop = shutdown::token()?;
     let scheduler = scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
     args.network.check()?;
+    if !args.no_agent {
+        // A clone would also vote as the original's member.
+        let check = rkube_node::ensure_original(&args.node, &args.data.data_dir, true);
+        let Some(checked) = stop.run_until_cancelled(check).await else { return Ok(()) };
+        checked?;
+    }
     let config = api_config(&args, advertise_address(&args).await?);
+    if let Err(error) = args.network.check_disjoint(Family::V4) {
+        let is_new_cluster = !config.store_dir().exists() && args.peers.join.is_none();
+        ensure!(!is_new_cluster, error);
+        tracing::warn!(%error, "cannot prevent that a pod gets the address of a Service");
+    }
     let backups = backup::Scheduled::of(&args.backup)?;
     let member = config.member_name.clone();
     let volume_backups = backup::volumes::settings(&args.backup, &member)?;
@@ -114,7 +125,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         // On a machine shutdown, pods terminate while the controllers can still replace them.
         let needed = rkube_kubelet::shutdown::time_needed(&args.node.kubelet).await;
         node_stop.cancel();
-        let _ = tokio::time::timeout(needed, node).await;
+        let _ = tokio::time::timeout(needed + rkube_node::PROXY_STOP_TIMEOUT, node).await;
     }
     components.cancel();
     tasks.close();

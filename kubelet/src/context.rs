@@ -73,6 +73,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     async fn test_route(&self, _namespace: &str, _test: RouteTest) -> RouteOutcome {
         RouteOutcome::NotRouted
     }
+    /// What the host has lacked to start pods since the agent started.
+    fn host_error(&self) -> Option<String> {
+        None
+    }
     /// Why the network could not be set up since the agent started.
     fn setup_error(&self) -> Option<String> {
         None

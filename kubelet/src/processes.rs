@@ -8,6 +8,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+/// What `/proc` appends to the path of a file that no longer has that name.
+pub const DELETED_SUFFIX: &str = " (deleted)";
 /// How long to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -30,6 +32,21 @@ impl Process {
     pub fn open_files(&self) -> impl Iterator<Item = PathBuf> {
         let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid)).into_iter().flatten();
         descriptors.filter_map(|descriptor| descriptor.ok()?.path().read_link().ok())
+    }
+
+    /// A variable of the environment with which it started.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let environment = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
+        let environment = String::from_utf8_lossy(&environment);
+        let value =
+            environment.split('\0').find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='));
+        value.map(Into::into)
+    }
+
+    /// Whether its executable has been deleted or replaced.
+    pub fn runs_deleted_file(&self) -> bool {
+        let executable = fs::read_link(format!("/proc/{}/exe", self.pid)).unwrap_or_default();
+        executable.to_string_lossy().ends_with(DELETED_SUFFIX)
     }
 
     /// The argument that follows `flag`.

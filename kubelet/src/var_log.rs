@@ -26,8 +26,12 @@ fn mounts(config: &KubeletConfig, root: &Path) -> io::Result<[(PathBuf, PathBuf)
 
 /// Whether `target` is a mount of `source`.
 fn is_mount_of(source: &Path, target: &Path) -> io::Result<bool> {
+    Ok(kind_of(target)?.is_some() && is_same_directory(source, target))
+}
+
+fn is_same_directory(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
-    Ok(kind_of(target)?.is_some() && id(source) == id(target))
+    id(one) == id(other)
 }
 
 /// Whether `target` is a mount of a directory that has been deleted, as with an agent's data directory.
@@ -59,6 +63,12 @@ pub fn publish(config: &KubeletConfig, root: &Path) -> io::Result<()> {
         mount(Some(&source), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     }
     Ok(())
+}
+
+/// Whether the mounts of [`publish`] exist.
+pub fn is_published(config: &KubeletConfig, root: &Path) -> bool {
+    mounts(config, root)
+        .is_ok_and(|all| all.iter().all(|(source, target)| is_same_directory(source, target)))
 }
 
 /// Undoes [`publish`], and returns the paths that were unmounted.

@@ -36,6 +36,7 @@ mod families;
 mod firewalls;
 mod gateway;
 mod harness;
+mod host_changes;
 mod hosts;
 mod image_volumes;
 mod ingress;
@@ -144,6 +145,15 @@ const SHARDS: &[Shard] = &[
             ("failover", Standalone(failover::TESTS)),
             ("operators", Standalone(operators::TESTS)),
             ("site_restore", Standalone(site_restore::TESTS)),
+        ],
+    },
+    Shard {
+        name: "changes",
+        groups: &[
+            ("host_changes", OnMachines(host_changes::REPAIRS)),
+            ("host_changes", OnMachines(host_changes::REPORTS)),
+            ("host_changes", OnMachines(host_changes::OPERATIONS)),
+            ("host_changes", OnMachines(host_changes::UPGRADE)),
         ],
     },
     Shard {

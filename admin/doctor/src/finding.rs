@@ -23,7 +23,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(crate) fn ok(subject: &'static str, detail: impl Into<String>) -> Self {
+    pub fn ok(subject: &'static str, detail: impl Into<String>) -> Self {
         Finding { severity: Severity::Ok, subject, detail: detail.into(), remedy: String::new() }
     }
 
@@ -44,7 +44,7 @@ impl Finding {
     }
 
     /// An error from a message of the form "CAUSE; REMEDY", which a node reports in its `Ready` condition.
-    pub(crate) fn from_node_error(subject: &'static str, error: &anyhow::Error) -> Self {
+    pub fn from_node_error(subject: &'static str, error: &anyhow::Error) -> Self {
         let message = format!("{error:#}");
         let (cause, remedy) = message.split_once("; ").unwrap_or((&message, "correct that error"));
         Finding::error(subject, cause, remedy)

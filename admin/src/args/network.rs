@@ -70,11 +70,21 @@ impl ClusterNetwork {
                 services.prefix_len() <= 120,
                 "--service-cidr {services} is too small; use a prefix length of at most 120"
             );
-            ensure!(
-                !pods.contains(&services) && !services.contains(&pods),
-                "--cluster-cidr {pods} and --service-cidr {services} overlap"
-            );
         }
+        self.check_disjoint(Family::V6)
+    }
+
+    /// Fails if the CIDRs of an IP family overlap. Earlier releases have created IPv4 clusters in which they do.
+    pub fn check_disjoint(&self, family: Family) -> Result<()> {
+        let Some((pods, services)) =
+            self.cluster_cidr.get(family).zip(self.service_cidr.get(family))
+        else {
+            return Ok(());
+        };
+        ensure!(
+            !pods.contains(&services) && !services.contains(&pods),
+            "--cluster-cidr {pods} and --service-cidr {services} overlap"
+        );
         Ok(())
     }
 }

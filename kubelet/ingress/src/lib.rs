@@ -19,6 +19,7 @@ mod connect;
 mod credentials;
 mod early_response;
 mod forward;
+pub mod handover;
 mod headers;
 mod listeners;
 mod metrics;
@@ -41,6 +42,7 @@ mod workers;
 
 pub use certificates::{Certificate, Certificates};
 pub use credentials::Credentials;
+pub use handover::Handover;
 pub use listeners::Socket;
 pub use metrics::Metrics;
 pub use proxy::Proxy;

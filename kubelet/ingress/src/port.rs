@@ -2,6 +2,7 @@
 
 use crate::certificates::ServerConfigs;
 use crate::client::{is_in, read_proxy_header};
+use crate::handover::Handover;
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{ClientConnection, Core};
@@ -23,16 +24,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 /// How long a client may take for the PROXY protocol header or the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take to send a request's headers, and so also the keep-alive timeout. It is longer than the
 /// idle timeout of load balancers.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(75);
+/// How long a port that closes waits for the first request of a connection.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// The limit for concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
@@ -61,6 +65,7 @@ fn lacks_ipv6(error: &Error) -> bool {
 /// An open port. Dropping it closes the port, and connections end after their requests in flight.
 pub struct Port {
     _end: DropGuard,
+    _registration: Arc<PlainListener>,
 }
 
 /// The state shared by all connections of a port.
@@ -70,6 +75,8 @@ struct PortState {
     workers: Arc<[Worker]>,
     tls: Option<ServerConfigs>,
     permits: Arc<Semaphore>,
+    /// Those of all ports and threads.
+    connections: TaskTracker,
     end: CancellationToken,
 }
 
@@ -81,7 +88,9 @@ impl Port {
         workers: &Workers,
         tls: Option<ServerConfigs>,
         tasks: &Tasks,
+        handover: &Handover,
     ) -> Result<Self> {
+        let registration = handover.register(&listener)?;
         listener.set_nonblocking(true)?;
         let first = &workers.all[0].handle;
         let listener = {
@@ -95,14 +104,17 @@ impl Port {
             tls,
             socket,
             permits: workers.permits.clone(),
+            connections: handover.connections.clone(),
             end: end.clone(),
         };
         let (tasks, shared) = (tasks.clone(), Arc::new(state));
-        first.spawn(async move {
+        let accepting = async move {
             let accept = || accept(shared.clone());
             shared.end.run_until_cancelled(tasks.supervise("ingress-port", accept)).await;
-        });
-        Ok(Port { _end: end.drop_guard() })
+        };
+        // Until this task has ended, it may accept another connection.
+        handover.connections.spawn_on(accepting, first);
+        Ok(Port { _end: end.drop_guard(), _registration: registration })
     }
 }
 
@@ -128,7 +140,7 @@ async fn accept(state: Arc<PortState>) {
                 serve_connection(core, stream, from.ip(), &port).await;
             }
         };
-        worker.connections.spawn_on(serve, &worker.handle);
+        worker.connections.spawn_on(state.connections.track_future(serve), &worker.handle);
     }
 }
 
@@ -221,18 +233,28 @@ where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let shared = Arc::new(downstream);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let first_request = Notify::new();
+    let service = service_fn(|request: Request<Incoming>| {
+        first_request.notify_one();
         let client = shared.clone();
         async move { Ok::<_, Infallible>(client.handle(request).await) }
     });
     let builder = builder();
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     let mut connection = pin!(connection);
-    if let Some(ended) = end.run_until_cancelled(connection.as_mut()).await {
-        if let Err(error) = ended {
-            tracing::debug!(error, "Ingress connection failed");
+    let may_close = async {
+        end.cancelled().await;
+        // A client repeats a request on a connection that was idle, but not on a new one.
+        let _ = timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()).await;
+    };
+    tokio::select! {
+        ended = connection.as_mut() => {
+            if let Err(error) = ended {
+                tracing::debug!(error, "Ingress connection failed");
+            }
+            return;
         }
-        return;
+        () = may_close => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = timeout(DRAIN_TIMEOUT, connection).await;

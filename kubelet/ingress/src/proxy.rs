@@ -1,6 +1,7 @@
 //! The agent's interface to the proxy: its configuration and its open ports.
 
 use crate::certificates::{Certificate, Certificates, ServerConfigs};
+use crate::handover::Handover;
 use crate::listeners::Socket;
 use crate::metrics::Metrics;
 use crate::port::{Port, listen};
@@ -20,6 +21,7 @@ use std::sync::Arc;
 pub struct Proxy {
     metrics: Metrics,
     tasks: Tasks,
+    handover: Handover,
     routing: Shared,
     workers: Workers,
     ports: BTreeMap<Socket, Port>,
@@ -33,7 +35,12 @@ impl Proxy {
     /// # Errors
     ///
     /// Fails if the threads cannot be started.
-    pub fn new(settings: &Settings, metrics: Metrics, tasks: Tasks) -> Result<Self> {
+    pub fn new(
+        settings: &Settings,
+        metrics: Metrics,
+        tasks: Tasks,
+        handover: Handover,
+    ) -> Result<Self> {
         let own = Certificate::self_signed().map_err(Error::other)?;
         let first = Routing::none(settings.sockets(), own, &metrics);
         let routing = Arc::new(RwLock::new(Arc::new(first)));
@@ -41,6 +48,7 @@ impl Proxy {
         Ok(Proxy {
             metrics,
             tasks,
+            handover,
             routing,
             workers,
             ports: BTreeMap::new(),
@@ -56,7 +64,10 @@ impl Proxy {
         let mut errors = Vec::new();
         for socket in wanted {
             let old = self.ports.remove(&socket);
-            let open = || self.serve(listen(socket.port)?, socket);
+            let open = || {
+                let held = self.handover.take(socket.port);
+                self.serve(held.map_or_else(|| listen(socket.port), Ok)?, socket)
+            };
             match may(socket).and_then(|()| old.map_or_else(open, Ok)) {
                 Ok(port) => _ = self.ports.insert(socket, port),
                 Err(error) => errors.push((socket, error)),
@@ -79,7 +90,14 @@ impl Proxy {
     /// Serves a listener's connections until the port is dropped.
     pub(crate) fn serve(&self, listener: std::net::TcpListener, socket: Socket) -> Result<Port> {
         let tls = socket.is_secure.then(|| ServerConfigs::new(&self.routing, socket)).transpose();
-        Port::open(listener, socket, &self.workers, tls.map_err(Error::other)?, &self.tasks)
+        Port::open(
+            listener,
+            socket,
+            &self.workers,
+            tls.map_err(Error::other)?,
+            &self.tasks,
+            &self.handover,
+        )
     }
 
     /// Replaces the routing. `upstreams` correspond to the table's backends.

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use rkube_process::file;
 use serde_json::json;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -14,7 +14,8 @@ use tokio::process::Command;
 pub const DEFAULT_CONF_DIR: &str = "/etc/cni/net.d";
 /// The plugin directories of Debian, of Fedora, SUSE and Alpine, and of the upstream release.
 pub const PLUGIN_DIRS: [&str; 3] = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"];
-const CONFLIST_FILE: &str = "10-rkube.conflist";
+pub const INSTALL_REMEDY: &str = "install release 0.8 or later of the CNI plugins (the package containernetworking-plugins) in that directory";
+pub const CONFLIST_FILE: &str = "10-rkube.conflist";
 /// The version of the specification. Plugins support it from release 0.8 on; 1.0.0 requires release 1.0
 /// and adds nothing that this configuration uses.
 const SPEC_VERSION: &str = "0.4.0";
@@ -28,25 +29,30 @@ pub fn plugin_dir() -> Option<&'static str> {
 /// Checks that `dir` has every plugin that pods need, in a release that accepts [`conflist`]. The error gives the cause
 /// and the remedy.
 pub async fn check_plugins(dir: &Path, has_ipv6: bool) -> Result<()> {
-    for name in ["ptp", "host-local", "loopback"].into_iter().chain(has_ipv6.then_some("tuning")) {
-        let plugin = dir.join(name);
-        check_plugin(&plugin).await.map_err(|cause| {
-            anyhow!(
-                "the CNI plugin {} {cause:#}; install release 0.8 or later of the CNI plugins \
-                 (the package containernetworking-plugins) in that directory",
-                plugin.display()
-            )
-        })?;
+    for plugin in plugins(dir, has_ipv6) {
+        let shown = plugin.display();
+        let checked = tokio::time::timeout(PLUGIN_TIMEOUT, check_plugin(&plugin)).await;
+        let Ok(checked) = checked else {
+            bail!(
+                "the CNI plugin {shown} has not responded within {PLUGIN_TIMEOUT:?}; check whether the machine or its disk \
+                 is overloaded"
+            );
+        };
+        checked.map_err(|cause| anyhow!("the CNI plugin {shown} {cause:#}; {INSTALL_REMEDY}"))?;
     }
     Ok(())
+}
+
+/// The files of the plugins that pods need.
+pub fn plugins(dir: &Path, has_ipv6: bool) -> Vec<PathBuf> {
+    let names = ["ptp", "host-local", "loopback"].into_iter().chain(has_ipv6.then_some("tuning"));
+    names.map(|name| dir.join(name)).collect()
 }
 
 async fn check_plugin(plugin: &Path) -> Result<()> {
     let mut command = Command::new(plugin);
     command.env("CNI_COMMAND", "VERSION").stdin(std::process::Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(PLUGIN_TIMEOUT, command.output()).await;
-    let output = output.map_err(|_| anyhow!("does not respond"))?;
-    let output = output.context("cannot be run")?;
+    let output = command.output().await.context("cannot be run")?;
     if !output.status.success() {
         bail!("failed: {}", rkube_process::child::failure(&output));
     }

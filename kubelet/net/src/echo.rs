@@ -36,7 +36,14 @@ impl Echo {
 
     /// Sends a request. One that cannot be sent is like one that is lost.
     pub fn send(&self) {
-        let mut message = [self.types()[0], 0, 0, 0, b'r', b'k', 0, 0];
+        self.send_packet_of(0);
+    }
+
+    /// Sends a request whose IP packet has this many bytes, or the fewest possible. The reply has the same size.
+    pub fn send_packet_of(&self, bytes: u32) {
+        let mut message = vec![self.types()[0], 0, 0, 0, b'r', b'k', 0, 0];
+        let header_bytes = if self.is_ipv4 { 20 } else { 40 };
+        message.resize(message.len().max(bytes.saturating_sub(header_bytes) as usize), 0);
         // The kernel replaces the checksum of ICMPv6.
         let sum = checksum(&message);
         message[2..4].copy_from_slice(&sum.to_be_bytes());

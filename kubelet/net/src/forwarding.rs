@@ -1,6 +1,7 @@
 //! The sysctls that enable IP forwarding.
 
 use crate::command::{NetError, sysctl};
+use crate::devices::is_inner;
 use rkube_api::family::{Dual, Family};
 
 const DEVICES: &str = "net/ipv6/conf";
@@ -31,6 +32,24 @@ pub fn enable(families: Dual<Family>) -> Result<Changed, NetError> {
     Ok(changed)
 }
 
+/// The sysctls that keep the host from forwarding packets that arrive from pods or on the interfaces `outer`. IPv6 has no
+/// such setting for single interfaces.
+pub fn disabled(families: Dual<Family>, outer: &[String]) -> Vec<String> {
+    let mut names = Vec::new();
+    if families.has(Family::V4) {
+        names.push("net/ipv4/ip_forward".to_owned());
+        let is_used = |name: &String| name == "default" || outer.contains(name) || is_inner(name);
+        let used = interfaces("net/ipv4/conf").filter(is_used);
+        names.extend(used.map(|name| format!("net/ipv4/conf/{name}/forwarding")));
+    }
+    if families.has(Family::V6) {
+        names.push(format!("{DEVICES}/all/forwarding"));
+    }
+    // An interface may be gone by now.
+    names.retain(|name| read(name).is_ok_and(|value| value == "0"));
+    names
+}
+
 impl Changed {
     fn change(&mut self, name: &str, from: &'static str, to: &str) -> Result<(), NetError> {
         if read(name)? == from {
@@ -58,9 +77,12 @@ fn read(name: &str) -> Result<String, NetError> {
 
 /// The interfaces that may lead to a router. Pods must not be able to pose as one.
 fn devices() -> impl Iterator<Item = String> {
-    let all = std::fs::read_dir(format!("/proc/sys/{DEVICES}")).into_iter().flatten().flatten();
-    let names = all.filter_map(|entry| entry.file_name().into_string().ok());
-    names.filter(|name| {
-        !["all", "default"].contains(&name.as_str()) && !crate::devices::is_inner(name)
-    })
+    interfaces(DEVICES)
+        .filter(|name| !["all", "default"].contains(&name.as_str()) && !is_inner(name))
+}
+
+/// The entries of a directory with a subdirectory of sysctls for each interface.
+fn interfaces(dir: &str) -> impl Iterator<Item = String> + use<> {
+    let all = std::fs::read_dir(format!("/proc/sys/{dir}")).into_iter().flatten().flatten();
+    all.filter_map(|entry| entry.file_name().into_string().ok())
 }

@@ -4,7 +4,7 @@
 //! and both kinds can reach each other meanwhile.
 
 use crate::command::{NetError, add_address, ip_batch, ip_json, ip_routes, run, sysctl};
-use crate::devices::{BRIDGE, POD_VETH_PREFIX, addresses};
+use crate::devices::{BRIDGE, POD_VETH_PREFIX, addresses, entries};
 use crate::route_notices::PROTO;
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family, nth};
@@ -24,6 +24,11 @@ pub fn own_address(pod_cidr: IpNet) -> IpAddr {
 /// proxy by it.
 pub fn gateway(pod_cidr: IpNet) -> IpAddr {
     nth(pod_cidr, 1)
+}
+
+/// The address of the node's [`crate::probe_pod`]: the last one of its pod CIDR, which no pod gets.
+pub fn probe_address(pod_cidr: IpNet) -> IpAddr {
+    pod_cidr.broadcast()
 }
 
 /// Prepares the node for pods in these CIDRs. Idempotent.
@@ -47,7 +52,7 @@ pub async fn set_up(pod_cidrs: Dual<IpNet>) -> Result<(), NetError> {
         sysctl("net/ipv6/conf/default/accept_dad", "0")?;
     }
     let links = ip_json(&["link", "show"]).await?;
-    if !has(&links, BRIDGE) || !is_of_pods(pod_cidrs.primary()).await? {
+    if !has_bridge(&links, pod_cidrs).await? {
         return Ok(());
     }
     if is_unplugged(&links, BRIDGE) {
@@ -77,8 +82,16 @@ pub async fn remove() -> Result<(), NetError> {
     Ok(())
 }
 
+/// The largest MTU of the interfaces of the pods in these CIDRs.
+pub async fn largest_pod_mtu(ranges: &[IpNet]) -> Result<Option<u32>, NetError> {
+    let all = ip_json(&["addr", "show"]).await?;
+    let names = of_pods(&all, ranges);
+    let links = entries(&all).filter(|link| names.iter().any(|name| link["ifname"] == *name));
+    Ok(links.filter_map(|link| link["mtu"].as_u64()?.try_into().ok()).max())
+}
+
 /// The pod CIDRs that the node was prepared for.
-async fn ranges() -> Result<Vec<IpNet>, NetError> {
+pub async fn ranges() -> Result<Vec<IpNet>, NetError> {
     let ours = PROTO.to_string();
     let rest = ip_routes(&["type", "unreachable", "proto", &ours]).await?;
     Ok(rest.iter().filter_map(|r| r["dst"].as_str()?.parse().ok()).collect())
@@ -102,10 +115,13 @@ fn of_pods<'a>(all: &'a Value, ranges: &[IpNet]) -> Vec<&'a str> {
     names.filter(|name| name.starts_with(POD_VETH_PREFIX)).collect()
 }
 
-/// Whether the bridge has an address in the pod CIDR. Other network plugins use the name `cni0` too.
-async fn is_of_pods(pod_cidr: IpNet) -> Result<bool, NetError> {
+/// Whether the output of `ip link` has the bridge of earlier versions. Other network plugins use the name `cni0` too.
+pub(crate) async fn has_bridge(links: &Value, pod_cidrs: Dual<IpNet>) -> Result<bool, NetError> {
+    if !has(links, BRIDGE) {
+        return Ok(false);
+    }
     let output = ip_json(&["-4", "addr", "show", "dev", BRIDGE]).await?;
-    Ok(addresses(&output[0]).any(|address| pod_cidr.contains(&address.addr())))
+    Ok(addresses(&output[0]).any(|address| pod_cidrs.primary().contains(&address.addr())))
 }
 
 /// Whether the output of `ip link` has this interface.

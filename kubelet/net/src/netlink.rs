@@ -17,6 +17,19 @@ impl Listener {
         Ok(Listener(socket))
     }
 
+    /// Drops the messages that have arrived, and returns whether there may have been any.
+    pub fn discard_pending(&mut self) -> bool {
+        let mut has_any = false;
+        loop {
+            match self.0.socket_ref().recv(&mut &mut [0; MIN_MESSAGE][..], 0) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return has_any,
+                // The buffer has overflowed. The next call drops what it has.
+                Err(_) => return true,
+                Ok(_) => has_any = true,
+            }
+        }
+    }
+
     /// The next batch of messages; `None` if the receive buffer overflowed.
     pub async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         match self.0.recv_from_full().await {

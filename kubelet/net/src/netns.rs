@@ -20,13 +20,21 @@ pub async fn open_in<T: Send + 'static>(
 ) -> io::Result<T> {
     let Some(path) = path else { return open() };
     let namespace = File::open(path)?;
-    let (sender, opened) = oneshot::channel();
-    // The thread exits afterwards. A thread of a pool would run other work in the namespace.
-    std::thread::Builder::new().name("netns".into()).spawn(move || {
-        let entered = setns(namespace, CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
-        let _ = sender.send(entered.and_then(|()| open()));
-    })?;
-    opened.await.map_err(io::Error::other)?
+    on_new_thread(move || {
+        setns(namespace, CloneFlags::CLONE_NEWNET)?;
+        open()
+    })
+    .await
+}
+
+/// Runs work that changes its thread's namespace. The thread exits afterwards; a thread of a pool would run other work in
+/// the namespace.
+pub(crate) async fn on_new_thread<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (sender, result) = oneshot::channel();
+    std::thread::Builder::new().name("netns".into()).spawn(move || drop(sender.send(work())))?;
+    result.await.map_err(io::Error::other)?
 }
 
 /// Connects over TCP from a network namespace.

@@ -233,6 +233,12 @@ impl HostPorts {
         }
     }
 
+    /// Replaces the host ports of a table that another process has written.
+    pub async fn rewrite(&self, families: Dual<Family>) -> Result<(), NetError> {
+        let mut state = self.state.lock().await;
+        self.write(&mut state, families).await
+    }
+
     /// Writes the host ports into a table that may be new. An existing table keeps its other elements, because after a
     /// restart it has more than this process knows.
     pub async fn restore(&self) -> Result<(), NetError> {

@@ -6,15 +6,27 @@ use crate::family::FamilyKeywords;
 use crate::netlink::{Listener, messages};
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rkube_api::family::{Dual, Family};
+use std::collections::BTreeSet;
 use std::io;
 
 /// The bit of the netlink group for nftables changes.
 const NFTABLES_GROUP: u32 = 1 << 6;
 /// The nftables subsystem ID, which is the upper byte of a message type.
 const SUBSYSTEM: u8 = 10;
-/// The lower byte of the message type: for a deleted table, and for new tables and added or deleted chains and rules.
+/// The lower bytes of message types.
+const NFT_MSG_NEWTABLE: u8 = 0;
 const NFT_MSG_DELTABLE: u8 = 2;
-const CHANGE_MESSAGE_TYPES: [u8; 5] = [0, 3, 5, 6, 8];
+const NFT_MSG_NEWCHAIN: u8 = 3;
+const NFT_MSG_DELCHAIN: u8 = 5;
+const NFT_MSG_NEWRULE: u8 = 6;
+const NFT_MSG_DELRULE: u8 = 8;
+/// Ends the messages of a transaction.
+const NFT_MSG_NEWGEN: u8 = 15;
+/// The attribute with the table's name in all these messages, and those with a chain's name.
+const NFTA_TABLE: u16 = 1;
+const NFTA_RULE_CHAIN: u16 = 2;
+const NFTA_CHAIN_NAME: u16 = 3;
+const FIRST_ATTRIBUTE_OFFSET: usize = 20;
 
 /// A change to a table, which is named as in `nft`: `ip filter`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,17 +37,6 @@ pub enum Notice {
     Changed(String),
     /// The receive buffer overflowed, so notifications were lost.
     Missed,
-}
-
-impl Notice {
-    /// Whether one of these tables may have been deleted.
-    fn may_delete(&self, tables: &[String]) -> bool {
-        match self {
-            Notice::Gone(gone) => tables.contains(gone),
-            Notice::Changed(_) => false,
-            Notice::Missed => true,
-        }
-    }
 }
 
 /// A subscription to nftables notifications.
@@ -54,12 +55,50 @@ impl Notices {
     }
 }
 
-/// Detects the removal of our tables, for example by `nft flush ruleset`, with which many ruleset files begin.
+/// Detects that another process has removed or replaced our rules, for example with `nft flush ruleset`, with which many
+/// ruleset files begin.
 pub struct Guard {
     tables: Vec<String>,
     /// Without notifications, a loss is only noticed at the next change to the table.
     notices: Option<Notices>,
+    transaction: Transaction,
     may_be_lost: bool,
+}
+
+/// What the transaction whose notifications are being read has done.
+#[derive(Default)]
+struct Transaction {
+    deletes_guarded_table: bool,
+    changes_other_table: bool,
+    /// The guarded chains that lose rules, each with its table.
+    cleared: BTreeSet<(String, String)>,
+    /// Those that get rules, or are deleted.
+    rewritten: BTreeSet<(String, String)>,
+}
+
+impl Transaction {
+    fn record(&mut self, change: Change, guarded: &[String]) {
+        if !guarded.contains(&change.table) {
+            self.changes_other_table = true;
+            return;
+        }
+        let chain = (change.table, change.chain);
+        match change.kind {
+            NFT_MSG_DELTABLE => self.deletes_guarded_table = true,
+            NFT_MSG_DELRULE => _ = self.cleared.insert(chain),
+            NFT_MSG_NEWRULE | NFT_MSG_DELCHAIN => _ = self.rewritten.insert(chain),
+            _ => {}
+        }
+    }
+
+    /// The owner of a table writes no other one in the same transaction, so such a transaction has loaded a saved and
+    /// outdated ruleset. And if the owner has emptied a chain itself, writing the table again does no harm.
+    fn is_damaging(&self) -> bool {
+        if self.deletes_guarded_table {
+            return self.changes_other_table;
+        }
+        !self.cleared.is_subset(&self.rewritten)
+    }
 }
 
 impl Guard {
@@ -77,13 +116,17 @@ impl Guard {
         let notices = Notices::open().inspect_err(|error| {
             tracing::warn!(%error, "failed to subscribe to nftables notifications");
         });
-        Guard { tables, notices: notices.ok(), may_be_lost: false }
+        Guard {
+            tables,
+            notices: notices.ok(),
+            transaction: Transaction::default(),
+            may_be_lost: false,
+        }
     }
 
-    /// Waits until a table is missing. A full rewrite deletes the table for a moment, so a notification alone proves
-    /// nothing.
+    /// Waits until a table is missing or damaged. A full rewrite deletes the table for a moment, so that notification
+    /// alone proves nothing.
     pub async fn lost(&mut self) {
-        let Some(notices) = &mut self.notices else { return std::future::pending().await };
         loop {
             if self.may_be_lost {
                 let is_lost = tables()
@@ -91,34 +134,75 @@ impl Guard {
                     .is_ok_and(|there| self.tables.iter().any(|table| !there.contains(table)));
                 self.may_be_lost = false;
                 if is_lost {
-                    tracing::info!(tables = ?self.tables, "nftables rules were removed by another process");
-                    return;
+                    break;
                 }
             }
-            match notices.next().await {
-                Ok(all) => {
-                    self.may_be_lost = all.iter().any(|notice| notice.may_delete(&self.tables))
+            let Some(Notices(listener)) = &mut self.notices else {
+                return std::future::pending().await;
+            };
+            match listener.next().await {
+                Ok(Some(batch)) if self.read(&batch) => break,
+                Ok(Some(_)) => {}
+                Ok(None) => {
+                    self.transaction = Transaction::default();
+                    self.may_be_lost = true;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to receive nftables notifications");
-                    return std::future::pending().await;
+                    self.notices = None;
                 }
             }
         }
+        tracing::info!(tables = ?self.tables, "nftables rules were removed by another process");
+    }
+
+    /// Returns whether a batch completes a damaging transaction.
+    fn read(&mut self, batch: &[u8]) -> bool {
+        let mut is_damaged = false;
+        for message in messages(batch) {
+            if kind(message) == Some(NFT_MSG_NEWGEN) {
+                let transaction = std::mem::take(&mut self.transaction);
+                is_damaged |= transaction.is_damaging();
+                self.may_be_lost |= transaction.deletes_guarded_table && !is_damaged;
+            } else if let Some(change) = change(message) {
+                self.transaction.record(change, &self.tables);
+            }
+        }
+        is_damaged
     }
 }
 
+/// A message about a table, a chain or a rule.
+struct Change {
+    kind: u8,
+    table: String,
+    /// Empty for a table.
+    chain: String,
+}
+
 fn parse(batch: &[u8]) -> Vec<Notice> {
-    let mut notices: Vec<Notice> = messages(batch).filter_map(notice).collect();
+    let notice = |change: Change| match change.kind {
+        NFT_MSG_DELTABLE => Notice::Gone(change.table),
+        _ => Notice::Changed(change.table),
+    };
+    let mut notices: Vec<Notice> = messages(batch).filter_map(change).map(notice).collect();
     notices.dedup();
     notices
 }
 
-fn notice(message: &[u8]) -> Option<Notice> {
+fn kind(message: &[u8]) -> Option<u8> {
     let [kind, subsystem] = u16::from_ne_bytes([message[4], message[5]]).to_le_bytes();
-    if subsystem != SUBSYSTEM {
-        return None;
-    }
+    (subsystem == SUBSYSTEM).then_some(kind)
+}
+
+fn change(message: &[u8]) -> Option<Change> {
+    let kind = kind(message)?;
+    let chain = match kind {
+        NFT_MSG_NEWTABLE | NFT_MSG_DELTABLE => None,
+        NFT_MSG_NEWCHAIN | NFT_MSG_DELCHAIN => text_attribute(message, NFTA_CHAIN_NAME),
+        NFT_MSG_NEWRULE | NFT_MSG_DELRULE => text_attribute(message, NFTA_RULE_CHAIN),
+        _ => return None,
+    };
     let family = match message[16] {
         1 => "inet",
         2 => "ip",
@@ -126,14 +210,21 @@ fn notice(message: &[u8]) -> Option<Notice> {
         10 => "ip6",
         _ => return None,
     };
-    // In all these messages, the first attribute is the table name.
-    let length = usize::from(u16::from_ne_bytes([*message.get(20)?, *message.get(21)?]));
-    let name = message.get(24..20 + length)?.split(|byte| *byte == 0).next()?;
-    let table = format!("{family} {}", String::from_utf8_lossy(name));
-    match kind {
-        NFT_MSG_DELTABLE => Some(Notice::Gone(table)),
-        kind if CHANGE_MESSAGE_TYPES.contains(&kind) => Some(Notice::Changed(table)),
-        _ => None,
+    let table = format!("{family} {}", text_attribute(message, NFTA_TABLE)?);
+    Some(Change { kind, table, chain: chain.unwrap_or_default() })
+}
+
+fn text_attribute(message: &[u8], wanted: u16) -> Option<String> {
+    let mut rest = message.get(FIRST_ATTRIBUTE_OFFSET..)?;
+    loop {
+        let [length_0, length_1, type_0, type_1] = *rest.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([length_0, length_1]));
+        let value = rest.get(4..length)?;
+        if u16::from_ne_bytes([type_0, type_1]) == wanted {
+            let text = value.split(|byte| *byte == 0).next()?;
+            return Some(String::from_utf8_lossy(text).into());
+        }
+        rest = rest.get(length.next_multiple_of(4)..)?;
     }
 }
 
@@ -153,6 +244,29 @@ mod tests {
         out.extend(table.as_bytes());
         out.resize(length.next_multiple_of(4), 0);
         out
+    }
+
+    #[test]
+    fn only_transactions_of_other_programs_are_damaging() {
+        let is_damaging = |changes: &[(u8, &str, &str)]| {
+            let mut transaction = Transaction::default();
+            for &(kind, table, chain) in changes {
+                transaction.record(
+                    Change { kind, table: table.into(), chain: chain.into() },
+                    &["ours".into()],
+                );
+            }
+            transaction.is_damaging()
+        };
+        let flush = (NFT_MSG_DELRULE, "ours", "nat");
+        let delete = (NFT_MSG_DELTABLE, "ours", "");
+        let add = (NFT_MSG_NEWRULE, "ours", "nat");
+        assert!(!is_damaging(&[flush, add]));
+        assert!(!is_damaging(&[flush, (NFT_MSG_DELCHAIN, "ours", "nat")]));
+        assert!(!is_damaging(&[flush, delete, add]));
+        assert!(!is_damaging(&[(NFT_MSG_DELRULE, "theirs", "nat")]));
+        assert!(is_damaging(&[flush]));
+        assert!(is_damaging(&[delete, (NFT_MSG_NEWTABLE, "theirs", ""), add]));
     }
 
     #[test]

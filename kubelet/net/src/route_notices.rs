@@ -10,7 +10,10 @@ pub const PROTO: u8 = 142;
 const GROUPS: u32 = 1 | 1 << 6 | 1 << 8 | 1 << 10;
 /// The bits of the groups for IPv4 and IPv6 addresses.
 const ADDRESS_GROUPS: u32 = 1 << 4 | 1 << 8;
+/// The bits of the groups for IPv4 and IPv6 routing rules, and for their forwarding sysctls.
+const RULE_AND_SYSCTL_GROUPS: u32 = 1 << 7 | 1 << 18 | 1 << 23 | 1 << 24;
 const RTM_NEWLINK: u16 = 16;
+const RTM_DELLINK: u16 = 17;
 const RTM_DELADDR: u16 = 21;
 const RTM_DELROUTE: u16 = 25;
 /// The flag of an address that is not used as a source address.
@@ -61,12 +64,27 @@ impl AddressNotices {
     }
 }
 
+/// A subscription to all changes of interfaces, addresses, routes, routing rules and forwarding.
+pub struct ChangeNotices(Listener);
+
+impl ChangeNotices {
+    pub fn open() -> std::io::Result<Self> {
+        Listener::open(NETLINK_ROUTE, GROUPS | ADDRESS_GROUPS | RULE_AND_SYSCTL_GROUPS)
+            .map(ChangeNotices)
+    }
+
+    /// Whether anything has changed since the last call.
+    pub fn take_change(&mut self) -> bool {
+        self.0.discard_pending()
+    }
+}
+
 fn concerns(message: &[u8]) -> bool {
     match u16::from_ne_bytes([message[4], message[5]]) {
         RTM_DELROUTE => message.get(21) == Some(&PROTO),
         // Load balancer IPs are deprecated /128 addresses.
         RTM_DELADDR => message[17] == 128 && message[18] & IFA_F_DEPRECATED != 0,
-        RTM_NEWLINK => !is_of_pod(message),
+        RTM_NEWLINK | RTM_DELLINK => !is_of_pod(message),
         _ => false,
     }
 }

@@ -26,7 +26,8 @@ pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
     }
 }
 
-fn skew_message(ahead: i64) -> String {
+/// `ahead` is by how many seconds the API server's clock is ahead.
+pub fn skew_message(ahead: i64) -> String {
     let way = if ahead > 0 { "behind" } else { "ahead of" };
     format!(
         "this machine's clock is {} s {way} the API server's: certificates, leases and tokens depend on \

@@ -1,24 +1,28 @@
 //! The node's managed containerd: configuration, startup and the pause image.
 //!
 //! containerd is started detached and outlives the agent, so that an agent restart does not affect containers. An agent
-//! reuses a containerd that already listens on the socket, and restarts one that dies; containers keep running
-//! meanwhile.
+//! reuses a containerd that already listens on the socket, and restarts one that dies or whose program was
+//! replaced; containers keep running meanwhile.
 
 use crate::pause;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use rkube_cri::Runtime;
 use rkube_kubelet::oci_runtime::{self, Choice, OciRuntime, RUNC_HANDLER};
+use rkube_kubelet::processes::Process;
 use rkube_kubelet::{image_archives, overlay, processes};
 use rkube_net::cni;
-use rkube_process::{descriptors, file, host};
+use rkube_process::{descriptors, file, host, programs};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::process::Command;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// How long containerd may take to start listening. It typically takes 0.1 s.
@@ -30,6 +34,10 @@ const MIN_RESTART_DELAY: Duration = Duration::from_millis(500);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(5);
 /// A containerd that ran for this long is restarted without delay.
 const STABLE_UPTIME: Duration = Duration::from_secs(5);
+/// Has the [`installed_program`] from which a containerd was started. `/proc` would show only a wrapper's last program.
+const PROGRAM_VARIABLE: &str = "RKUBE_CONTAINERD_PROGRAM";
+/// The start of an HTTP/2 connection: the preface, and empty settings.
+const HTTP2_GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The Node Resource Interface plugin, which is enabled by default since containerd 2.
 const NRI: &str = "io.containerd.nri.v1.nri";
 /// The runtime handler for crun. A drop-in file may define the handler `crun`, and TOML allows each table only once.
@@ -45,11 +53,23 @@ pub struct Containerd {
     direct: String,
     /// The file of crun, if crun is the default runtime.
     crun: Option<PathBuf>,
+    /// The [`installed_program`] that the running containerd was last found to be.
+    verified_program: Mutex<Option<String>>,
+    /// Requests a restart from [`Containerd::supervise`].
+    restart: Notify,
 }
 
 impl Containerd {
     pub fn new(dir: PathBuf, mirrors: Vec<(String, String)>) -> Self {
-        Containerd { dir, mirrors, selinux: false, direct: String::new(), crun: None }
+        Containerd {
+            dir,
+            mirrors,
+            selinux: false,
+            direct: String::new(),
+            crun: None,
+            verified_program: Mutex::default(),
+            restart: Notify::new(),
+        }
     }
 
     /// Sets whether containerd labels containers for SELinux.
@@ -82,6 +102,50 @@ impl Containerd {
             }
         };
         Ok(Containerd { crun, ..self })
+    }
+
+    /// The file of crun, if crun is the default runtime.
+    pub fn crun(&self) -> Option<&Path> {
+        self.crun.as_deref()
+    }
+
+    /// Whether containerd runs another program than the installed one. It starts the installed shim for each pod, and
+    /// does not understand that of a later release.
+    pub fn is_outdated(&self) -> bool {
+        let Some(installed) = installed_program() else { return false };
+        let mut verified = self.verified_program.lock();
+        if verified.as_ref() == Some(&installed) {
+            return false;
+        }
+        let is_outdated =
+            self.processes().iter().any(|process| match process.variable(PROGRAM_VARIABLE) {
+                Some(started) => started != installed,
+                // An earlier version of rkube has started it.
+                None => process.runs_deleted_file(),
+            });
+        *verified = (!is_outdated).then_some(installed);
+        is_outdated
+    }
+
+    /// Whether containerd runs, but its socket has been deleted.
+    pub fn lacks_socket(&self) -> bool {
+        !self.socket().exists() && !self.present().is_empty()
+    }
+
+    /// Makes [`Containerd::supervise`] restart containerd, unless the installed program would fail.
+    pub async fn request_restart(&self) -> Result<()> {
+        self.check_installed().await?;
+        self.restart.notify_one();
+        Ok(())
+    }
+
+    /// Checks that the installed program runs, and accepts the configuration.
+    async fn check_installed(&self) -> Result<()> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let config = self.config_file();
+        let arguments = ["--config", &*config.to_string_lossy(), "config", "dump"];
+        let dumped = programs::run(&path, "containerd", &arguments).await;
+        dumped.map(drop).context("the installed containerd fails")
     }
 
     /// The path of the gRPC socket.
@@ -124,14 +188,17 @@ impl Containerd {
     }
 
     /// Starts containerd unless it is running, and returns once it listens. Restarts it if its configuration has
-    /// changed.
+    /// changed, or a working program has replaced it.
     async fn ensure(&self) -> Result<()> {
         let is_changed = self.write_config()?;
         if self.wait_for_present().await {
-            if !is_changed {
+            if is_changed {
+                self.stop("its configuration has changed").await?;
+            } else if self.is_outdated() && self.check_installed().await.is_ok() {
+                self.stop("its program was replaced").await?;
+            } else {
                 return Ok(());
             }
-            self.stop().await?;
         }
         let log = self.dir.join("containerd.log");
         if log.exists() {
@@ -143,6 +210,7 @@ impl Containerd {
         let mut child = Command::from(descriptors::command("containerd"))
             .arg("--config")
             .arg(self.config_file())
+            .env(PROGRAM_VARIABLE, installed_program().unwrap_or_default())
             .env("NO_PROXY", rkube_transport::proxy::no_proxy_with(&self.direct))
             // Shims write the spec of each exec there, including the container's environment. The default is
             // /tmp, and an inherited directory disappears at logout. A longer path could exceed the limit
@@ -175,9 +243,9 @@ impl Containerd {
     }
 
     /// Stops the running containerd. Containers keep running.
-    async fn stop(&self) -> Result<()> {
+    async fn stop(&self, reason: &str) -> Result<()> {
         let present = self.present();
-        tracing::info!(?present, "containerd's configuration has changed, restarting containerd");
+        tracing::info!(?present, reason, "restarting containerd");
         for pid in present {
             kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to stop containerd")?;
         }
@@ -213,8 +281,17 @@ impl Containerd {
 
     /// The PIDs of the processes that run with this configuration file.
     fn present(&self) -> Vec<i32> {
+        self.processes().iter().map(|process| process.pid).collect()
+    }
+
+    fn processes(&self) -> Vec<Process> {
         let config = self.config_file();
-        processes::all().iter().filter(|p| p.is_containerd(&config)).map(|p| p.pid).collect()
+        let mut all = processes::all();
+        // That is the command line of `check_installed`.
+        all.retain(|process| {
+            process.is_containerd(&config) && process.value_of("config").is_none()
+        });
+        all
     }
 
     async fn listens(&self) -> bool {
@@ -225,15 +302,26 @@ impl Containerd {
         self.dir.join("config.toml")
     }
 
-    /// Restarts containerd whenever it exits, for as long as this is polled.
+    /// Restarts containerd whenever it exits or that is requested, for as long as this is polled.
     pub async fn supervise(&self) {
         let mut last = None;
         loop {
-            let ran = self.wait_for_exit().await;
-            let pause = next_delay(last, ran);
-            last = Some(pause);
-            tracing::warn!(?ran, ?pause, "containerd exited, restarting it");
-            tokio::time::sleep(pause).await;
+            tokio::select! {
+                ran = self.wait_for_exit() => {
+                    let pause = next_delay(last, ran);
+                    last = Some(pause);
+                    tracing::warn!(?ran, ?pause, "containerd exited, restarting it");
+                    tokio::time::sleep(pause).await;
+                }
+                () = self.restart.notified() => {
+                    // It may have been restarted since the request.
+                    if (self.is_outdated() || self.lacks_socket())
+                        && let Err(error) = self.stop("its program or its socket was replaced").await
+                    {
+                        tracing::warn!("failed to stop containerd: {error:#}");
+                    }
+                }
+            }
             if let Err(error) = self.ready().await {
                 tracing::error!("failed to restart containerd: {error:#}");
             }
@@ -251,11 +339,13 @@ impl Containerd {
 
     /// Returns once nothing listens on the socket, with the time that this took.
     ///
-    /// An open connection detects an exit immediately, regardless of which process started containerd. containerd also
-    /// closes an idle connection after two minutes, so a new connection must fail as well.
+    /// An open connection detects an exit immediately, regardless of which process started containerd. containerd may
+    /// also close an idle connection, so a new connection must fail as well.
     async fn wait_for_exit(&self) -> Duration {
         let began = Instant::now();
         while let Ok(mut connection) = UnixStream::connect(self.socket()).await {
+            // After SIGTERM, containerd would wait two minutes for an incomplete handshake. A failure ends the read too.
+            let _ = connection.write_all(HTTP2_GREETING).await;
             let mut greeting = [0; 256];
             while connection.read(&mut greeting).await.is_ok_and(|read| read > 0) {}
         }
@@ -370,6 +460,13 @@ impl Containerd {
         );
         "    snapshotter = \"native\"\n"
     }
+}
+
+/// Identifies the file of containerd in `PATH`, and its version.
+fn installed_program() -> Option<String> {
+    let file = programs::find(&std::env::var_os("PATH")?, "containerd")?;
+    let metadata = file.metadata().ok()?;
+    Some(format!("{}:{}:{}", metadata.ino(), metadata.size(), metadata.mtime()))
 }
 
 /// The tables of a drop-in file, without its `version` key, which the generated configuration sets.

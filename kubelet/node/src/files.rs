@@ -42,7 +42,7 @@ impl Membership {
 }
 
 /// A node's files in `pki/`: `node.key`; `cluster.json` with the join response; `node.crt` and `ca.crt`, copied from
-/// that response for the kubelet's server; and `token-id.json`.
+/// that response for the kubelet's server; `token-id.json`; and `address.json`.
 pub struct NodeFiles {
     dir: PathBuf,
 }
@@ -96,6 +96,18 @@ impl NodeFiles {
     /// Saves the token ID for the next start.
     pub fn save_token_id(&self, id: &str) -> Result<()> {
         write_private(&self.dir.join("token-id.json"), &serde_json::to_vec(id)?)
+    }
+
+    /// The primary node IP of the last start.
+    pub fn address(&self) -> Result<Option<IpAddr>> {
+        read_json(&self.dir.join("address.json"))
+    }
+
+    pub fn save_address(&self, address: IpAddr) -> Result<()> {
+        if self.address()? == Some(address) {
+            return Ok(());
+        }
+        write_private(&self.dir.join("address.json"), &serde_json::to_vec(&address)?)
     }
 
     /// Saves the node's credentials and membership, the key first. Only the owner can read the files.

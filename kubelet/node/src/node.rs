@@ -2,24 +2,32 @@
 
 use crate::certificate::Certificate;
 use crate::clear::clear_node;
+use crate::conditions::Conditions;
 use crate::containerd::{Containerd, plugin_dir};
 use crate::files::{Membership, NodeFiles};
+use crate::host::keeper::Keeper;
+use crate::host::{Host, directory_id};
 use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
 use crate::own_address::{self, OwnAddress};
 use crate::renewal::Renewal;
-use crate::{clock, cluster_dns, external_runtime, join, pod_network, policies, servers, services};
+use crate::self_test::SelfTest;
+use crate::{
+    clock, clone, cluster_dns, external_runtime, join, pod_network, policies, servers, services,
+};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
+use rkube_ingress::Handover;
 use rkube_kubelet::oci_runtime::OciRuntime;
 use rkube_kubelet::{KubeletConfig, image_archives, var_log};
 use rkube_net::{cni, devices};
 use rkube_process::{Tasks, dir, host};
+use rkube_runtime::Recorder;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -175,6 +183,7 @@ impl Node {
         let is_too_small =
             ips.has(Family::V6) && self.args.pod_network.pod_mtu.is_some_and(|mtu| mtu < 1280);
         ensure!(!is_too_small, "--pod-mtu: IPv6 requires at least 1280 bytes");
+        self.files.save_address(ips.primary())?;
         Ok(Joined { membership, ips })
     }
 
@@ -279,6 +288,24 @@ impl Node {
             paths: watch::Sender::default(),
             neighbors: watch::Sender::default(),
             reported: watch::Sender::default(),
+            conditions: Conditions::default(),
+            rivals: watch::Sender::default(),
+            probe_pod: watch::Sender::default(),
+            resync: Arc::default(),
+        };
+        let containerd = Arc::new(containerd);
+        let host = self.host(&config, &containerd, &network, &servers);
+        let recorder = Recorder::alone(client.clone(), "rkube-agent", &self.name);
+        let keeper = Keeper::start(host, &pods, &network.conditions, recorder).await;
+        let keeper = tokio::sync::Mutex::new(keeper);
+        let handover = Handover::new(&self.dir);
+        let resolver = dns.resolver.clone();
+        let self_test = SelfTest {
+            network: &network,
+            resolver: &resolver,
+            cluster_dns: membership.cluster_dns,
+            cluster_domain: &membership.cluster_domain,
+            proxy: &handover,
         };
         let unreachable = watch::Sender::default();
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
@@ -289,6 +316,7 @@ impl Node {
             host_ports: pods.host_ports(),
             unreachable: unreachable.subscribe(),
             route_tester: pods.route_tester.clone(),
+            handover: handover.clone(),
         };
         let kubelet = || {
             let (client, runtime, pods) = (client.clone(), runtime.clone(), pods.clone());
@@ -308,10 +336,19 @@ impl Node {
         let keep_firewall =
             || async { match network.keep_firewall_open(membership.cluster_dns).await {} };
         let check_network = || async {
-            let (paths, kubelets) = (network.paths.subscribe(), self.args.kubelet.kubelet_port);
-            let chosen = self.args.pod_network.pod_network;
-            network::check(&client, &self.name, paths, chosen, kubelets).await;
-            std::future::pending::<()>().await;
+            match network::check(&client, &network, self.args.kubelet.kubelet_port).await {}
+        };
+        let keep_host = || async { match keeper.lock().await.run().await {} };
+        let test_self = || async { match self_test.run().await {} };
+        let publish_conditions =
+            || async { match network.conditions.publish(client.clone(), &self.name).await {} };
+        let report_rivals = || async {
+            match clone::report_rivals(
+                joined.ips.primary(),
+                network.rivals.subscribe(),
+                &network.conditions,
+            )
+            .await {}
         };
         let probe_nodes = || async {
             let output = (!self.args.upstream_timings).then_some(&unreachable);
@@ -329,9 +366,11 @@ impl Node {
         };
         let follow_address = || async {
             let server = self.servers.first().filter(|_| self.args.kubelet.node_ip.is_none());
-            let (client, server) = (client.clone(), server.map(String::as_str));
+            let server = server.map(String::as_str);
             let Err(error) =
-                OwnAddress { client, node: &self.name, ips: joined.ips, server }.follow().await;
+                OwnAddress { conditions: &network.conditions, ips: joined.ips, server }
+                    .follow()
+                    .await;
             tracing::error!(%error, "failed to watch this machine's addresses");
         };
         let others = async {
@@ -342,6 +381,10 @@ impl Node {
                 tasks.supervise("clock", || async {
                     match clock::watch(&servers, &self.name).await {}
                 }),
+                tasks.supervise("host", keep_host),
+                tasks.supervise("self-test", test_self),
+                tasks.supervise("conditions", publish_conditions),
+                tasks.supervise("rivals", report_rivals),
                 tasks.supervise("pod-network", keep_network),
                 tasks.supervise("pod-network-check", check_network),
                 tasks.supervise("node-probes", probe_nodes),
@@ -358,9 +401,36 @@ impl Node {
                 keep_runtime,
             )
         };
-        tokio::select! {
-            outcome = tasks.finish("kubelet", kubelet) => outcome.context("the kubelet failed"),
+        let run_kubelet = async {
+            let outcome = tasks.finish("kubelet", kubelet).await;
+            handover.hold();
+            outcome.context("the kubelet failed")
+        };
+        let outcome = tokio::select! {
+            outcome = run_kubelet => outcome,
             _ = others => bail!("the node's background tasks exited unexpectedly"),
+        };
+        handover.drain().await;
+        outcome
+    }
+
+    fn host(
+        &self,
+        config: &KubeletConfig,
+        containerd: &Arc<Containerd>,
+        network: &NodeNetwork,
+        servers: &Endpoints,
+    ) -> Host {
+        let is_managed = self.args.container_runtime_endpoint.is_none();
+        Host {
+            config: config.clone(),
+            families: network.cluster_cidr.families(),
+            pod_cidrs: network.own_range.subscribe(),
+            containerd: is_managed.then(|| containerd.clone()),
+            has_log_mounts: var_log::is_published(config, Path::new(var_log::ROOT)),
+            data_dir_id: directory_id(&self.dir),
+            clock: servers.clock(),
+            network_resync: network.resync.clone(),
         }
     }
 

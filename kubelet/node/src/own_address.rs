@@ -4,28 +4,25 @@
 //! restarts to change it. If the machine has no other address, or `--node-ip` names the lost one, the Node gets a
 //! condition instead.
 
-use crate::network::node_status::{has_condition, set_condition};
+use crate::conditions::Conditions;
 use crate::restart::restart;
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Node;
-use kube::{Api, Client};
 use rkube_api::family::Dual;
 use rkube_net::devices;
 use rkube_net::route_notices::AddressNotices;
 use rkube_process::host;
+use rkube_report::node_conditions::NODE_IP_MISSING;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
-const CONDITION: &str = "NodeIPMissing";
 /// The delay between two checks while an address is missing. A DHCP client may remove an address and add it again.
 const RECHECK_DELAY: Duration = Duration::from_secs(2);
 
 /// What a node needs to follow its address.
 pub struct OwnAddress<'a> {
-    pub client: Client,
-    pub node: &'a str,
+    pub conditions: &'a Conditions,
     pub ips: Dual<IpAddr>,
     /// The server towards which the address is chosen. `None` with `--node-ip`.
     pub server: Option<&'a str>,
@@ -35,31 +32,27 @@ impl OwnAddress<'_> {
     /// Watches the machine's addresses. Returns only if the kernel's notifications fail.
     pub async fn follow(&self) -> std::io::Result<Infallible> {
         let mut notices = AddressNotices::open()?;
-        // Whether the Node has the condition, which an earlier process may have set.
-        let mut is_reported = None;
         loop {
-            if self.missing().is_some() {
-                tokio::time::sleep(RECHECK_DELAY).await;
+            if self.missing().is_none() {
+                self.conditions.clear(
+                    NODE_IP_MISSING,
+                    "AddressPresent",
+                    "the machine has the node IP",
+                );
+                notices.next().await?;
+                continue;
             }
-            let missing = self.missing();
-            if let Some(old) = missing
-                && let Some(new) = self.replacement().await
-            {
+            tokio::time::sleep(RECHECK_DELAY).await;
+            let Some(old) = self.missing() else { continue };
+            if let Some(new) = self.replacement().await {
                 restart(&format!("this machine's address has changed from {old} to {new}"));
             }
-            let report = tokio::time::timeout(RECHECK_DELAY, self.report(missing, is_reported));
-            is_reported = report.await.ok().and_then(Result::ok);
-            match (missing, is_reported) {
-                (None, Some(_)) => notices.next().await?,
-                (None, None) => tokio::time::sleep(RECHECK_DELAY).await,
-                (Some(_), _) => {}
-            }
+            self.report(old);
         }
     }
 
     fn missing(&self) -> Option<IpAddr> {
-        let bind = |ip: &IpAddr| UdpSocket::bind((*ip, 0));
-        self.ips.iter().find(|ip| bind(ip).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable))
+        self.ips.iter().find(|ip| is_missing(*ip))
     }
 
     /// The addresses that a restart would choose, if they are usable.
@@ -70,33 +63,21 @@ impl OwnAddress<'_> {
         (!own.is_loopback() && ips != self.ips).then_some(ips)
     }
 
-    /// Sets or clears the condition, and returns whether the Node has it.
-    async fn report(
-        &self,
-        missing: Option<IpAddr>,
-        is_reported: Option<bool>,
-    ) -> kube::Result<bool> {
-        let is_reported = match is_reported {
-            Some(is_reported) => is_reported,
-            None => has_condition(
-                &Api::<Node>::all(self.client.clone()).get(self.node).await?,
-                CONDITION,
-            ),
-        };
+    fn report(&self, missing: IpAddr) {
         let remedy = match self.server {
             Some(_) => "connect the machine to the network",
             None => "restore that address, or restart the node with another --node-ip",
         };
-        let message = missing.map(|ip| {
-            format!("the machine no longer has the address {ip}, so other nodes cannot reach its pods; {remedy}")
-        });
-        let condition = match (&message, is_reported) {
-            (Some(message), false) => [CONDITION, "True", "AddressRemoved", message],
-            (None, true) => [CONDITION, "False", "AddressPresent", "the machine has the node IP"],
-            _ => return Ok(is_reported),
-        };
-        set_condition(&self.client, self.node, condition).await.map(|()| !is_reported)
+        let message = format!(
+            "the machine no longer has the address {missing}, so other nodes cannot reach its pods; {remedy}"
+        );
+        self.conditions.raise(NODE_IP_MISSING, "AddressRemoved", message);
     }
+}
+
+/// Whether this machine lacks an address.
+pub fn is_missing(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 /// This machine's source address on the route to a server.

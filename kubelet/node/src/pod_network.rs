@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use rkube_api::family::Dual;
+use rkube_api::family::{Dual, Family};
 use rkube_ingress::RouteTester;
 use rkube_kubelet::PodNetwork;
 use rkube_net::dns::embedded::{self, ClusterDns};
@@ -41,6 +41,8 @@ pub struct Pods {
     /// Wakes the task that syncs the policies.
     pub changed: Notify,
     enforced: watch::Sender<Enforced>,
+    /// What the host has lacked to start pods since the agent started.
+    pub host_error: Mutex<Option<String>>,
     /// Why the network could not be set up since the agent started.
     pub setup_error: Mutex<Option<String>>,
     ranges: Mutex<Ranges>,
@@ -89,6 +91,7 @@ impl Pods {
             started: Mutex::default(),
             changed: Notify::new(),
             enforced: watch::Sender::default(),
+            host_error: Mutex::default(),
             setup_error: Mutex::default(),
             ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
             delays_stops,
@@ -110,6 +113,11 @@ impl Pods {
     /// Rewrites the host ports, because the nftables table may have been recreated.
     pub async fn restore_ports(&self) -> Result<(), NetError> {
         self.ports.restore().await
+    }
+
+    /// Replaces the host ports in a table that another process has written.
+    pub async fn rewrite_ports(&self, families: Dual<Family>) -> Result<(), NetError> {
+        self.ports.rewrite(families).await
     }
 
     /// The pods that run here, and the generation to pass to [`Pods::set_enforced`] once policies apply to them.
@@ -227,6 +235,10 @@ impl PodNetwork for Pods {
     fn is_foreign(&self, ip: IpAddr) -> bool {
         let Ranges { current, are_binding } = *self.ranges.lock();
         are_binding && current.is_some_and(|own| own.iter().all(|range| !range.contains(&ip)))
+    }
+
+    fn host_error(&self) -> Option<String> {
+        self.host_error.lock().clone()
     }
 
     fn setup_error(&self) -> Option<String> {

@@ -15,7 +15,7 @@ use kube::{Api, Client};
 use parking_lot::RwLock;
 use rkube_api::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
-use rkube_ingress::RouteTester;
+use rkube_ingress::{Handover, RouteTester};
 use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::nft::HostPortList;
 use rkube_net::services::unreachable::Unreachable;
@@ -44,6 +44,7 @@ pub struct NodeState {
     pub unreachable: watch::Receiver<Unreachable>,
     /// Receives a tester while the Ingress proxy runs.
     pub route_tester: watch::Sender<Option<RouteTester>>,
+    pub handover: Handover,
 }
 
 impl NodeState {
@@ -83,6 +84,7 @@ pub async fn follow(
             updates: changed,
             address: &ingress_address,
             route_tester: &state.route_tester,
+            handover: &state.handover,
         };
         match ingress::follow(client.clone(), &state.name, ingress_args, known, tasks).await {}
     };

@@ -30,7 +30,7 @@ impl Cgroups {
     }
 
     /// Checks that a cgroup with limits can be created below `parent`. The error states the cause and the remedy.
-    pub(crate) fn check_creation(&self, parent: &str) -> Result<()> {
+    pub fn check_creation(&self, parent: &str) -> Result<()> {
         if names::slice(parent).is_some() {
             return Ok(());
         }

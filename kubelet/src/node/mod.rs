@@ -3,6 +3,5 @@
 pub mod images;
 pub mod lease;
 pub mod machine;
-mod prerequisites;
 pub mod register;
 pub mod status;

@@ -7,11 +7,11 @@
 //! The free capacity for local volumes is sent with the status. It triggers an update only when it has changed enough
 //! to matter to the scheduler, or when a volume was created or removed.
 
+use super::lease;
 use super::machine::{Free, Machine};
 use super::status::{
     POD_START_STALLED, View, allocatable_changes, is_equivalent, node_status, not_ready,
 };
-use super::{lease, prerequisites};
 use crate::config::KubeletConfig;
 use crate::context::{Context, ShutdownState};
 use jiff::Timestamp;
@@ -33,8 +33,6 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const FAST_POLL_DURATION: Duration = Duration::from_secs(30);
 /// The poll interval when the node is still not Ready after that, or the runtime did not respond.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The polling interval while a host prerequisite is missing.
-const PREREQUISITES_INTERVAL: Duration = Duration::from_secs(2);
 /// The poll interval while the node is Ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// An unchanged status is sent this often.
@@ -145,21 +143,13 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
 
 async fn refresh_view(context: &Context, view: &mut View) {
     let runtime = &context.runtime;
-    if view.version.is_none() {
-        view.version = runtime.version().await.ok();
+    // The runtime may have been upgraded.
+    if let Ok(version) = runtime.version().await {
+        view.version = Some(version);
     }
     let response = runtime.status().await.map_err(|error| error.to_string());
     view.on_runtime(response, Instant::now());
-    // Not repeated after a success, so that upgrading a package does not make a working node NotReady.
-    if view.prerequisites != Some(Ok(())) {
-        let result = prerequisites::check(context).await.map_err(|error| format!("{error:#}"));
-        if let Err(why) = &result
-            && view.prerequisites.as_ref() != Some(&result)
-        {
-            tracing::error!(why, "the node cannot run pods");
-        }
-        view.prerequisites = Some(result);
-    }
+    view.host_error = context.network.host_error();
     view.network_error = context.network.setup_error();
     let stall = context.starts.stall(Instant::now());
     if let Some(why) = stall.as_ref().filter(|_| stall != view.start_stall) {
@@ -268,8 +258,6 @@ impl Reporter {
         match not_ready(view) {
             None if view.is_unresponsive => SLOW_POLL_INTERVAL,
             None => READY_POLL_INTERVAL,
-            // Poll less often, because the check spawns processes.
-            Some(_) if view.prerequisites != Some(Ok(())) => PREREQUISITES_INTERVAL,
             Some(_) if self.began.elapsed() < FAST_POLL_DURATION => FAST_POLL_INTERVAL,
             Some(_) => SLOW_POLL_INTERVAL,
         }

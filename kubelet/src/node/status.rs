@@ -42,8 +42,8 @@ pub struct View {
     pub last_response: Option<Instant>,
     /// The last status call to the runtime failed.
     pub is_unresponsive: bool,
-    /// The result of checking the host's prerequisites; `None` before the first check.
-    pub prerequisites: Option<Result<(), String>>,
+    /// What the host lacks to start pods. The runtime reports ready regardless.
+    pub host_error: Option<String>,
     /// Why the pod network could not be set up.
     pub network_error: Option<String>,
     /// Describes the stall while starts make no progress.
@@ -245,7 +245,7 @@ pub fn not_ready(view: &View) -> Option<String> {
     if view.is_shutting_down {
         return Some("node is shutting down".to_owned());
     }
-    if let Some(Err(why)) = &view.prerequisites {
+    if let Some(why) = &view.host_error {
         return Some(why.clone());
     }
     if let Some(why) = &view.network_error {
@@ -298,7 +298,7 @@ mod tests {
             View { runtime: None, ..full.clone() },
             View { runtime: Some(Err("x".into())), ..full.clone() },
             View { pod_cidr: None, ..full.clone() },
-            View { prerequisites: Some(Err("x".into())), ..full.clone() },
+            View { host_error: Some("x".into()), ..full.clone() },
             View { network_error: Some("x".into()), ..full.clone() },
             View { runtime: Some(Ok(RuntimeStatus::default())), ..full },
         ];

@@ -42,7 +42,8 @@ impl Harness {
         // The listeners bind ephemeral ports in place of 80 and 443.
         let settings = Settings { http_port: 80, https_port: 443, ..settings };
         let metrics = Metrics::default();
-        let proxy = Proxy::new(&settings, metrics.clone(), Tasks::default()).unwrap();
+        let handover = crate::Handover::new("/nonexistent".as_ref());
+        let proxy = Proxy::new(&settings, metrics.clone(), Tasks::default(), handover).unwrap();
         let listeners =
             [(); 2].map(|()| PlainListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
         let [http, https] = [0, 1].map(|at: usize| listeners[at].local_addr().unwrap());

@@ -8,7 +8,7 @@
 pub mod aliases;
 mod cache;
 pub mod embedded;
-pub(crate) mod message;
+pub mod message;
 pub(crate) mod names;
 pub mod resolver;
 pub mod server;

@@ -57,6 +57,19 @@ pub async fn revoke(mark: &str, given: &[Allow]) -> Result<bool, NetError> {
     Ok(firewalld::revoke(given).await? || changed)
 }
 
+/// The nftables chains of other programs that filter at a hook, such as `inet filter forward`.
+pub async fn foreign_chains(hook: &str) -> Result<Vec<String>, NetError> {
+    let output = crate::command::run("nft", &["--json", "list", "chains"], "").await?;
+    let listing: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
+    let chains = crate::devices::entries(&listing["nftables"]).map(|item| &item["chain"]);
+    let filters = chains.filter(|chain| chain["hook"] == hook && chain["type"] == "filter");
+    let names = filters.map(|chain| {
+        ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default())
+    });
+    let foreign = names.filter(|[_, table, _]| !table.starts_with(crate::nft::NAME));
+    Ok(foreign.map(|name| name.join(" ")).collect())
+}
+
 /// Keeps this traffic allowed for as long as it is polled, even if another process rewrites the firewall.
 pub async fn keep(mark: &str, wanted: &[Allow]) -> Infallible {
     loop {

@@ -3,6 +3,7 @@
 use super::table::Table;
 use crate::command::{NetError, nft, tables};
 use crate::family::FamilyKeywords;
+use crate::links::probe_address;
 use ipnet::IpNet;
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
@@ -122,6 +123,7 @@ fn base(place: &LocalNode) -> String {
         }
         for range in &place.pods {
             let ip = Family::of(range.addr()).word();
+            line(format_args!("ct {own} {ip} saddr {} accept", probe_address(*range)));
             line(format_args!("ct {own} {ip} saddr {range} drop"));
         }
         line(format_args!("}}"));

@@ -307,6 +307,17 @@ impl Services {
         local.len()
     }
 
+    /// Whether a Service with this cluster IP has an endpoint at another address.
+    pub fn redirects(&self, ip: IpAddr) -> bool {
+        let has_address = |service: &Service| match service.target {
+            Target::Address(ips) => ips.iter().any(|own| own == ip),
+            Target::Headless | Target::External(_) => false,
+        };
+        let at_address = self.iter().filter(|(_, service)| has_address(service));
+        let slices = at_address.flat_map(|(name, _)| self.slices(name));
+        slices.flat_map(|slice| &slice.endpoints).any(|endpoint| endpoint.ip != ip)
+    }
+
     /// The slices of a Service's primary IP family, in which each pod appears once.
     pub fn primary_slices(&self, service: &Name) -> impl Iterator<Item = &Slice> {
         let family = self.get(service).map(|service| service.family);

@@ -21,7 +21,7 @@ use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::nginx::range;
 use rkube_api::ingress::{Classes, name_of};
-use rkube_ingress::{Metrics, RouteTester, Table};
+use rkube_ingress::{Handover, Metrics, RouteTester, Table};
 use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
@@ -78,6 +78,7 @@ pub struct Known<'a> {
     pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
     /// Receives a tester while the proxy runs.
     pub route_tester: &'a watch::Sender<Option<RouteTester>>,
+    pub handover: &'a Handover,
 }
 
 /// Serves Ingresses and Gateways for as long as it is polled. `node` is this node's name.
@@ -99,7 +100,14 @@ pub async fn follow(
         }
         let shown = metrics.clone();
         tasks.add_metrics("ingress", move |registry| shown.register(registry));
-        let runner = ProxyRunner::new(args, client.clone(), node, metrics.clone(), tasks);
+        let runner = ProxyRunner::new(
+            args,
+            client.clone(),
+            node,
+            metrics.clone(),
+            tasks,
+            known.handover.clone(),
+        );
         serve(&client, &mut watches, &mut wanted, &mut known, runner, tasks).await;
     }
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
 use rkube_api::gateway::Object;
 use rkube_api::ingress::CLOSED_PORTS;
-use rkube_ingress::{Metrics, Proxy, RouteTester, Settings, Socket, Table, Upstream};
+use rkube_ingress::{Handover, Metrics, Proxy, RouteTester, Settings, Socket, Table, Upstream};
 use rkube_net::services::node_ports::balanced_since;
 use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_process::Tasks;
@@ -57,6 +57,7 @@ pub struct ProxyRunner {
     node: String,
     metrics: Metrics,
     tasks: Tasks,
+    handover: Handover,
     recorder: Recorder,
     proxy: Option<Proxy>,
     /// The proxy's current configuration, with the Secrets' change counter.
@@ -75,6 +76,7 @@ impl ProxyRunner {
         node: &str,
         metrics: Metrics,
         tasks: &Tasks,
+        handover: Handover,
     ) -> Self {
         let settings = Settings {
             http_port: args.ingress_http_port,
@@ -93,6 +95,7 @@ impl ProxyRunner {
             node,
             metrics,
             tasks,
+            handover,
             recorder,
             proxy,
             applied,
@@ -158,7 +161,7 @@ impl ProxyRunner {
     }
 
     fn start(&self) -> std::io::Result<Proxy> {
-        Proxy::new(&self.settings, self.metrics.clone(), self.tasks.clone())
+        Proxy::new(&self.settings, self.metrics.clone(), self.tasks.clone(), self.handover.clone())
     }
 
     fn users<'a>(&self, socket: Socket, table: &'a Table, around: &ClusterView<'a>) -> Users<'a> {

@@ -1,123 +1,221 @@
-//! Probes connectivity to other nodes' pods when this node joins, and reports what blocks it. If the network drops
-//! packets with pod IPs, the node falls back to VXLAN, unless the administrator chose a mode.
+//! Tests the paths to other nodes' pods when this node starts and then periodically, and reports what blocks one. If the
+//! network drops packets with pod IPs, the node falls back to VXLAN, unless the administrator chose a mode.
 
-use super::{Path, Paths, node_status};
+use super::path_test::{Obstacle, PathTest};
+use super::{NodeNetwork, Path, node_status};
 use futures::future::join_all;
 use kube::Client;
-use rand::seq::IndexedRandom;
 use rkube_net::routes::{vxlan, wireguard};
-use rkube_net::{Mode, Transport};
-use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use rkube_net::{Mode, Transport, firewall};
+use rkube_report::node_conditions::POD_NETWORK_BLOCKED;
+use std::convert::Infallible;
 use std::time::Duration;
-use tokio::net::TcpSocket;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// How many other nodes are probed.
+/// How many other nodes are tested in a round, in turn.
 const SAMPLE_SIZE: usize = 2;
-/// Probes are repeated, because the other node may still be setting up its side.
-const MAX_ATTEMPTS: u32 = 10;
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// The delay before the whole check is repeated after a failure.
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while a path is blocked, and how long a change of the mode may take.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A closed port. A refused connection proves connectivity.
-const PORT: u16 = 9;
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
+/// How many tests in a row must fail. The other node may still be setting up its side, or repairing it.
+const ATTEMPTS_AT_START: u32 = 10;
+/// A node that starts thus falls back before the others report the path to it.
+const LATER_ATTEMPTS: u32 = 15;
+/// The attempt after which this node sets up its own side again.
+const RESYNC_ATTEMPT: u32 = 3;
 
-/// Returns once other nodes' pods are reachable. `chosen` is the configured mode, `kubelets` the other nodes' kubelet
-/// port.
-pub async fn check(
-    client: &Client,
-    node: &str,
-    mut paths: watch::Receiver<Paths>,
-    chosen: Mode,
-    kubelets: u16,
-) {
-    let mut has_reported = None;
+/// Whether this node has tried VXLAN since the paths last worked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fallback {
+    Untried,
+    /// It is revoked if it does not help, because the network may have failed only for a while.
+    OnTrial,
+    Revoked,
+}
+
+struct Checker<'a> {
+    client: &'a Client,
+    network: &'a NodeNetwork,
+    kubelet_port: u16,
+    /// Whether no path has worked since the start.
+    is_starting: bool,
+    fallback: Fallback,
+    /// The node to which the reported path leads.
+    blocked: Option<String>,
+    /// Counts the paths that have had their turn.
+    turn: usize,
+}
+
+/// Tests the paths forever. `kubelet_port` is that of the other nodes.
+pub async fn check(client: &Client, network: &NodeNetwork, kubelet_port: u16) -> Infallible {
+    let mut checker = Checker {
+        client,
+        network,
+        kubelet_port,
+        is_starting: true,
+        fallback: Fallback::Untried,
+        blocked: None,
+        turn: 0,
+    };
+    let mut paths = network.paths.subscribe();
     loop {
-        // Once the unreachable nodes are gone or down, the condition is cleared.
-        let has_work =
-            |paths: &Paths| !paths.all.is_empty() || has_reported.unwrap_or(paths.are_blocked);
-        let known = paths.wait_for(has_work).await.map(|known| known.clone());
-        let Ok(Paths { all, are_blocked, encryption_error: tunnel_error }) = known else { return };
-        // Prefer what this node last reported, which the watch may not have delivered yet.
-        let is_reported = has_reported.unwrap_or(are_blocked);
-        let some: Vec<&Path> = all.choose_multiple(&mut rand::rng(), SAMPLE_SIZE).collect();
-        let result = match closed(&some, kubelets).await {
-            None if !is_reported => return,
-            None => node_status::set_blocked(client, node, None)
-                .await
-                .map(|()| has_reported = Some(false)),
-            Some(path) if chosen == Mode::Auto && path.transport == Transport::Direct => {
+        // A condition of an earlier process is cleared even if no other node remains.
+        let _ =
+            timeout(ROUND_INTERVAL, paths.wait_for(|paths| !paths.all.is_empty())).await.map(drop);
+        let delay = checker.round().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to publish the transport of the pod network, will retry");
+            RETRY_DELAY
+        });
+        sleep(delay).await;
+    }
+}
+
+impl Checker<'_> {
+    /// Returns the delay until the next round.
+    async fn round(&mut self) -> kube::Result<Duration> {
+        let sample = self.next_sample();
+        let obstacles = join_all(sample.iter().map(|path| self.lasting_obstacle(path))).await;
+        let blocked =
+            sample.iter().zip(&obstacles).filter_map(|(path, obstacle)| Some((path, (*obstacle)?)));
+        // A direct path comes first, because falling back to VXLAN can fix it.
+        let Some((path, obstacle)) = blocked.min_by_key(|(path, _)| path.transport) else {
+            return Ok(self.report_open(sample.is_empty()));
+        };
+        // The mode applies to all paths, so a running node changes it only if none works.
+        let is_isolated = obstacles.iter().all(|obstacle| *obstacle == Some(Obstacle::Network));
+        if obstacle == Obstacle::Network && self.change_mode(path, is_isolated).await? {
+            return Ok(Duration::ZERO);
+        }
+        let message = self.explain(path, obstacle).await;
+        self.network.conditions.raise(POD_NETWORK_BLOCKED, "NoAnswer", message);
+        self.blocked = Some(path.name.clone());
+        Ok(RETRY_DELAY)
+    }
+
+    fn report_open(&mut self, is_alone: bool) -> Duration {
+        let message = "pods of other nodes can be reached";
+        self.network.conditions.clear(POD_NETWORK_BLOCKED, "Answers", message);
+        self.blocked = None;
+        self.fallback = Fallback::Untried;
+        self.is_starting &= is_alone;
+        if is_alone { Duration::ZERO } else { ROUND_INTERVAL }
+    }
+
+    /// The reported path, and those whose turn it is.
+    fn next_sample(&mut self) -> Vec<Path> {
+        let all = &self.network.paths.borrow().all;
+        let is_reported = |path: &&Path| self.blocked.as_ref() == Some(&path.name);
+        let mut sample = Vec::from_iter(all.iter().filter(is_reported).cloned());
+        let in_turn =
+            all.iter().cycle().skip(self.turn % all.len().max(1)).take(SAMPLE_SIZE.min(all.len()));
+        sample.extend(in_turn.filter(|path| !is_reported(path)).cloned());
+        self.turn = self.turn.wrapping_add(SAMPLE_SIZE);
+        sample
+    }
+
+    async fn lasting_obstacle(&self, path: &Path) -> Option<Obstacle> {
+        let attempts = if self.is_starting { ATTEMPTS_AT_START } else { LATER_ATTEMPTS };
+        let mut obstacle = None;
+        for attempt in 1..=attempts {
+            let probe_pod = self.network.probe_pod.borrow().clone();
+            let test =
+                PathTest { path, probe_pod: probe_pod.as_deref(), kubelet_port: self.kubelet_port };
+            obstacle = Some(test.obstacle().await?);
+            if !self.network.paths.borrow().all.contains(path) {
+                return None;
+            }
+            if attempt == RESYNC_ATTEMPT {
+                self.network.resync.notify_one();
+            }
+            sleep(ATTEMPT_INTERVAL).await;
+        }
+        obstacle
+    }
+
+    /// Falls back to VXLAN or revokes that, if it may help. Returns whether the mode has changed.
+    async fn change_mode(&mut self, path: &Path, is_isolated: bool) -> kube::Result<bool> {
+        let node = &self.network.name;
+        let is_automatic = self.network.args.pod_network == Mode::Auto;
+        let may_fall_back = is_automatic
+            && path.transport == Transport::Direct
+            && (self.is_starting || is_isolated);
+        match self.fallback {
+            Fallback::Untried if may_fall_back => {
                 tracing::warn!(
                     to = path.name,
                     "the network drops packets with pod IPs; falling back to VXLAN"
                 );
-                let announced = node_status::announce_fallback(client, node).await;
-                let is_done = |now: &Paths| {
-                    now.all.iter().all(|other| {
-                        other.name != path.name || other.transport != Transport::Direct
-                    })
+                node_status::announce_fallback(self.client, node).await?;
+                if !self.is_starting {
+                    self.fallback = Fallback::OnTrial;
+                }
+            }
+            Fallback::OnTrial => {
+                tracing::warn!(to = path.name, "VXLAN is blocked too; returning to direct routes");
+                node_status::revoke_fallback(self.client, node).await?;
+                self.fallback = Fallback::Revoked;
+            }
+            _ => return Ok(false),
+        }
+        let mut paths = self.network.paths.subscribe();
+        let _ =
+            timeout(RETRY_DELAY, paths.wait_for(|paths| !paths.all.contains(path))).await.map(drop);
+        Ok(true)
+    }
+
+    async fn explain(&self, path: &Path, obstacle: Obstacle) -> String {
+        let name = &path.name;
+        match obstacle {
+            Obstacle::Network => {
+                let encryption_error = self.network.paths.borrow().encryption_error.clone();
+                encryption_error.unwrap_or_else(|| explain_network(path))
+            }
+            Obstacle::OwnForwarding => format!(
+                "this node does not forward the packets of its pods to {name}; accept traffic from and to the pod CIDR {} in \
+                 its firewall{}",
+                self.network.cluster_cidr,
+                firewall_chains("forward").await
+            ),
+            Obstacle::RemoteForwarding => format!(
+                "pods on {name} can't be reached, although the node responds: it does not forward packets to them; accept \
+                 traffic from and to the pod CIDR {} in the firewall of {name}",
+                self.network.cluster_cidr
+            ),
+            Obstacle::Size(mtu) => {
+                let probe_pod = self.network.probe_pod.borrow().clone();
+                let test = PathTest {
+                    path,
+                    probe_pod: probe_pod.as_deref(),
+                    kubelet_port: self.kubelet_port,
                 };
-                let _ = timeout(RETRY_DELAY, paths.wait_for(is_done)).await;
-                announced
+                explain_size(name, mtu, test.working_mtu(mtu).await)
             }
-            Some(_) if is_reported => {
-                sleep(RETRY_DELAY).await;
-                Ok(())
-            }
-            Some(path) => {
-                let why = tunnel_error.unwrap_or_else(|| explain(path));
-                tracing::error!("{why}");
-                let reported = node_status::set_blocked(client, node, Some(&why)).await;
-                reported.map(|()| has_reported = Some(true))
-            }
-        };
-        if let Err(error) = result {
-            tracing::warn!(%error, "failed to report pod network connectivity in the Node object");
-            sleep(RETRY_DELAY).await;
         }
     }
 }
 
-/// One of these paths that does not respond. A direct path is preferred, because falling back to VXLAN can fix it.
-async fn closed<'a>(paths: &[&'a Path], kubelets: u16) -> Option<&'a Path> {
-    let tried = paths.iter().map(|path| async { (*path, is_open(path, kubelets).await) });
-    let closed = join_all(tried).await.into_iter().filter(|(_, is_open)| !is_open);
-    closed.map(|(path, _)| path).min_by_key(|path| path.transport)
-}
-
-async fn is_open(Path { nodes, inner: [own, other], .. }: &Path, kubelets: u16) -> bool {
-    for _ in 0..MAX_ATTEMPTS {
-        let families = join_all(own.zip(*other).map(|ends| responds(ends.into(), PORT))).await;
-        // A node that is down proves nothing about the path.
-        if !families.contains(&false) || !responds(*nodes, kubelets).await {
-            return true;
-        }
-        sleep(PROBE_INTERVAL).await;
+/// A clause that names the chains of other programs at a hook; empty if there are none.
+pub async fn firewall_chains(hook: &str) -> String {
+    let chains = firewall::foreign_chains(hook).await.unwrap_or_default();
+    if chains.is_empty() {
+        return String::new();
     }
-    false
+    format!(", which has the nftables chain `{}`", chains.join("` and `"))
 }
 
-/// Whether the address responds, even if only by refusing the connection.
-async fn responds([from, to]: [IpAddr; 2], port: u16) -> bool {
-    let connect = async {
-        let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.bind((from, 0).into())?;
-        socket.connect(SocketAddr::from((to, port))).await
-    };
-    match timeout(PROBE_TIMEOUT, connect).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-        Err(_) => false,
-    }
+fn explain_size(name: &str, mtu: u32, working: Option<u32>) -> String {
+    let working = working.map_or("BYTES".into(), |mtu| mtu.to_string());
+    format!(
+        "the network to {name} silently drops packets at the pods' MTU of {mtu} bytes, so large transfers hang; correct \
+         the MTU of that network, or set --pod-mtu {working} on all nodes and recreate the pods"
+    )
 }
 
-fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
+fn explain_network(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
     let closed = |tunnel: &str, port: u16| {
         format!(
-            "{tunnel} (UDP port {port}) is blocked between {own} and {other}: allow it on both machines \
+            "{tunnel} (UDP port {port}) is blocked between {own} and {other}; allow it on both machines \
              (`ufw allow {port}/udp`) and in the network between them"
         )
     };
@@ -127,8 +225,9 @@ fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
             closed("WireGuard", wireguard::PORT) + "; both need wireguard-tools"
         }
         Transport::Direct => format!(
-            "the network between {own} and {other} drops packets with pod IPs: add routes for the pod CIDRs \
-             to that network, or start the agents with --pod-network vxlan"
+            "the network between {own} and {other} drops packets with pod IPs; allow the pod CIDRs in that network and \
+             in the machines' firewalls, or allow UDP port {} and start the agents with --pod-network vxlan",
+            vxlan::PORT
         ),
     };
     format!("pods on {name} can't be reached: {cause}")
@@ -138,20 +237,6 @@ fn explain(Path { name, nodes: [own, other], transport, .. }: &Path) -> String {
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn refused_connection_counts_as_a_response() {
-        let near = IpAddr::from([127, 0, 0, 1]);
-        let listener = tokio::net::TcpListener::bind((near, 0)).await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        assert!(responds([near, near], port).await);
-        drop(listener);
-        assert!(responds([near, near], port).await);
-        assert!(
-            !responds(["192.0.2.1".parse().unwrap(), near], port).await,
-            "the source is not a local address"
-        );
-    }
-
     #[test]
     fn explanation_gives_the_remedy_for_each_transport() {
         let path = |transport| Path {
@@ -159,8 +244,10 @@ mod tests {
             nodes: ["10.0.0.1", "10.0.1.2"].map(|ip| ip.parse().unwrap()),
             inner: ["10.42.0.0", "10.42.1.0"].map(|ip| ip.parse().unwrap()),
             transport,
+            probe_pods: ["10.42.0.255", "10.42.1.255"].map(|ip| ip.parse().unwrap()),
+            mtu: Some(1450),
         };
-        assert!(explain(&path(Transport::Vxlan)).contains("ufw allow 8472/udp"));
-        assert!(explain(&path(Transport::Direct)).contains("--pod-network vxlan"));
+        assert!(explain_network(&path(Transport::Vxlan)).contains("ufw allow 8472/udp"));
+        assert!(explain_network(&path(Transport::Direct)).contains("--pod-network vxlan"));
     }
 }

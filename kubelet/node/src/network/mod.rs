@@ -3,10 +3,12 @@
 
 mod check;
 pub mod node_status;
+mod path_test;
 pub mod probes;
 
-pub use check::check;
+pub use check::{check, firewall_chains};
 
+use crate::conditions::Conditions;
 use crate::pod_network::Pods;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -20,18 +22,19 @@ use rkube_api::object::typed::is_node_unreachable;
 use rkube_api::reachability;
 use rkube_net::firewall::{self, Allow};
 use rkube_net::notices::Guard;
+use rkube_net::probe_pod::ProbePod;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::routes::{Routes, WireguardEnd, wireguard};
 use rkube_net::services::NodeInfo;
 use rkube_net::{Links, Local, Mode, Peer, Transport, cni, command, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// The delay before a failed setup is retried, unless a Node changes first.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -87,6 +90,13 @@ pub struct NodeNetwork {
     pub neighbors: watch::Sender<Neighbors>,
     /// Publishes this Node's stored report of unreachable nodes.
     pub reported: watch::Sender<String>,
+    pub conditions: Conditions,
+    /// Publishes the address that another agent has written to this Node.
+    pub rivals: watch::Sender<Option<IpAddr>>,
+    /// The probe pod, once the network is set up.
+    pub probe_pod: watch::Sender<Option<Arc<ProbePod>>>,
+    /// Requests that everything is set up again.
+    pub resync: Arc<Notify>,
 }
 
 /// The network paths to other nodes' pods.
@@ -94,8 +104,6 @@ pub struct NodeNetwork {
 pub struct Paths {
     /// The paths to the nodes that can be probed.
     pub all: Vec<Path>,
-    /// Whether this Node has the `PodNetworkBlocked` condition.
-    pub are_blocked: bool,
     /// Why this node cannot set up the required encryption.
     pub encryption_error: Option<String>,
 }
@@ -110,21 +118,33 @@ pub struct Path {
     /// The two nodes' addresses within their pod CIDRs.
     pub inner: [Dual<IpAddr>; 2],
     pub transport: Transport,
+    /// The addresses of the two nodes' probe pods.
+    pub probe_pods: [Dual<IpAddr>; 2],
+    /// The lower one of the two nodes' pod MTUs, to which TCP limits itself. `None` unless the other node is known to have
+    /// a probe pod.
+    pub mtu: Option<u32>,
 }
 
 /// The known Nodes, and what has been set up on this one.
 #[derive(Default)]
 struct State {
     peers: BTreeMap<String, Peer>,
-    /// The nodes that can be probed.
-    probeable: BTreeSet<String>,
+    /// The nodes that can be probed, each with its [`node_status::pod_mtu`].
+    probeable: BTreeMap<String, Option<u32>>,
+    /// The MTU in this Node's annotation.
+    announced_mtu: Option<u32>,
     /// The nodes that probe each other, and whether the control plane has marked each as unreachable.
     ring: BTreeMap<String, bool>,
     /// The mode in this Node's annotation.
     announced: Option<String>,
-    are_blocked: bool,
+    /// Whether this Node had this agent's address when it was last seen.
+    has_own_address: bool,
+    /// Whether another process has written the nftables table.
+    are_rules_foreign: bool,
     /// The pod CIDRs and MTU for which this node is set up.
     configured: Option<(Dual<IpNet>, u32)>,
+    /// The same for the probe pod.
+    probe_pod: Option<(Dual<IpNet>, u32)>,
     has_links: bool,
     routes: Routes,
 }
@@ -142,6 +162,13 @@ impl NodeNetwork {
                 event = nodes.next() => Some(event),
                 () = rules.lost() => {
                     state.configured = None;
+                    state.are_rules_foreign = true;
+                    None
+                }
+                () = self.resync.notified() => {
+                    state.configured = None;
+                    state.routes = Routes::default();
+                    state.probe_pod = None;
                     None
                 }
                 () = route_notices.next() => {
@@ -154,7 +181,9 @@ impl NodeNetwork {
             match event {
                 Some(Event::Listed { items, skipped, .. }) => {
                     state.peers.retain(|name, _| skipped.contains("", name));
-                    state.probeable.retain(|name| skipped.contains("", name));
+                    state.probeable.retain(|name, _| skipped.contains("", name));
+                    // The cluster may have been restored to an earlier state.
+                    state.has_own_address = false;
                     state.ring.retain(|name, _| skipped.contains("", name));
                     items.iter().for_each(|node| self.learn(node, &mut state));
                 }
@@ -190,7 +219,7 @@ impl NodeNetwork {
     fn learn(&self, node: &Node, state: &mut State) {
         let name = node.name_any();
         match node_status::is_probeable(node) {
-            true => state.probeable.insert(name.clone()),
+            true => state.probeable.insert(name.clone(), node_status::pod_mtu(node)),
             false => state.probeable.remove(&name),
         };
         match reachability::is_in_ring(node) {
@@ -199,7 +228,9 @@ impl NodeNetwork {
         };
         if name == self.name {
             state.announced = node_status::announced(node);
-            state.are_blocked = node_status::are_blocked(node);
+            state.announced_mtu = node_status::announced_pod_mtu(node);
+            self.conditions.observe(node);
+            self.detect_rival(node, state);
             let reported = Vec::from_iter(reachability::reported_by(node)).join(",");
             self.reported.send_if_modified(|old| std::mem::replace(old, reported) != *old);
             let new = here(node, self.cluster_cidr);
@@ -213,6 +244,15 @@ impl NodeNetwork {
         if let Some(peer) = peer(node) {
             state.peers.insert(name, peer);
         }
+    }
+
+    fn detect_rival(&self, own_node: &Node, state: &mut State) {
+        let Some(stored) = peer(own_node).map(|peer| peer.node_ips.primary()) else { return };
+        let is_own = self.ips.iter().any(|ip| ip == stored);
+        if state.has_own_address && !is_own {
+            self.rivals.send_replace(Some(stored));
+        }
+        state.has_own_address = is_own;
     }
 
     async fn apply(&self, client: &Client, state: &mut State) -> Result<()> {
@@ -236,8 +276,9 @@ impl NodeNetwork {
             state.has_links = true;
         }
         if state.configured != wanted {
-            self.set_up(local.pod_cidrs, mtu).await?;
+            self.set_up(local.pod_cidrs, mtu, state.are_rules_foreign).await?;
             state.configured = wanted;
+            state.are_rules_foreign = false;
             self.pods.set_ranges(local.pod_cidrs);
             self.own_range
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
@@ -248,10 +289,18 @@ impl NodeNetwork {
             .sync(&local, &others)
             .await
             .context("failed to sync routes to other nodes' pods")?;
+        if state.probe_pod != wanted {
+            self.replace_probe_pod(local.pod_cidrs, mtu).await;
+            state.probe_pod = wanted;
+        }
         let neighbors = neighbors(&self.name, &local, state);
         self.neighbors.send_if_modified(|old| std::mem::replace(old, neighbors) != *old);
         self.announce(client, state).await?;
-        let paths = paths(&local, state);
+        if state.announced_mtu != Some(mtu) {
+            node_status::announce_pod_mtu(client, &self.name, mtu).await?;
+            state.announced_mtu = Some(mtu);
+        }
+        let paths = paths(&local, state, mtu);
         self.paths.send_if_modified(|old| std::mem::replace(old, paths.clone()) != paths);
         match paths.encryption_error {
             Some(message) => bail!(message),
@@ -278,13 +327,30 @@ impl NodeNetwork {
         }
     }
 
-    async fn set_up(&self, pod_cidrs: Dual<IpNet>, mtu: u32) -> Result<()> {
+    /// Pods do not need it, so a failure only limits the checks.
+    async fn replace_probe_pod(&self, pod_cidrs: Dual<IpNet>, mtu: u32) {
+        let created = ProbePod::create(pod_cidrs, mtu).await.inspect_err(|error| {
+            tracing::warn!(%error, "failed to create the probe pod, so this node does not test its forwarding");
+        });
+        self.probe_pod.send_replace(created.ok().flatten().map(Arc::new));
+    }
+
+    async fn set_up(
+        &self,
+        pod_cidrs: Dual<IpNet>,
+        mtu: u32,
+        are_rules_foreign: bool,
+    ) -> Result<()> {
         // Never reverted, because pods outlive the agent.
         forwarding::enable(pod_cidrs.families())?;
         let rules: String =
             pod_cidrs.zip(self.cluster_cidr).map(|(own, all)| nft::base_rules(own, all)).collect();
         command::nft(&rules).await?;
-        self.pods.restore_ports().await?;
+        if are_rules_foreign {
+            self.pods.rewrite_ports(pod_cidrs.families()).await?;
+        } else {
+            self.pods.restore_ports().await?;
+        }
         let list = cni::conflist(&self.name, pod_cidrs, mtu, &self.ipam_dir);
         self.conf_dirs
             .iter()
@@ -323,24 +389,23 @@ fn summary(error: &anyhow::Error) -> String {
     }
 }
 
-fn paths(local: &Local, state: &State) -> Paths {
+fn paths(local: &Local, state: &State, mtu: u32) -> Paths {
     let others = state
         .peers
         .iter()
-        .filter(|(name, peer)| state.probeable.contains(*name) && local.is_other(peer));
+        .filter(|(name, peer)| state.probeable.contains_key(*name) && local.is_other(peer));
     let path = |(name, peer): (&String, &Peer)| Path {
         name: name.clone(),
         nodes: [local.node_ip, peer.node_ips.primary()],
         inner: [local.pod_cidrs, peer.pod_cidrs].map(|ranges| ranges.map(links::own_address)),
         transport: local.transport(peer),
+        probe_pods: [local.pod_cidrs, peer.pod_cidrs]
+            .map(|ranges| ranges.map(links::probe_address)),
+        mtu: state.probeable[name].map(|other| other.min(mtu)),
     };
     let wireguard_error =
         state.routes.wireguard.as_ref().and_then(|key| key.as_ref().err()).map(ToString::to_string);
-    Paths {
-        all: others.map(path).collect(),
-        are_blocked: state.are_blocked,
-        encryption_error: wireguard_error,
-    }
+    Paths { all: others.map(path).collect(), encryption_error: wireguard_error }
 }
 
 fn neighbors(own: &str, local: &Local, state: &State) -> Neighbors {

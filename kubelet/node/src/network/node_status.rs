@@ -1,20 +1,18 @@
-//! The annotations and the condition through which nodes publish how their pods are reached.
+//! The annotations through which nodes publish how their pods are reached.
 
 use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{Patch, PatchParams};
-use kube::{Api, Client, ResourceExt};
+use kube::{Client, ResourceExt};
 use rkube_api::reachability::POD_NETWORK;
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
-use serde_json::json;
 
 /// The value of [`POD_NETWORK`] after an automatic fallback to VXLAN.
 const FALLBACK: &str = "auto/vxlan";
 /// The Node annotation for the node's WireGuard key and endpoint.
 const WIREGUARD_ANNOTATION: &str = "rkube.dev/wireguard";
-/// The Node condition that other nodes' pods are unreachable.
-const BLOCKED_CONDITION: &str = "PodNetworkBlocked";
+/// The Node annotation for the MTU of the node's new pods.
+const POD_MTU_ANNOTATION: &str = "rkube.dev/pod-mtu";
 
 /// The mode in a Node's annotation.
 pub fn announced(node: &Node) -> Option<String> {
@@ -38,17 +36,26 @@ pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
 
 /// Whether the node's address within its pod CIDR is expected to respond to probes.
 pub fn is_probeable(node: &Node) -> bool {
-    has_condition(node, "Ready") && announced(node).is_some()
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let mut raised = conditions.filter(|condition| condition.status == "True");
+    raised.any(|condition| condition.type_ == "Ready") && announced(node).is_some()
 }
 
-pub fn are_blocked(node: &Node) -> bool {
-    has_condition(node, BLOCKED_CONDITION)
+/// The MTU of a node's pods, if the node has a probe pod. The annotation remains after a rollback to a version that has none.
+pub fn pod_mtu(node: &Node) -> Option<u32> {
+    let version = &node.status.as_ref()?.node_info.as_ref()?.kubelet_version;
+    if *version != rkube_process::version::of_kubernetes(rkube_api::version::API) {
+        return None;
+    }
+    announced_pod_mtu(node)
 }
 
-pub fn has_condition(node: &Node, kind: &str) -> bool {
-    let status = node.status.as_ref();
-    let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == kind && condition.status == "True")
+pub fn announced_pod_mtu(node: &Node) -> Option<u32> {
+    node.annotations().get(POD_MTU_ANNOTATION)?.parse().ok()
+}
+
+pub async fn announce_pod_mtu(client: &Client, node: &str, mtu: u32) -> kube::Result<()> {
+    annotate(client, node, POD_MTU_ANNOTATION, Some(&mtu.to_string())).await
 }
 
 /// Publishes this node's configured mode, unless the annotation is up to date.
@@ -73,6 +80,11 @@ pub async fn announce_fallback(client: &Client, node: &str) -> kube::Result<()> 
     set_mode(client, node, FALLBACK).await
 }
 
+/// Undoes [`announce_fallback`].
+pub async fn revoke_fallback(client: &Client, node: &str) -> kube::Result<()> {
+    set_mode(client, node, Mode::Auto.word()).await
+}
+
 /// Publishes this node's WireGuard key and endpoint, or removes them.
 pub async fn announce_wireguard(
     client: &Client,
@@ -85,28 +97,6 @@ pub async fn announce_wireguard(
 
 async fn set_mode(client: &Client, node: &str, word: &str) -> kube::Result<()> {
     annotate(client, node, POD_NETWORK, Some(word)).await
-}
-
-/// Sets the `PodNetworkBlocked` condition with the reason, or clears it if `why` is `None`.
-pub async fn set_blocked(client: &Client, node: &str, why: Option<&str>) -> kube::Result<()> {
-    let (status, reason, message) = match why {
-        Some(why) => ("True", "NoAnswer", why),
-        None => ("False", "Answers", "pods of other nodes can be reached"),
-    };
-    set_condition(client, node, [BLOCKED_CONDITION, status, reason, message]).await
-}
-
-/// Sets a condition from its type, status, reason and message.
-pub async fn set_condition(client: &Client, node: &str, condition: [&str; 4]) -> kube::Result<()> {
-    let [kind, status, reason, message] = condition;
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let condition = json!({"type": kind, "status": status, "reason": reason, "message": message,
-        "lastTransitionTime": now, "lastHeartbeatTime": now});
-    let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
-    Api::<Node>::all(client.clone())
-        .patch_status(node, &PatchParams::default(), &patch)
-        .await
-        .map(drop)
 }
 
 #[cfg(test)]

@@ -1,0 +1,115 @@
+//! Keeps a clone of a machine from acting as the original. It has the keys of the node and of the member, so the cluster
+//! cannot tell the two apart.
+//!
+//! A clone has another address, like a machine that has moved. But a moved machine leaves nothing at its former address,
+//! whereas the original still presents the node's certificate there. The verdict is saved, because the original may be off
+//! at the clone's next start. If it is off at the first start and no `--node-ip` is set, the clone counts as moved, and
+//! [`report_rivals`] detects the return of the original.
+
+use crate::NodeArgs;
+use crate::certificate::Certificate;
+use crate::conditions::Conditions;
+use crate::files::NodeFiles;
+use crate::own_address::is_missing;
+use anyhow::{Context, Result, bail};
+use rkube_process::file;
+use rkube_report::node_conditions::DUPLICATE_AGENT;
+use rkube_transport::tls::{self, Verifier};
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+/// In the agent's directory of a clone. It names the original.
+const VERDICT_FILE: &str = "clone";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Each agent writes the status of its Node every five minutes.
+const RIVAL_TIMEOUT: Duration = Duration::from_secs(11 * 60);
+
+/// Fails on a clone. A node of a cluster with other machines waits here for as long as it lacks its `--node-ip`, because it
+/// could not be reached, and may be the clone of a machine that is off.
+pub async fn ensure_original(args: &NodeArgs, data_dir: &Path, is_member: bool) -> Result<()> {
+    let dir = data_dir.join("agent");
+    check_verdict(&dir)?;
+    let files = NodeFiles::new(&dir);
+    let Some(membership) = files.membership()? else { return Ok(()) };
+    let configured = args.kubelet.node_ip.map(|ips| ips.primary());
+    let Some(previous) = files.address()?.or(configured) else { return Ok(()) };
+    let is_only_member = is_member && files.servers()?.len() < 2;
+    let must_wait = configured == Some(previous) && !is_only_member;
+    let node = Certificate::parse(&membership.certificate)?.node;
+    while is_missing(previous) {
+        let kubelet = SocketAddr::new(previous, args.kubelet.kubelet_port);
+        let response = timeout(PROBE_TIMEOUT, verify_node(kubelet, &node, &membership.ca)).await;
+        if let Ok(Ok(())) = response {
+            let original = format!("node {node}, which runs at {previous}");
+            let verdict = dir.join(VERDICT_FILE);
+            let written = file::write(&verdict, original.as_bytes(), file::PUBLIC);
+            written.with_context(|| format!("failed to write {}", verdict.display()))?;
+            return check_verdict(&dir);
+        }
+        if !must_wait {
+            break;
+        }
+        tracing::error!(
+            "waiting for the address {previous} of --node-ip; restore it, or set another --node-ip"
+        );
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Fails if this machine was found to be a clone.
+pub fn check_verdict(agent_dir: &Path) -> Result<()> {
+    let verdict = agent_dir.join(VERDICT_FILE);
+    let original = match std::fs::read_to_string(&verdict) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        original => original.with_context(|| format!("failed to read {}", verdict.display()))?,
+    };
+    bail!(
+        "this machine is a clone of {original}; to make it a new machine, run `rkube uninstall --delete-data` on it, which \
+         deletes its copy of the volumes. To replace the original instead, switch that off for good, and delete {}",
+        verdict.display()
+    )
+}
+
+/// Succeeds if a server has the key of the node's certificate.
+async fn verify_node(address: SocketAddr, node: &str, ca: &str) -> Result<()> {
+    let config = tls::client(Verifier::from_pem(ca.as_bytes())?).with_no_client_auth();
+    let stream = TcpStream::connect(address).await?;
+    TlsConnector::from(Arc::new(config)).connect(node.to_owned().try_into()?, stream).await?;
+    Ok(())
+}
+
+/// Reports other agents of this node. `rivals` receives the address that one has written over this agent's.
+pub async fn report_rivals(
+    own: IpAddr,
+    mut rivals: watch::Receiver<Option<IpAddr>>,
+    conditions: &Conditions,
+) -> Infallible {
+    loop {
+        let rival = match timeout(RIVAL_TIMEOUT, rivals.changed()).await {
+            Ok(Ok(())) => *rivals.borrow_and_update(),
+            Ok(Err(_)) => return std::future::pending().await,
+            Err(_) => None,
+        };
+        let Some(rival) = rival else {
+            conditions.clear(DUPLICATE_AGENT, "OneAgent", "no other machine acts as this node");
+            continue;
+        };
+        // Both agents must write the same text.
+        let message = format!(
+            "the machines at {} and {} both act as this node, so one is a clone; switch the clone off, and then restart \
+             rkube on the original",
+            own.min(rival),
+            own.max(rival)
+        );
+        conditions.raise(DUPLICATE_AGENT, "TwoAgents", message);
+    }
+}

@@ -1,0 +1,47 @@
+//! The requirements on mounts and files.
+
+use super::{Host, directory_id};
+use anyhow::{Result, ensure};
+use nix::sys::statvfs::{FsFlags, statvfs};
+use rkube_kubelet::var_log;
+use rkube_net::cni;
+use std::path::Path;
+
+pub fn check_data_dir(host: &Host) -> Result<()> {
+    let dir = &host.config.data_dir;
+    let shown = dir.display();
+    ensure!(
+        directory_id(dir) == host.data_dir_id,
+        "{shown} is not the directory with which the node started, because it was unmounted, hidden by a mount or \
+         deleted; restore it before rkube is restarted"
+    );
+    let is_read_only = statvfs(dir).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY));
+    ensure!(
+        !is_read_only,
+        "the file system of {shown} is read-only; look for errors of the disk with `dmesg`, and mount it for writing"
+    );
+    Ok(())
+}
+
+pub fn check_log_mounts(host: &Host) -> Result<()> {
+    // A repair would create the directories on the wrong disk.
+    let is_expected = host.has_log_mounts && check_data_dir(host).is_ok();
+    ensure!(
+        !is_expected || var_log::is_published(&host.config, Path::new(var_log::ROOT)),
+        "the logs of containers are no longer mounted below {}; restart rkube",
+        var_log::ROOT
+    );
+    Ok(())
+}
+
+pub fn mount_logs(host: &Host) -> Result<()> {
+    Ok(var_log::publish(&host.config, Path::new(var_log::ROOT))?)
+}
+
+pub fn check_cni_configuration(host: &Host) -> Result<()> {
+    let Some(containerd) = &host.containerd else { return Ok(()) };
+    let is_expected = host.pod_cidrs.borrow().is_some() && check_data_dir(host).is_ok();
+    let file = containerd.cni_conf_dir().join(cni::CONFLIST_FILE);
+    ensure!(!is_expected || file.exists(), "{} has been deleted; restart rkube", file.display());
+    Ok(())
+}
