@@ -47,14 +47,15 @@ tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$root" --
 # Removing the package also uninstalls a service that runs its binary. The data is kept.
 uninstall='if grep -qs "^ExecStart=/usr/bin/rkube " /etc/systemd/system/rkube.service; then /usr/bin/rkube uninstall; fi'
 
+# RHEL 10 has neither runc nor the CNI plugins, so they may come from elsewhere; `rkube install` checks for both.
 cat >"$work/rkube.spec" <<END
 Name: rkube
 Version: $version
 Release: 1
 Summary: $summary
 License: Apache-2.0
-Requires: containerd runc containernetworking-plugins nftables iproute
-Recommends: crun iptables e2fsprogs btrfs-progs restic tar
+Requires: containerd nftables iproute
+Recommends: runc containernetworking-plugins crun iptables e2fsprogs btrfs-progs restic tar
 AutoReqProv: no
 %define _build_id_links none
 %define __os_install_post %{nil}
@@ -77,6 +78,12 @@ rpmbuild --quiet -bb --target "$machine-linux" --define "_topdir $work/rpm" --de
 mv "$work"/rpm/RPMS/*/*.rpm "$out"
 
 mkdir "$root/DEBIAN"
+# Ubuntu's needrestart would restart the service when the package is installed, perhaps on all members at once.
+needrestart=/etc/needrestart/conf.d/rkube.conf
+mkdir -p "$root${needrestart%/*}"
+printf '%s\n' '# `rkube upgrade` restarts this service, on one machine at a time.' \
+    '$nrconf{override_rc}{qr(^rkube\.service$)} = 0;' >"$root$needrestart"
+echo $needrestart >"$root/DEBIAN/conffiles"
 cat >"$root/DEBIAN/control" <<END
 Package: rkube
 Version: $version

@@ -9,6 +9,7 @@ use rkube_install::args::Role;
 use rkube_install::{Server, Service};
 use serde_json::{Value, json};
 use std::fmt::Write;
+use std::path::PathBuf;
 
 const WIDTH: usize = 100;
 
@@ -25,7 +26,7 @@ pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
         Command::Agent(args) => (args.data, args.node, None),
         _ => bail!("the service's role must be server or agent"),
     };
-    Ok(Service { role, config: config.text()?, data, node, server })
+    Ok(Service { role, config: config.text()?, files: config.files(), data, node, server })
 }
 
 /// The checks of a starting server that need neither its environment nor its files, which may be provided later.
@@ -43,6 +44,19 @@ struct Config {
 }
 
 impl Config {
+    /// The settings that name a file to read, with their values.
+    fn files(&self) -> Vec<(String, PathBuf)> {
+        let Some((_, matches)) = self.matches.subcommand() else { return Vec::new() };
+        let file = |argument: &clap::Arg| {
+            let setting = argument
+                .get_long()
+                .filter(|name| name.ends_with("-file") || name.ends_with("-config"))?;
+            let file: &PathBuf = matches.try_get_one(argument.get_id().as_str()).ok()??;
+            Some((setting.to_owned(), file.clone()))
+        };
+        self.command.get_arguments().filter_map(file).collect()
+    }
+
     /// Merges `file` with the `typed` flags. A typed flag replaces the file's value, even a list.
     fn new(role: Role, file: &str, typed: &[String]) -> Result<Self> {
         let name = |flag: &str| flag.split('=').next().map(String::from);

@@ -158,6 +158,9 @@ rehearses() {
 recovers() {
     await_bucket
     become_laptop
+    ssh b "/usr/sbin/nft 'table ip closed { chain input { type filter hook input priority 0; tcp dport 6443 drop; }; }'"
+    rejects 'c: cannot connect to 10.8.0.98:6443, the port for the API: no response' restore b=10.8.0.98 c=10.8.0.99
+    ssh b '/usr/sbin/nft delete table ip closed && [ ! -e /etc/systemd/system/rkube.service ]'
     : >progress
     rkubectl cluster restore "$RKUBE_BACKUP_TO" --passphrase-file passphrase --package package b=10.8.0.98 c=10.8.0.99 >progress 2>&1 &
     until grep -q 'c: starting' progress; do kill -0 $! || { cat progress; exit 1; } >&2; sleep 0.1; done

@@ -43,6 +43,8 @@ pub struct Service {
     pub data: DataDir,
     /// The flags of the node.
     pub node: NodeArgs,
+    /// The files that the service reads at its start, each with its setting.
+    pub files: Vec<(String, PathBuf)>,
     /// The flags of a server; `None` for an agent.
     pub server: Option<Server>,
 }
@@ -78,6 +80,11 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     };
     report.ensure_no_errors(&format!("`rkube {}`", args.role.name()))?;
     report.print_warnings();
+    if let Err(error) = service.check_files() {
+        // Until the service starts, the files can still be provided.
+        ensure!(args.dry_run || !systemd::is_running(), error);
+        eprintln!("warning: {error}");
+    }
     if args.dry_run {
         println!("this machine can run `rkube {}`", args.role.name());
         return Ok(());
@@ -119,7 +126,11 @@ pub fn installed_setup(parse: ParseService) -> Result<Option<Setup>> {
 
 /// `rkube upgrade`. Changes nothing if this version rejects the configuration.
 pub async fn upgrade(parse: ParseService) -> Result<()> {
-    Service::installed(parse)?.validated()?.start(false).await
+    let service = Service::installed(parse)?.validated()?;
+    if systemd::is_running() {
+        service.check_files()?;
+    }
+    service.start(false).await
 }
 
 /// Runs `rkube stop`.
@@ -228,6 +239,19 @@ impl Service {
             eprintln!("warning: without {ENVIRONMENT_FILE}, the settings are invalid: {error:#}");
         }
         Ok(self)
+    }
+
+    fn check_files(&self) -> Result<()> {
+        for (setting, file) in &self.files {
+            // The service's working directory is the root.
+            let is_present = Path::new("/").join(file).exists();
+            ensure!(
+                is_present,
+                "the file {} of the setting {setting} does not exist",
+                file.display()
+            );
+        }
+        Ok(())
     }
 
     fn has_node(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The secrets with which a machine reaches a backup location.
 
-use super::machine::Machine;
+use super::machine::{Machine, words};
 use super::passphrase;
 use rkube_kubectl_core::error::{Error, Result};
 
@@ -64,9 +64,13 @@ impl Access {
 
     /// Runs a subcommand of `rkube backup`, in the environment that the service would have.
     pub async fn run(&self, machine: &Machine, command: &str) -> Result<String> {
+        // Files carry the output, because SELinux may forbid passing sshd's pipes to systemd.
+        let command = words([command]);
         let script = format!(
-            "systemd-run --quiet --wait --pipe --collect --property=EnvironmentFile=$new/environment \
-             env RKUBE_BACKUP_PASSPHRASE_FILE=$new/passphrase {command}"
+            "printf '%s\\n' {command} >$new/script; touch $new/out $new/err; code=0; \
+             systemd-run --quiet --wait --collect --property=EnvironmentFile=$new/environment \
+             env RKUBE_BACKUP_PASSPHRASE_FILE=$new/passphrase sh -c \"sh $new/script >$new/out 2>$new/err\" || code=$?; \
+             cat $new/out; cat $new/err >&2; exit $code"
         );
         self.with_files(machine, &script).await
     }

@@ -2,11 +2,12 @@
 
 use super::kubeconfig::{ContextArgs, update_members};
 use super::machine::{Machine, Role, all, unchanged, words};
+use super::network;
 use super::package::{self, Packages, Staged};
 use super::site::Site;
 use super::ssh::Login;
 use futures::future::join_all;
-use rkube_api::object::text;
+use rkube_api::object::{is_node_ready, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::backups::FORMER_MEMBER_PREFIX;
@@ -93,6 +94,7 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
         let mut joiners = args.connect(login).await?;
         let first = &joiners[0].machine;
         let name = args.context.name_for(ctx, first)?;
+        check_first_has_the_cluster(&joiners)?;
         all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, first)))?;
         let mut site = responding_site(login, first).await?;
         if let Some(site) = &mut site {
@@ -106,6 +108,19 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
     let staged = prepare(joiners, packages, site.as_ref()).await?;
     let site = start_all(ctx, login, site, staged).await?;
     args.context.select(ctx, &site, &name).await
+}
+
+/// An interrupted command may have started the cluster on a machine that is not named first now.
+fn check_first_has_the_cluster(joiners: &[Joiner]) -> Result<()> {
+    let mut machines = joiners.iter().map(|joiner| &joiner.machine);
+    let has_cluster =
+        |machine: &&Machine| machine.role() == Some(Role::Server) && !machine.authority.is_empty();
+    match machines.find(has_cluster) {
+        Some(member) if joiners[0].machine.authority.is_empty() => Err(member.ssh.error(
+            "it is already a member of a cluster; to add the other machines to that cluster, name it first",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// `None` means that the first machine is to be installed, perhaps again. That also follows any failure to reach its API,
@@ -175,17 +190,12 @@ async fn connect<'a>(
                 return Err(machine.ssh.error(&why));
             }
             let (role, typed) = role(index);
-            let own = ["node-ip", "advertise-address"].into_iter().take(if role == Role::Server {
-                2
-            } else {
-                1
-            });
             // The name is saved, because the host name may change.
             let mut flags = vec![format!("--node-name={}", machine.name)];
-            flags.extend(
-                own.filter_map(|flag| Some(format!("--{flag}={}", (*address)?)))
-                    .chain(typed.iter().cloned()),
-            );
+            if let Some(address) = address {
+                flags.extend(network::address_flags(role, *address));
+            }
+            flags.extend_from_slice(typed);
             Ok(Joiner { machine, role, flags })
         },
     ))
@@ -194,12 +204,16 @@ async fn connect<'a>(
 /// A machine without data must not take the name of an existing node.
 fn check_names_are_free(site: &Site, joiners: &[Joiner]) -> Result<()> {
     let check = |Joiner { machine: Machine { name, authority, ssh, .. }, .. }: &Joiner| {
-        if authority.is_empty() && site.node(name).is_some() {
-            return Err(ssh.error(&format!(
-                "the cluster has another node {name}; see `rkubectl cluster remove --lost`"
-            )));
+        if !authority.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let Some(node) = site.node(name) else { return Ok(()) };
+        let remedy = if is_node_ready(node) {
+            "give this machine another name with `hostnamectl hostname NAME`"
+        } else {
+            "if this machine replaces it, see `rkubectl cluster remove --lost`"
+        };
+        Err(ssh.error(&format!("the cluster has another node {name}; {remedy}")))
     };
     all(joiners.iter().map(check)).map(drop)
 }
@@ -207,12 +221,21 @@ fn check_names_are_free(site: &Site, joiners: &[Joiner]) -> Result<()> {
 /// Drops the machines that have joined already, and records how they were reached.
 pub async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>> {
     all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, &site.entry)))?;
+    for Joiner { machine, .. } in
+        joiners.iter().filter(|joiner| !joiner.machine.authority.is_empty())
+    {
+        if let Some(node) = site.node(&machine.name).filter(|node| is_node_ready(node)) {
+            network::check_not_clone(machine, node).await?;
+        }
+    }
     let mut remaining = Vec::new();
     for joiner in joiners {
         let Machine { name, ssh, .. } = &joiner.machine;
         if joiner.machine.role() == Some(joiner.role) && site.trouble(name).is_none() {
             ssh.say("is already in the cluster, and keeps its settings");
             site.record(name, Some(&ssh.destination)).await?;
+            // An interrupted command may have left its package.
+            package::clean([&joiner.machine]).await;
         } else {
             remaining.push(joiner);
         }
@@ -239,7 +262,8 @@ pub async fn upload(
             && *running != staged.version
         {
             let why = format!(
-                "the package is {}, and the cluster runs {running}; upgrade it first",
+                "the package is {}, and the cluster runs {running}; use the package of that version, or first run \
+                 `rkubectl cluster upgrade` if this one is newer",
                 staged.version
             );
             return Err(machine.ssh.error(&why));
@@ -254,10 +278,13 @@ pub async fn upload(
 
 /// Checks all machines, installs their packages, and checks them again with the programs that the packages added.
 pub async fn prepare(
-    joiners: Vec<Joiner>,
+    mut joiners: Vec<Joiner>,
     packages: Vec<Staged>,
     site: Option<&Site>,
 ) -> Result<Vec<(Joiner, Staged)>> {
+    if let Err(error) = network::prepare(&mut joiners, site).await {
+        return Err(abandon(&joiners, error).await);
+    }
     // Warnings are shown by the second check.
     let check = async |(joiner, staged): (&Joiner, &Staged)| {
         joiner.machine.ssh.run(&joiner.check_script(staged, site, staged.has_dependencies())).await
@@ -310,6 +337,12 @@ async fn join(
 }
 
 impl Joiner {
+    /// Its own flags, and those that it takes from the site.
+    pub fn all_flags(&self, site: Option<&Site>) -> Vec<String> {
+        let inherited = site.map(|site| inherited(&site.entry.settings, self.role, &self.flags));
+        [inherited.unwrap_or_default(), self.flags.clone()].concat()
+    }
+
     fn check_script(&self, staged: &Staged, site: Option<&Site>, skips_programs: bool) -> String {
         let mut flags =
             site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags));
@@ -384,6 +417,15 @@ pub fn is_shared(key: &str, role: Role) -> bool {
 
 pub fn has_flag(flags: &[String], key: &str) -> bool {
     flags.iter().any(|flag| flag.split('=').next() == Some(&format!("--{key}")))
+}
+
+/// The value of a flag, which is written as one word or as two.
+pub fn flag_value<'a>(flags: &'a [String], key: &str) -> Option<&'a str> {
+    let position = flags.iter().rposition(|flag| has_flag(std::slice::from_ref(flag), key))?;
+    match flags[position].split_once('=') {
+        Some((_, value)) => Some(value),
+        None => flags.get(position + 1).map(String::as_str),
+    }
 }
 
 /// The flags for those settings of a member that all machines should share, unless they are among `own`.

@@ -8,6 +8,7 @@ mod backup;
 mod join;
 mod kubeconfig;
 mod machine;
+mod network;
 mod package;
 mod passphrase;
 mod remove;
@@ -63,6 +64,13 @@ pub enum ClusterCommand {
   # Get access to the cluster of which a is a member
   rkubectl cluster kubeconfig a")]
     Kubeconfig(kubeconfig::KubeconfigArgs),
+}
+
+/// Names the cluster that a command is about to change.
+async fn show_context(ctx: &Context) -> Result<()> {
+    let context = ctx.kubeconfig().await?.choose(&ctx.flags)?.context;
+    ctx.io.note(format!("Using the cluster of the context {context}."));
+    Ok(())
 }
 
 pub async fn run(ctx: &Context, command: ClusterCommand) -> Result<()> {

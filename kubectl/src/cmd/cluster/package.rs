@@ -165,9 +165,21 @@ impl Staged {
         let apt = "apt-get -y -o DPkg::Lock::Timeout=600";
         let install =
             format!("{apt} install --no-remove --reinstall --allow-downgrades ./rkube.deb");
+        // That timeout does not apply to the lock on the lists.
+        let update = format!(
+            "for attempt in $(seq 120); do LC_ALL=C {apt} update >update.log 2>&1 && break; \
+             grep -q 'Could not get lock' update.log || break; sleep 5; done; cat update.log"
+        );
+        // Only rpm replaces a package whatever its version, and only dnf installs new dependencies.
+        let upgrade = "rpm -U --force rkube.rpm || { rpm -qp --requires rkube.rpm | grep -v '^rpmlib(' | \
+            xargs -d '\\n' dnf -y install && rpm -U --force rkube.rpm; }";
         let script = match self.format {
-            Format::Deb => format!("export DEBIAN_FRONTEND=noninteractive; {install} || {{ {apt} update; {install}; }}"),
-            Format::Rpm => "if rpm -q rkube; then rpm -U --force rkube.rpm; else dnf -y install ./rkube.rpm; fi".into(),
+            Format::Deb => format!(
+                "export DEBIAN_FRONTEND=noninteractive; {install} || {{ {update}; {install}; }}"
+            ),
+            Format::Rpm => {
+                format!("if rpm -q rkube; then {upgrade}; else dnf -y install ./rkube.rpm; fi")
+            }
             Format::Tar => return Ok(()),
         };
         machine.ssh.say(&format!("installing the package of {}", self.version));

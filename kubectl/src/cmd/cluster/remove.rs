@@ -13,6 +13,7 @@ use rkube_api::standby::{ROLES, Roles};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_report::volumes::Row;
+use rkube_report::volumes::previous_data_remark;
 use rkube_report::volumes::standby::Status;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -188,6 +189,7 @@ fn listed<'a>(data: impl IntoIterator<Item = &'a Data>) -> String {
 
 pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> {
     let name = &args.name;
+    super::show_context(ctx).await?;
     let mut site = Site::open(ctx, login, name).await.map_err(unchanged)?;
     let (machine, effects) = check(login, &site, args).await.map_err(unchanged)?;
     effects.iter().for_each(|effect| ctx.io.line(effect));
@@ -204,21 +206,15 @@ pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> 
     }
     let entry = &site.entry;
     if machine.is_some() && site.node(name).is_some_and(is_node_ready) {
-        entry.ssh.show(&entry.command(&[&DRAIN[..], &[name]].concat())).await?;
+        // The machine's data is deleted next.
+        let remark = previous_data_remark(name);
+        let show =
+            async |command: &[&str]| entry.ssh.show_without(&entry.command(command), &remark).await;
+        show(&[&DRAIN[..], &[name]].concat()).await?;
         // A drain moves only the volumes of pods. A move may include several.
         for _ in 0..data(&site, name).await?.len() {
             if let Some(Data::Claim { namespace, name, .. }) = data(&site, name).await?.first() {
-                entry
-                    .ssh
-                    .show(&entry.command(&[
-                        "rkubectl",
-                        "volume",
-                        "move",
-                        "--namespace",
-                        namespace,
-                        name,
-                    ]))
-                    .await?;
+                show(&["rkubectl", "volume", "move", "--namespace", namespace, name]).await?;
             }
         }
     }

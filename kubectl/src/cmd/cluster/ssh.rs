@@ -130,7 +130,14 @@ pub async fn host(destination: &str) -> Result<String> {
 
 /// Timeouts, and one connection for all scripts, unless the user has chosen otherwise.
 fn options(configuration: &str) -> Vec<String> {
-    let is_unset = |keyword| matches!(setting(configuration, keyword), None | Some("none" | "0"));
+    let is_unset = |keyword: &str| match setting(configuration, keyword) {
+        None | Some("none" | "0") => true,
+        // That is the default of Debian's ssh in batch mode.
+        Some("300") => {
+            keyword == "serveraliveinterval" && setting(configuration, "batchmode") == Some("yes")
+        }
+        Some(_) => false,
+    };
     let mut options = vec!["RemoteCommand=none".into(), "ClearAllForwardings=yes".into()];
     let timeouts =
         ["connecttimeout", "serveraliveinterval"].into_iter().filter(|name| is_unset(name));
@@ -155,6 +162,10 @@ impl Ssh {
         self.io.line(format!("{}: {message}", self.destination));
     }
 
+    pub fn warn(&self, message: &str) {
+        self.io.warn(&format!("{}: {message}", self.destination));
+    }
+
     /// Returns what a script prints. It is one line, and ends at the first command that fails.
     pub async fn run(&self, script: &str) -> Result<String> {
         self.feed(script, tokio::io::empty()).await
@@ -167,8 +178,14 @@ impl Ssh {
 
     /// Shows what a script prints, while it runs.
     pub async fn show(&self, script: &str) -> Result<()> {
+        self.show_without(script, "").await
+    }
+
+    /// Like [`Self::show`], but removes a text from each line.
+    pub async fn show_without(&self, script: &str, omitted: &str) -> Result<()> {
         let script = format!("exec 2>&1; {script}");
-        self.exchange(&script, tokio::io::empty(), |line| self.say(line)).await
+        self.exchange(&script, tokio::io::empty(), |line| self.say(&line.replace(omitted, "")))
+            .await
     }
 
     /// Like [`Self::show`], but returns the line with which rkubectl reports an error, instead of showing it.
@@ -208,13 +225,19 @@ impl Ssh {
         );
         let write =
             async move { tokio::io::copy(&mut head.as_bytes().chain(input), &mut stdin).await };
+        let mut last_before_marker = String::new();
         let read = async {
-            let (mut lines, mut has_begun) =
-                (BufReader::new(stdout.take(MAX_OUTPUT_BYTES)).split(b'\n'), false);
+            let mut lines = BufReader::new(stdout.take(MAX_OUTPUT_BYTES)).split(b'\n');
+            let mut has_begun = false;
             while let Some(line) = lines.next_segment().await? {
-                match has_begun {
-                    true => on_line(&String::from_utf8_lossy(&line)),
-                    false => has_begun = line == MARKER.as_bytes(),
+                let line = String::from_utf8_lossy(&line);
+                if has_begun {
+                    on_line(&line);
+                } else if line == MARKER {
+                    has_begun = true;
+                    last_before_marker.clear();
+                } else if !line.trim().is_empty() {
+                    last_before_marker = line.trim().into();
                 }
             }
             std::io::Result::Ok(has_begun)
@@ -223,6 +246,8 @@ impl Ssh {
         let (written, has_begun, _) = tokio::join!(write, read, stderr.read_to_end(&mut said));
         let (status, said) =
             (child.wait().await?, String::from_utf8_lossy(&said).replace('\r', ""));
+        // The forced command of a cloud image's key for root prints which user to use instead.
+        let said = format!("{said}{last_before_marker}");
         match (status.success() && has_begun?, said.trim()) {
             (true, _) => Ok(written.map(drop)?),
             (false, "") => Err(self.error(&format!("a command failed ({status})"))),
@@ -241,6 +266,14 @@ mod tests {
             let error = configuration(destination).await.unwrap_err().to_string();
             assert!(error.ends_with("is not a destination of ssh"), "{error}");
         }
+    }
+
+    #[test]
+    fn dead_connection_is_detected_unless_the_user_has_chosen_an_interval() {
+        let is_set =
+            |configuration| options(configuration).contains(&"serveraliveinterval=15".into());
+        assert!(is_set("batchmode yes\nserveraliveinterval 300\n"));
+        assert!(!is_set("batchmode no\nserveraliveinterval 300\n"));
     }
 
     #[test]

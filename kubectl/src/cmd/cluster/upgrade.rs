@@ -26,6 +26,7 @@ fn release(version: &str) -> Vec<u32> {
 }
 
 pub async fn run(ctx: &Context, login: &Login, args: &UpgradeArgs) -> Result<()> {
+    super::show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let machines = connect(login, &site).await.map_err(unchanged)?;
     let upgrade = async {
