@@ -64,14 +64,27 @@ pub struct UpArgs {
     pub history: HistoryLimits,
     #[command(flatten)]
     pub backup: BackupSchedule,
-    /// Time in seconds before pods are evicted from a failed node; the Kubernetes default is 300
-    #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS", default_value_t = 10)]
+    /// Time in seconds before pods are evicted from a failed node; by default 3 if it is
+    /// unreachable, and 10 if it is not ready. The Kubernetes default is 300
+    #[arg(long, env = "RKUBE_DEFAULT_TOLERATION_SECONDS")]
     #[arg(value_name = "SECONDS", help_heading = "Node failures")]
-    pub default_toleration_seconds: i64,
+    pub default_toleration_seconds: Option<i64>,
     /// Command to run with KUBECONFIG set once the simulated cluster is ready; the cluster stops
     /// when the command exits, and its exit code is returned
     #[arg(last = true, requires = "simulate")]
     pub command: Vec<OsString>,
+}
+
+impl UpArgs {
+    /// The default is the time after which an installed cluster replaces replicas without data.
+    pub(crate) fn unreachable_toleration_seconds(&self) -> i64 {
+        self.default_toleration_seconds.unwrap_or(3)
+    }
+
+    /// The default lets a node recover from a short fault.
+    pub(crate) fn not_ready_toleration_seconds(&self) -> i64 {
+        self.default_toleration_seconds.unwrap_or(10)
+    }
 }
 
 /// The subcommands of `rkube node` that act on a node of `rkube up`.

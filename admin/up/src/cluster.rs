@@ -35,6 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 /// How long the nodes may take to become Ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+const TOKEN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The running processes and host resources.
 pub struct Cluster {
@@ -145,7 +146,7 @@ impl Cluster {
                 "https://{}",
                 SocketAddr::new(self.names.gateway().primary(), self.args.secure_port)
             ),
-            token: token::create(&client, &json!({"role": "node"})).await?,
+            token: create_token(&client).await?,
             mirrors,
             oci_runtime: self.args.oci_runtime,
             resolv_conf: self.resolver.as_ref().map(|resolver| resolver.file.clone()),
@@ -235,7 +236,7 @@ A node that sends no heartbeat for {grace_period} s becomes NotReady; its pods a
 
 ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the cluster.",
             welcome.text(),
-            self.args.default_toleration_seconds,
+            self.args.unreachable_toleration_seconds(),
             self.names.log("*").display(),
             if self.args.simulate { "simulated " } else { "" },
             if count == 1 { "" } else { "s" },
@@ -389,4 +390,19 @@ fn is_fresh(node: &NodeObject, since: Timestamp) -> bool {
     let heartbeats = conditions(node).filter_map(|c| c.last_heartbeat_time.as_ref());
     // Heartbeat times have a resolution of one second.
     heartbeats.map(|time| time.0.as_second()).any(|second| second >= since.as_second())
+}
+
+/// Creates the nodes' join token. On a busy machine, the request may time out; an unused token does no harm.
+async fn create_token(client: &Client) -> Result<String> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match token::create(client, &json!({"role": "node"})).await {
+            Err(error) if Instant::now() < deadline => tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to create the token for the nodes, will retry"
+            ),
+            result => return result,
+        }
+        tokio::time::sleep(TOKEN_RETRY_DELAY).await;
+    }
 }

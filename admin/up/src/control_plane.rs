@@ -25,7 +25,6 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     pub fn new(args: &UpArgs, names: &Names) -> Result<Self> {
-        let toleration = args.default_toleration_seconds;
         let address =
             if args.simulate { Ipv4Addr::LOCALHOST.into() } else { names.gateway().primary() };
         let mut flags = vec![
@@ -34,8 +33,14 @@ impl ControlPlane {
             ("--advertise-address", address.to_string()),
             ("--cluster-cidr", args.network.cluster_cidr.to_string()),
             ("--service-cidr", args.network.service_cidr.to_string()),
-            ("--default-not-ready-toleration-seconds", toleration.to_string()),
-            ("--default-unreachable-toleration-seconds", toleration.to_string()),
+            (
+                "--default-not-ready-toleration-seconds",
+                args.not_ready_toleration_seconds().to_string(),
+            ),
+            (
+                "--default-unreachable-toleration-seconds",
+                args.unreachable_toleration_seconds().to_string(),
+            ),
         ];
         let grace_period = args.node_monitor_grace_period;
         flags.extend(
