@@ -126,7 +126,7 @@ fn everywhere(cluster: &Cluster) {
 }
 
 /// Listens on a port of a node and responds with `own`, until the sender is dropped.
-fn listen(cluster: &Cluster, node: &str, port: u16) -> mpsc::Sender<()> {
+pub fn listen(cluster: &Cluster, node: &str, port: u16) -> mpsc::Sender<()> {
     let listener =
         on_node(cluster, node, || TcpListener::bind(("0.0.0.0", port)).expect("a free port"));
     listener.set_nonblocking(true).expect("a listener");

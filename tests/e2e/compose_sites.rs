@@ -10,6 +10,7 @@ pub const TESTS: &[Test] = &[
     ("a published site responds at once, and a release that crashes is rolled back", releases),
     ("up names the wrong port of a route", wrong_port),
     ("a domain, and the ports 80 and 443, have one owner", conflicts),
+    ("up warns of a port that a process of a node keeps", taken_port),
     ("a port with mode host shows the client's address", client_address),
     ("each container resolves by its name and its host name", names),
     ("an up without changes renews the credentials for the registry", credentials),
@@ -67,6 +68,14 @@ fn wrong_port(cluster: &Cluster) {
     let error = project.compose("up --wait --wait-timeout 1").fails();
     assert_has(&error, &["failed to publish https://site.localhost"]);
     project.progress("down");
+}
+
+fn taken_port(cluster: &Cluster) {
+    let _process = crate::balancers::listen(cluster, "node-2", 2222);
+    let file = format!("services: {{git: {{{IMAGE}, ports: ['2222:8080']}}}}");
+    let project = Project::new(cluster, "taken-port", &file);
+    assert_has(&project.progress("up --wait"), &["port 2222/TCP of node-2 is in use by a process"]);
+    project.progress("down -t 0");
 }
 
 fn conflicts(cluster: &Cluster) {

@@ -31,12 +31,17 @@ users() {
     prints series env KUBECONFIG=ann.yaml rkubectl get --raw '/rkube/v1/usage?namespace=shop'
     prints ' ann +created deployment/web' k history -n shop
 
+    prints '^shop ' env KUBECONFIG=ann.yaml rkubectl compose ls
+
     # A revocation through another member ends a running command.
+    KUBECONFIG=ann.yaml timeout 100 rkubectl logs -f deploy/web -v=6 >followed 2>&1 &
+    retry 'grep "follow=true.* 200" followed'
     KUBECONFIG=ann.yaml timeout 100 rkubectl exec deploy/web -- sh -c 'echo started; sleep 1000' >session 2>&1 &
     retry 'grep started session'
     k user revoke ann
     rejects 'logged in' env KUBECONFIG=ann.yaml rkubectl get pods
     wait $! && is failure success || is 1 $?
+    retry 'grep "logged in" followed'
     is '' "$(k get rolebindings -n shop -o name)"
     rejects 'no user ann' k user revoke ann
 

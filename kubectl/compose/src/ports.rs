@@ -3,7 +3,7 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Session, annotation, label};
+use super::session::{Session, annotation, label, printable};
 use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::balancer;
@@ -16,12 +16,14 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 /// How long the load balancer may take to accept a port, and `rkube up` to forward it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The reason of a node's event, and the code of the finding.
+const PORT_TAKEN: &str = "PortTakenOnNode";
 
 /// An annotation on the Service of a stopped workload: the fields of its spec that made it a load balancer.
 const RELEASED_SPEC: &str = "compose.rkube.dev/released-spec";
@@ -282,6 +284,31 @@ pub async fn report(
             service,
             &format!("Published {}/{} at {place}", port.target, port.protocol),
         );
+    }
+    warn_of_taken_ports(session).await
+}
+
+/// Warns of the ports that a process of a node keeps, such as sshd. The nodes report those in events.
+async fn warn_of_taken_ports(session: &Session<'_>) -> Result<()> {
+    let path = format!(
+        "{}?fieldSelector=reason%3D{PORT_TAKEN}",
+        kinds::EVENT.collection(&session.namespace)
+    );
+    let events = match session.http.get(&path).await {
+        Err(error) if error.is_forbidden() => return Ok(()),
+        events => events?,
+    };
+    let mut services = Vec::new();
+    for name in BTreeSet::from_iter(
+        list(&events["items"]).iter().map(|event| text(&event["involvedObject"]["name"])),
+    ) {
+        services.extend(session.get(kinds::SERVICE, name).await?);
+    }
+    // `why` knows which conflicts have ended.
+    let options = rkube_why::Options { now: session.ctx.now(), live: true };
+    let report = rkube_why::explain(session.http, &services, &options).await;
+    for finding in report.findings.iter().filter(|finding| finding.code == PORT_TAKEN) {
+        session.ctx.io.warn(&printable(&format!("{}: {}", finding.object, finding.cause)));
     }
     Ok(())
 }

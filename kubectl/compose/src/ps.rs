@@ -199,12 +199,9 @@ fn render(rows: &[Row], format: &str) -> Result<String, String> {
 /// Lists the projects of all namespaces, or of the one that `--namespace` selects.
 pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
     let http = ctx.http().await?;
-    let fetch = async |kind: Kind| {
-        let path = format!(
-            "{}?labelSelector={}",
-            kind.collection(ctx.flags.namespace.as_deref().unwrap_or_default()),
-            escape(labels::PROJECT)
-        );
+    let fetch = async |kind: Kind, namespace: &str| {
+        let path =
+            format!("{}?labelSelector={}", kind.collection(namespace), escape(labels::PROJECT));
         match http.get(&path).await {
             Err(error)
                 if matches!(kind, kinds::NAMESPACE | kinds::DAEMON_SET) && error.is_forbidden() =>
@@ -215,7 +212,21 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
         }
     };
     let kinds = [kinds::NAMESPACE, kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD];
-    let objects = futures::future::try_join_all(kinds.map(fetch)).await?.concat();
+    let fetch_all = async |namespace: &str| {
+        futures::future::try_join_all(kinds.map(|kind| fetch(kind, namespace))).await
+    };
+    let objects = match fetch_all(ctx.flags.namespace.as_deref().unwrap_or_default()).await {
+        Err(error) if error.is_forbidden() && ctx.flags.namespace.is_none() => {
+            let namespace = ctx.namespace().await?;
+            let objects = fetch_all(&namespace).await?;
+            ctx.io.note(format!(
+                "Only the namespace {namespace} is listed, because you may not list all."
+            ));
+            objects
+        }
+        objects => objects?,
+    };
+    let objects = objects.concat();
     let (namespaces, objects): (Vec<_>, Vec<_>) =
         objects.iter().partition(|object| object["kind"] == "Namespace");
     let mut projects = BTreeMap::<_, Vec<&Value>>::new();

@@ -219,7 +219,10 @@ async fn copy(
     let mut pieces = std::pin::pin!(pieces);
     let mut line: Vec<u8> = Vec::new();
     while let Some(piece) = pieces.next().await {
-        let piece = piece?;
+        let piece = match piece {
+            Ok(piece) => piece,
+            Err(error) => return Err(ctx.http().await?.explain_interruption(error).await),
+        };
         if prefix.is_empty() {
             ctx.io.print_raw(&piece);
             continue;

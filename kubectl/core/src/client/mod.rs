@@ -325,7 +325,15 @@ impl Http {
         Ok(response
             .into_body()
             .into_data_stream()
-            .map(move |piece| piece.map_err(|e| this.unreachable(&e))))
+            .map(move |piece| piece.map_err(|e| this.connection_lost(&e))))
+    }
+
+    /// The cause of an interrupted stream. A server closes the connections of a user who has been revoked.
+    pub async fn explain_interruption(&self, connection_error: Error) -> Error {
+        match tokio::time::timeout(CONNECT_TIMEOUT, self.get("/version")).await {
+            Ok(Err(error)) if error.status().is_some_and(|status| status.code == 401) => error,
+            _ => connection_error,
+        }
     }
 
     /// A watch, with one value per event. An `ERROR` event becomes an error.
