@@ -145,7 +145,7 @@ fails_over() {
     are_intact
     retry 'k get events --field-selector reason=FailedOver | grep "pg .*writes after .* are lost"'
     retry 'site exec -T web grep first /data/page'
-    retry 'k why -A | grep -E "^warning: .*left: (it left the failed node|a former primary keeps writes)"'
+    retry 'k why -A | grep -E "^warning: .*left in default: (it left the failed node|a former primary keeps writes)"'
 }
 
 # Before version 6.10.1, btrfs cannot receive this clone on the node that took the base snapshot.

@@ -108,11 +108,14 @@ impl Port {
             end: end.clone(),
         };
         let (tasks, shared) = (tasks.clone(), Arc::new(state));
+        // Until the task has ended, it may accept another connection, so no thread may exit.
+        let running_threads =
+            Vec::from_iter(workers.all.iter().map(|worker| worker.connections.token()));
         let accepting = async move {
+            let _running_threads = running_threads;
             let accept = || accept(shared.clone());
             shared.end.run_until_cancelled(tasks.supervise("ingress-port", accept)).await;
         };
-        // Until this task has ended, it may accept another connection.
         handover.connections.spawn_on(accepting, first);
         Ok(Port { _end: end.drop_guard(), _registration: registration })
     }
