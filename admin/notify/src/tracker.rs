@@ -82,7 +82,8 @@ impl Tracker {
 }
 
 /// The open findings that an error of their object may hide: an unreachable node reports no disk pressure, and a full
-/// volume is not almost full. Different parts of an object are independent.
+/// volume is not almost full. Different parts of an object are independent. A warning hides only the finding that
+/// it continues.
 fn masked_by<'a>(
     finding: &Finding,
     open: &'a BTreeMap<String, Summary>,
@@ -90,7 +91,9 @@ fn masked_by<'a>(
     let object = summary(finding).object;
     open.iter().filter_map(move |(id, other)| {
         let overlaps = || finding.part.is_empty() || *id == id_at(&finding.object, &other.code);
-        (finding.severity == Severity::Error && other.object == object && overlaps()).then_some(id)
+        let is_earlier_stage = finding.continues() == Some(&other.code);
+        let may_hide = is_earlier_stage || finding.severity == Severity::Error && overlaps();
+        (other.object == object && may_hide).then_some(id)
     })
 }
 
@@ -139,7 +142,9 @@ mod tests {
         let on = |name| ObjectRef::new(kinds::POD, "ns", name);
         let error = |code, part| Finding::error(code, on("a"), "").part(part);
         let almost_full = || Finding::warning("VolumeAlmostFull", on("a"), "");
+        let warning = |code| Finding::warning(code, on("a"), "");
         let cases = [
+            (warning("VolumeFailedOver"), warning("VolumeDiverged"), [0, 0, 2]),
             (almost_full(), error("VolumeFull", "app"), [0, 0, 2]),
             (error("NodePressure", "DiskPressure"), error("NodeUnreachable", ""), [0, 0, 2]),
             (error("ContainerCrashed", "app"), error("ContainerCrashed", "proxy"), [0, 1, 1]),

@@ -197,6 +197,11 @@ impl Finding {
         (self.code == "VolumeFull").then_some(ALMOST_FULL_REASON)
     }
 
+    /// The code of a finding that this one continues, so that the end of the former resolves nothing.
+    pub fn continues(&self) -> Option<&'static str> {
+        (self.code == "VolumeDiverged").then_some("VolumeFailedOver")
+    }
+
     /// The remedies, followed by the undo of the likely cause.
     pub fn all_remedies(&self) -> impl Iterator<Item = Remedy> {
         let undo = self.change.iter().filter(|change| !change.undo.is_empty());

@@ -74,6 +74,8 @@ fn failed_over(claim: &Value, failover: &Failover) -> Finding {
         &[name(claim)],
     );
     let finding = Finding::warning("VolumeFailedOver", claim, failover_text(failover));
+    // Each failover gets a notification of its own.
+    let finding = finding.part(format!("{:.0}", failover.time));
     finding.since(Some(failover.time)).remedy(recover).remedy(accept)
 }
 
