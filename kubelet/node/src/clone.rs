@@ -74,7 +74,7 @@ pub fn check_verdict(agent_dir: &Path) -> Result<()> {
     };
     bail!(
         "this machine is a clone of {original}; to make it a new machine, run `rkube uninstall --delete-data` on it, which \
-         deletes its copy of the volumes. To replace the original instead, switch that off for good, and delete {}",
+         deletes its copy of the volumes. To replace the original instead, switch that off permanently, and delete {}",
         verdict.display()
     )
 }
