@@ -32,7 +32,7 @@ pub const UPGRADE: MachinesTests = MachinesTests {
 pub const OPERATIONS: MachinesTests = MachinesTests {
     start,
     tests: &[
-        ("ordinary_events_cause_no_message", ordinary_events),
+        ("ordinary_events_cause_no_false_alarm", ordinary_events),
         ("a_restart_refuses_no_connection", restart),
         ("clients_leave_an_isolated_member", isolated_member),
         ("a_clone_never_acts_as_the_original", clone),
@@ -42,6 +42,8 @@ pub const OPERATIONS: MachinesTests = MachinesTests {
 /// The machine that is changed.
 const VICTIM: char = 'c';
 const HEALING_SECONDS: u64 = 30;
+/// Longer than a node takes to report that its tests fail.
+const REPORT_DELAY: Duration = Duration::from_secs(45);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Enough for the load balancer to choose each of three pods.
 const REQUESTS_PER_MACHINE: usize = 15;
@@ -235,16 +237,8 @@ fn start() -> Machines {
     machines
         .shell('a', &format!("setsid -f python3 {hook} 10.8.0.97 8090 requests >hook.log 2>&1"))
         .ok();
-    notify_after(&machines, "1s");
+    machines.until('a', "rkubectl notify add ops http://10.8.0.97:8090/ --format ntfy --delay 1s");
     machines
-}
-
-fn notify_after(machines: &Machines, delay: &str) {
-    machines.until(
-        'a',
-        &format!("rkubectl notify add ops http://10.8.0.97:8090/ --format ntfy --delay {delay}"),
-    );
-    machines.shell('a', ": >requests").ok();
 }
 
 fn apply_all(machines: &Machines, changes: &[Change]) {
@@ -302,7 +296,6 @@ fn restart_rkube(machines: &Machines, name: char) {
 }
 
 fn ordinary_events(machines: &mut Machines) {
-    notify_after(machines, "1m");
     let deploy =
         "rkubectl rollout restart deploy/web; rkubectl rollout status deploy/web --timeout=80s";
     let deny_unknown = r#"echo '{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "all"},
@@ -320,12 +313,12 @@ fn ordinary_events(machines: &mut Machines) {
     machines.deploy();
     await_working_site(machines, "");
     machines.until('a', "rkubectl why -A | grep 'No problem found'");
-    assert_eq!(
-        machines
-            .shell('a', "cat requests; grep -h 'condition=\\|requirement of' ?.log || true")
-            .ok(),
-        ""
-    );
+    // With its short delay, the target was rightly notified of the events themselves.
+    machines.until('a', "rkubectl notify list | grep -E '^ops .* 0 +Ok'");
+    machines.shell('a', ": >requests").ok();
+    std::thread::sleep(REPORT_DELAY);
+    let alarms = "cat requests; grep -h -e condition= -e 'requirement of' ?.log || true";
+    assert_eq!(machines.shell('a', alarms).ok(), "");
 }
 
 fn restart(machines: &mut Machines) {
