@@ -24,6 +24,10 @@ pub const NO_ENDPOINTS: &str = "NoEndpoints";
 pub const INGRESS_PORTS: &str = "rkube.dev/ingress-ports";
 /// On a Node: the ports of load balancers on which a process of the node listens, such as `53/UDP,80/TCP`.
 pub const PORTS_IN_USE: &str = "rkube.dev/ports-in-use";
+/// The reason of a Service's event: a process of a node has taken one of its ports.
+pub const PORT_TAKEN: &str = "PortTakenOnNode";
+/// The reason of a Service's event: that process has released the port.
+pub const PORT_SERVED: &str = "PortServedOnNode";
 /// The current and the former prefix of MetalLB's annotations.
 const METALLB_PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
 /// MetalLB's annotation that requests addresses, one for each IP family.

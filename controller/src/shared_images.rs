@@ -12,7 +12,8 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Node, PodSpec, PodTemplateSpec, ReplicationController,
 };
 use kube::api::Patch;
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, copy_path, digest_of, is_ready};
+use rkube_api::images::{CONFIG_MAP, Catalog, Entry, copy_path, digest_of};
+use rkube_api::object::typed::is_node_ready;
 use rkube_runtime::{
     ActError, Cached, Caches, Change, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };
@@ -171,7 +172,7 @@ pub(crate) async fn start(ctx: Context) {
     let on_change = all_keys.clone();
     queue.feed(&maps, move |_: &Change<ConfigMap>| on_change());
     queue.feed(&nodes, move |change: &Change<Node>| {
-        let [was, is] = [&change.old, &change.new].map(|n| n.as_deref().is_some_and(is_ready));
+        let [was, is] = [&change.old, &change.new].map(|n| n.as_deref().is_some_and(is_node_ready));
         if was == is { Vec::new() } else { all_keys() }
     });
     ctx.run(SharedImages { ctx: ctx.clone(), maps, nodes }, queue, WORKERS).await;

@@ -3,6 +3,7 @@
 use anyhow::{Result, anyhow};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
@@ -36,6 +37,11 @@ pub fn try_names(dir: &Path) -> io::Result<Vec<String>> {
 
 fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// The device and the inode of a directory; `None` if they cannot be read.
+pub fn directory_id(dir: &Path) -> Option<(u64, u64)> {
+    dir.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// Reads JSON whose `version` field must equal `known`; `None` if the file does not exist.

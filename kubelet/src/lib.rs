@@ -64,6 +64,7 @@ pub use cgroup::Cgroups;
 pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
 pub use context::{NoPodNetwork, PodNetwork};
+pub use files::directory_id;
 
 use context::Context;
 use futures::future::BoxFuture;

@@ -4,7 +4,7 @@
 //! container, which mounts only `/var/log`.
 
 use crate::config::KubeletConfig;
-use crate::files::{names, remove_if_exists};
+use crate::files::{directory_id, names, remove_if_exists};
 use crate::mounts::kind_of;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::collections::BTreeMap;
@@ -30,8 +30,7 @@ fn is_mount_of(source: &Path, target: &Path) -> io::Result<bool> {
 }
 
 fn is_same_directory(one: &Path, other: &Path) -> bool {
-    let id = |path: &Path| fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
-    id(one) == id(other)
+    directory_id(one) == directory_id(other)
 }
 
 /// Whether `target` is a mount of a directory that has been deleted, as with an agent's data directory.

@@ -1,5 +1,6 @@
-//! Changes that administrators and distributions make to a host, on three machines under requests. After each, the site
-//! works again by itself, or `why` and a notification name the cause.
+//! Changes that administrators and distributions make to a host, applied to a three-node cluster that is serving
+//! requests. After each change, either the cluster recovers automatically, or `rkubectl why` and a notification report
+//! the cause.
 
 use crate::MachinesTests;
 use crate::compose_project::{RKUBECTL, assert_has};
@@ -222,7 +223,7 @@ const REPORTED: &[Change] = &[
     heals(
         "the network begins to drop packets with pod IPs",
         "filter prerouting 'iifname eth0 ip daddr 10.42.0.0/16 drop'
-        for second in $(seq 90); do ip link show rkube.vxlan && break || sleep 1; done",
+        timeout 90 sh -c 'until ip link show rkube.vxlan; do sleep 1; done'",
         "rkubectl get node c -o yaml | grep auto/vxlan",
     ),
     heals("the tunnel is deleted", "ip link delete rkube.vxlan", ""),

@@ -3,6 +3,7 @@
 use crate::finding::Finding;
 use crate::programs;
 use crate::setup::Setup;
+use rkube_net::firewall::{LIST_CHAINS, chain_name, listed_chains};
 use serde_json::Value;
 
 const SUBJECT: &str = "firewall";
@@ -13,7 +14,7 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
         return Vec::new();
     }
     // The checks of the programs and the modules report a failure.
-    let Ok(chains) = programs::run(setup, "nft", &["--json", "list", "chains"]).await else {
+    let Ok(chains) = programs::run(setup, "nft", &LIST_CHAINS).await else {
         return Vec::new();
     };
     let has_iptables = programs::find(setup, "iptables").is_some();
@@ -21,13 +22,12 @@ pub async fn check(setup: &Setup) -> Vec<Finding> {
 }
 
 fn judge(chains: &Value, has_iptables: bool) -> Vec<Finding> {
-    let chains = chains["nftables"].as_array().into_iter().flatten().map(|item| &item["chain"]);
+    let chains = listed_chains(chains);
     let filters =
         chains.filter(|chain| matches!(chain["hook"].as_str(), Some("input" | "forward")));
     let (mut managed, mut findings) = (Vec::new(), Vec::new());
     for chain in filters {
-        let [family, table, name] =
-            ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default());
+        let [family, table, name] = chain_name(chain);
         let is_iptables =
             table == "filter" && matches!(name, "INPUT" | "FORWARD") && family != "inet";
         let remedy = match (is_iptables, has_iptables) {

@@ -1,7 +1,8 @@
 //! Limits the open findings of a target, so that the statuses of all targets fit into a ConfigMap. Pure.
 //!
 //! Each kind of finding may fill a target only up to its own limit, which leaves the rest to the more important kinds. So
-//! no number of warnings hides an error, and no namespace hides a finding of the cluster or of another namespace.
+//! no number of warnings hides an error, and namespaces cannot hide a finding of the cluster of the same severity. One
+//! namespace alone cannot fill the share of all namespaces; several together can.
 
 use crate::tracker::{Changes, summary};
 use rkube_report::notifications::Summary;

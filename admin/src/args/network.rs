@@ -76,11 +76,8 @@ impl ClusterNetwork {
 
     /// Fails if the CIDRs of an IP family overlap. Earlier releases have created IPv4 clusters in which they do.
     pub fn check_disjoint(&self, family: Family) -> Result<()> {
-        let Some((pods, services)) =
-            self.cluster_cidr.get(family).zip(self.service_cidr.get(family))
-        else {
-            return Ok(());
-        };
+        let Some(pods) = self.cluster_cidr.get(family) else { return Ok(()) };
+        let Some(services) = self.service_cidr.get(family) else { return Ok(()) };
         ensure!(
             !pods.contains(&services) && !services.contains(&pods),
             "--cluster-cidr {pods} and --service-cidr {services} overlap"

@@ -22,6 +22,7 @@ use kube::{Api, Client, ResourceExt};
 use rkube_admin::client::ReloadingClient;
 use rkube_admin::token;
 use rkube_api::family::pod_cidrs;
+use rkube_api::object::typed::is_node_ready;
 use rkube_kubelet::Cgroups;
 use rkube_runtime::ListWatch;
 use serde_json::json;
@@ -171,7 +172,7 @@ impl Cluster {
                 event = nodes.next() => for node in event.applied().context("failed to watch nodes")? {
                     self.route_to(&node).await?;
                     if let Some(is) = node.metadata.name.as_ref().and_then(|n| ready.get_mut(n)) {
-                        *is = is_ready(&node) && is_fresh(&node, began);
+                        *is = is_node_ready(&node) && is_fresh(&node, began);
                         pressed.insert(node.name_any(), pressures(&node));
                         causes.insert(node.name_any(), not_ready_cause(&node));
                     }
@@ -367,10 +368,6 @@ fn is_kubeconfig_found(names: &Names) -> bool {
 
 fn conditions(node: &NodeObject) -> impl Iterator<Item = &NodeCondition> {
     node.status.as_ref().and_then(|s| s.conditions.as_ref()).into_iter().flatten()
-}
-
-fn is_ready(node: &NodeObject) -> bool {
-    conditions(node).any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
 /// A line with the message of the Ready condition, if the node is not Ready.

@@ -1,6 +1,7 @@
 //! The catalog of shared images, and the choice of the nodes that keep them.
 
 use super::name::{digest_of, is_digest, qualified};
+use crate::object::typed::is_node_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use serde::{Deserialize, Serialize};
@@ -128,7 +129,7 @@ impl Entry {
     pub fn placement<'a>(&self, nodes: impl IntoIterator<Item = &'a Node>) -> Placement {
         let fits = |node: &&Node| {
             let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-            is_ready(node) && info.is_some_and(|info| info.architecture == self.architecture)
+            is_node_ready(node) && info.is_some_and(|info| info.architecture == self.architecture)
         };
         let ready = nodes.into_iter().filter(fits).filter_map(|node| node.metadata.name.clone());
         let (holders, mut candidates): (Vec<_>, Vec<_>) =
@@ -139,12 +140,6 @@ impl Entry {
         candidates.truncate(missing * MAX_CANDIDATES);
         Placement { missing, candidates }
     }
-}
-
-/// Whether a node's `Ready` condition is true.
-pub fn is_ready(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@
 mod catalog;
 mod name;
 
-pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, Placement, config_map_path, is_ready};
+pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, Placement, config_map_path};
 pub use name::{
     COPY_REPOSITORY, check_tag, copy_name, digest_of, is_digest, is_shared_reference, is_valid,
     pod_reference, qualified, registry, registry_and_path, repository,

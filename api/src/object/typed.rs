@@ -18,10 +18,20 @@ pub fn is_finished(status: Option<&PodStatus>) -> bool {
     status.and_then(|status| status.phase.as_deref()).is_some_and(super::is_final_phase)
 }
 
+/// Whether a node has a condition with this status.
+pub fn has_node_condition(node: &Node, kind: &str, status: &str) -> bool {
+    let mut conditions = node.status.iter().flat_map(|node| node.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == kind && condition.status == status)
+}
+
+/// Whether a node's `Ready` condition is true.
+pub fn is_node_ready(node: &Node) -> bool {
+    has_node_condition(node, "Ready", "True")
+}
+
 /// Whether a node has stopped reporting to the control plane.
 pub fn is_node_unreachable(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+    has_node_condition(node, "Ready", "Unknown")
 }
 
 /// Whether an init container keeps running beside the pod's containers.

@@ -7,8 +7,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use rkube_api::claims::{self, LOCAL_NODE, annotation};
-use rkube_api::images::is_ready;
-use rkube_api::object::typed::{is_finished, is_node_unreachable};
+use rkube_api::object::typed::{is_finished, is_node_ready, is_node_unreachable};
 use rkube_api::standby::{Policy, Roles};
 use rkube_report::volumes::{MODE, Mode, STATUS, Status, standby};
 use rkube_runtime::{Cached, Caches, Index, ObjectKey};
@@ -255,7 +254,7 @@ impl Inventory {
     }
 
     pub fn is_ready(&self, node: &str) -> bool {
-        self.nodes.get(node).is_some_and(|node| is_ready(node))
+        self.nodes.get(node).is_some_and(|node| is_node_ready(node))
     }
 
     pub fn is_cordoned(&self, node: &str) -> bool {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, PersistentVolume};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, annotation};
-use rkube_api::images::is_ready;
+use rkube_api::object::typed::is_node_ready;
 use rkube_report::volumes::tasks::Task;
 use rkube_runtime::{
     ActError, Caches, Change, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
@@ -84,7 +84,8 @@ impl Controller for Janitor {
 
     fn view(&self, name: &String) -> Option<View> {
         let volume = self.volumes.named("", name)?;
-        let is_up = |name: &&str| self.nodes.named("", name).is_some_and(|node| is_ready(&node));
+        let is_up =
+            |name: &&str| self.nodes.named("", name).is_some_and(|node| is_node_ready(&node));
         let holder = stale_copies(&volume).into_iter().find(is_up).map(String::from);
         Some(View { volume, holder })
     }

@@ -6,7 +6,7 @@ use super::project::Deployed;
 use super::session::{Session, annotation, label, printable};
 use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
-use rkube_api::balancer;
+use rkube_api::balancer::{self, PORT_TAKEN};
 use rkube_api::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::kinds::{self};
 use rkube_api::object::{condition, list, name, text};
@@ -22,8 +22,6 @@ use std::time::Duration;
 
 /// How long the load balancer may take to accept a port, and `rkube up` to forward it.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The reason of a node's event, and the code of the finding.
-const PORT_TAKEN: &str = "PortTakenOnNode";
 
 /// An annotation on the Service of a stopped workload: the fields of its spec that made it a load balancer.
 const RELEASED_SPEC: &str = "compose.rkube.dev/released-spec";
@@ -304,7 +302,7 @@ async fn warn_of_taken_ports(session: &Session<'_>) -> Result<()> {
     ) {
         services.extend(session.get(kinds::SERVICE, name).await?);
     }
-    // `why` knows which conflicts have ended.
+    // `why` knows which conflicts have ended. Its finding has the event's reason as its code.
     let options = rkube_why::Options { now: session.ctx.now(), live: true };
     let report = rkube_why::explain(session.http, &services, &options).await;
     for finding in report.findings.iter().filter(|finding| finding.code == PORT_TAKEN) {

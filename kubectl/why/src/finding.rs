@@ -7,7 +7,7 @@ use rkube_report::diagnostics::ALMOST_FULL_REASON;
 use serde::{Deserialize, Serialize};
 
 /// What replaces a quotation.
-pub const OMITTED: &str = "[omitted]";
+const OMITTED: &str = "[omitted]";
 
 /// How serious a finding is. The worst sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use crate::clear::clear_node;
 use crate::conditions::Conditions;
 use crate::containerd::{Containerd, plugin_dir};
 use crate::files::{Membership, NodeFiles};
+use crate::host::Host;
 use crate::host::keeper::Keeper;
-use crate::host::{Host, directory_id};
 use crate::ingress::IngressArgs;
 use crate::network::{self, NodeNetwork, PodNetworkArgs};
 use crate::other_cluster::OtherCluster;
@@ -428,7 +428,7 @@ impl Node {
             pod_cidrs: network.own_range.subscribe(),
             containerd: is_managed.then(|| containerd.clone()),
             has_log_mounts: var_log::is_published(config, Path::new(var_log::ROOT)),
-            data_dir_id: directory_id(&self.dir),
+            data_dir_id: rkube_kubelet::directory_id(&self.dir),
             clock: servers.clock(),
             network_resync: network.resync.clone(),
         }

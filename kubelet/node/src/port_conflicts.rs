@@ -4,7 +4,7 @@
 use crate::annotate::Annotation;
 use crate::service_events::ServiceEvents;
 use kube::Client;
-use rkube_api::balancer::PORTS_IN_USE;
+use rkube_api::balancer::{PORT_SERVED, PORT_TAKEN, PORTS_IN_USE};
 use rkube_net::listeners;
 use rkube_net::nft::Protocol;
 use rkube_net::services::Name;
@@ -77,10 +77,10 @@ impl PortConflicts {
                  `ss -lnp sport = :{port}` there to identify it (rkube for Ingresses and Gateways), \
                  then stop it or choose another port"
             );
-            self.events.record(service, EventType::Warning, "PortTakenOnNode", &message).await;
+            self.events.record(service, EventType::Warning, PORT_TAKEN, &message).await;
         } else {
             let message = format!("{subject} is available to the Service again");
-            self.events.record(service, EventType::Normal, "PortServedOnNode", &message).await;
+            self.events.record(service, EventType::Normal, PORT_SERVED, &message).await;
         }
     }
 }

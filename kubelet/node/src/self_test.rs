@@ -3,7 +3,8 @@
 use crate::network::{NodeNetwork, firewall_chains};
 use rkube_ingress::Handover;
 use rkube_net::dns::Resolver;
-use rkube_net::dns::message::Question;
+use rkube_net::dns::message::{Question, kind};
+use rkube_net::dns::upstream::PORT as DNS_PORT;
 use rkube_net::netns;
 use rkube_report::node_conditions::NOT_SERVING;
 use std::convert::Infallible;
@@ -22,8 +23,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const MIN_REPORTED_FAILURES: u32 = 7;
 /// The failure after which the probe pod, which may be the cause, is created again.
 const RESYNC_FAILURE: u32 = 2;
-const DNS_PORT: u16 = 53;
-const ADDRESS_RECORD: u16 = 1;
 /// Neither HTTP nor TLS, so the proxy rejects it at once, and no application or access log gets it.
 const INVALID_REQUEST: &[u8] = b"\0 the node tests its proxy\r\n\r\n";
 
@@ -89,7 +88,7 @@ impl SelfTest<'_> {
         let socket =
             netns::connect_udp(Some(pod.namespace()), (self.cluster_dns, DNS_PORT).into()).await?;
         let name = format!("kubernetes.default.svc.{}", self.cluster_domain);
-        socket.send(&Question::build(&name, ADDRESS_RECORD)).await?;
+        socket.send(&Question::build(&name, kind::A)).await?;
         socket.recv(&mut [0; 512]).await.map(drop)
     }
 

@@ -10,7 +10,8 @@ use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams};
 use kube::client::Body;
-use rkube_api::images::{copy_path, is_digest, is_ready};
+use rkube_api::images::{copy_path, is_digest};
+use rkube_api::object::typed::is_node_ready;
 use rkube_cri::oci::{self, Descriptor, Index, Manifest, Platform};
 use rkube_cri::{Map, Store};
 use std::collections::BTreeSet;
@@ -54,7 +55,12 @@ impl Sharing {
 
     async fn ready_nodes(&self) -> BTreeSet<String> {
         let nodes = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await;
-        nodes.into_iter().flatten().filter(is_ready).filter_map(|node| node.metadata.name).collect()
+        nodes
+            .into_iter()
+            .flatten()
+            .filter(is_node_ready)
+            .filter_map(|node| node.metadata.name)
+            .collect()
     }
 
     /// Tries nodes in the order in which they respond, so that a lost node causes no delay.

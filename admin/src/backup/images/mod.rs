@@ -19,7 +19,8 @@ pub use upkeep::{Verification, prune};
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{Api, Client};
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, is_ready};
+use rkube_api::images::{CONFIG_MAP, Catalog, Entry};
+use rkube_api::object::typed::is_node_ready;
 
 /// An image that has a name or a workload.
 #[derive(Clone)]
@@ -53,7 +54,8 @@ impl Image {
         let nodes = Api::<Node>::all(client.clone()).list(&Default::default()).await;
         let is_suitable = |node: &Node| {
             let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-            is_ready(node) && info.is_some_and(|info| info.architecture == self.entry.architecture)
+            is_node_ready(node)
+                && info.is_some_and(|info| info.architecture == self.entry.architecture)
         };
         let suitable = nodes.context("failed to list the nodes")?.into_iter().filter(is_suitable);
         let mut names = Vec::from_iter(suitable.filter_map(|node| node.metadata.name));

@@ -18,6 +18,7 @@ use rkube_api::balancer;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_api::host_port::HostPort;
 use rkube_api::object::list;
+use rkube_api::object::typed::is_node_ready;
 use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
@@ -184,10 +185,10 @@ fn of_pod(pod: &Pod, names: &Names) -> Vec<(u16, Target)> {
 }
 
 fn ready_addresses(node: &Node) -> Vec<IpAddr> {
-    let ready = node.status.iter().filter(|status| {
-        status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
-    });
-    let all = ready.flat_map(|status| status.addresses.iter().flatten());
+    if !is_node_ready(node) {
+        return Vec::new();
+    }
+    let all = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     all.filter(|a| a.type_ == "InternalIP").filter_map(|a| a.address.parse().ok()).collect()
 }
 

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1 as core;
+use rkube_api::object::typed::{has_node_condition, is_node_ready};
 use rkube_dockerfile::Platform;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -82,7 +83,8 @@ fn rank(mut nodes: Vec<core::Node>) -> Result<Vec<Node>, String> {
     nodes.sort_by_cached_key(|node| {
         let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
         let created = node.metadata.creation_timestamp.clone();
-        (has_condition(node, "DiskPressure"), is_cordoned, created, node.metadata.name.clone())
+        let is_disk_full = has_node_condition(node, "DiskPressure", "True");
+        (is_disk_full, is_cordoned, created, node.metadata.name.clone())
     });
     let (mut usable, mut first_problem) = (Vec::new(), None);
     for node in &nodes {
@@ -105,14 +107,9 @@ fn platform(node: &core::Node) -> Result<Platform, &'static str> {
     match node.status.as_ref().and_then(|status| status.node_info.as_ref()) {
         Some(info) if !info.kubelet_version.contains("+rkube") => Err("does not run rkube's agent"),
         Some(info) if info.container_runtime_version.starts_with("hollow:") => Err(SIMULATED),
-        Some(info) if has_condition(node, "Ready") => Ok(Platform::linux(&info.architecture)),
+        Some(info) if is_node_ready(node) => Ok(Platform::linux(&info.architecture)),
         _ => Err("is not Ready"),
     }
-}
-
-fn has_condition(node: &core::Node, name: &str) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == name && condition.status == "True")
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use crate::error::{Error, Result};
 use http::Method;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use rkube_api::images::{
-    CONFIG_MAP, Catalog, Entry, check_tag, config_map_path, copy_path, is_ready, pod_reference,
-    qualified,
+    CONFIG_MAP, Catalog, Entry, check_tag, config_map_path, copy_path, pod_reference, qualified,
 };
+use rkube_api::object::typed::is_node_ready;
 use serde_json::json;
 
 /// How often a change is attempted while other builds change the catalog.
@@ -48,7 +48,7 @@ pub(super) async fn withdraw(ctx: &Context, name: &str, except: Option<&str>) ->
     if !edit(http, read(http).await?, |catalog| drop(catalog.names.remove(&name))).await? {
         return Ok(false);
     }
-    let nodes = http.nodes().await?.into_iter().filter(is_ready);
+    let nodes = http.nodes().await?.into_iter().filter(is_node_ready);
     for node in Vec::from_iter(nodes.filter_map(|node| node.metadata.name)) {
         let path = route(&node, &format!("tags?name={}", escape(&name)));
         if except != Some(&node)

@@ -339,13 +339,15 @@ async fn join(
 impl Joiner {
     /// Its own flags, and those that it takes from the site.
     pub fn all_flags(&self, site: Option<&Site>) -> Vec<String> {
-        let inherited = site.map(|site| inherited(&site.entry.settings, self.role, &self.flags));
-        [inherited.unwrap_or_default(), self.flags.clone()].concat()
+        [self.inherited_flags(site), self.flags.clone()].concat()
+    }
+
+    fn inherited_flags(&self, site: Option<&Site>) -> Vec<String> {
+        site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags))
     }
 
     fn check_script(&self, staged: &Staged, site: Option<&Site>, skips_programs: bool) -> String {
-        let mut flags =
-            site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags));
+        let mut flags = self.inherited_flags(site);
         let pairs = flags.iter().filter_map(|flag| flag.split_once('='));
         let files = pairs.filter(|(name, _)| name.ends_with("-config") || name.ends_with("-file"));
         let files = String::from_iter(files.map(|(name, file)| {

@@ -55,8 +55,15 @@ pub async fn check_not_clone(machine: &Machine, node: &Value) -> Result<()> {
 struct Port {
     address: SocketAddr,
     purpose: Purpose,
+    /// The position of the new machine that will listen there; `None` for the port of a member.
+    joiner: Option<usize>,
+}
+
+impl Port {
     /// Whether a process listens there already. Otherwise a refusal shows that the packets arrive.
-    is_open: bool,
+    fn is_open(&self) -> bool {
+        self.joiner.is_none()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -87,7 +94,6 @@ impl Purpose {
 /// Makes the new members use the cluster's network, and fails if a port is blocked without which a machine cannot join.
 pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> {
     let mut ports = site.map(ports_of_members).unwrap_or_default();
-    let mut owners = vec![None; ports.len()];
     for (index, joiner) in joiners.iter_mut().enumerate() {
         let member =
             ports.iter().find(|port| port.purpose == Purpose::Api).map(|port| port.address.ip());
@@ -95,14 +101,12 @@ pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> 
             joiner.machine.ssh.warn("its address is unknown, so its ports are not tested");
             continue;
         };
-        ports.extend(ports_of_joiner(joiner, site, address));
-        owners.resize(ports.len(), Some(index));
+        ports.extend(ports_of_joiner(joiner, index, site, address));
     }
     let needed_by = |client: Option<usize>, role: Role| {
-        let foreign = ports.iter().zip(&owners).filter(|(_, owner)| **owner != client);
-        let needed =
-            foreign.filter(|(port, _)| role == Role::Server || port.purpose == Purpose::Api);
-        Vec::from_iter(needed.map(|(port, _)| *port))
+        let foreign = ports.iter().filter(|port| port.joiner != client);
+        let needed = foreign.filter(|port| role == Role::Server || port.purpose == Purpose::Api);
+        Vec::from_iter(needed.copied())
     };
     let mut clients = Vec::from_iter(site.map(|site| (&site.entry, needed_by(None, Role::Server))));
     for (index, joiner) in joiners.iter().enumerate() {
@@ -119,13 +123,13 @@ fn ports_of_members(site: &Site) -> Vec<Port> {
         for (address, purpose) in
             [(api, Purpose::Api), (text(&member["spec"]["peerAddress"]), Purpose::Peer)]
         {
-            ports.extend(address.parse().map(|address| Port { address, purpose, is_open: true }));
+            ports.extend(address.parse().map(|address| Port { address, purpose, joiner: None }));
         }
     }
     ports
 }
 
-fn ports_of_joiner(joiner: &Joiner, site: Option<&Site>, ip: IpAddr) -> Vec<Port> {
+fn ports_of_joiner(joiner: &Joiner, index: usize, site: Option<&Site>, ip: IpAddr) -> Vec<Port> {
     let mut purposes = Vec::new();
     if joiner.role == Role::Server {
         purposes.extend([Purpose::Api, Purpose::Peer]);
@@ -138,7 +142,7 @@ fn ports_of_joiner(joiner: &Joiner, site: Option<&Site>, ip: IpAddr) -> Vec<Port
         let (flag, default) = purpose.flag_and_default();
         let number =
             flag_value(&flags, flag).and_then(|number| number.parse().ok()).unwrap_or(default);
-        Port { address: SocketAddr::new(ip, number), purpose, is_open: false }
+        Port { address: SocketAddr::new(ip, number), purpose, joiner: Some(index) }
     };
     purposes.into_iter().map(port).collect()
 }
@@ -179,10 +183,10 @@ async fn test_ports(machine: &Machine, ports: &[Port]) -> Result<()> {
     let mut errors = Vec::new();
     for line in machine.ssh.run(&script).await?.lines() {
         let mut fields = line.splitn(3, ' ');
-        let port = fields.next().and_then(|index| ports.get(index.parse::<usize>().ok()?));
-        let (Some(port), Some(code)) = (port, fields.next()) else {
-            return Err(machine.ssh.error("unexpected output of the shell"));
-        };
+        let unexpected = || machine.ssh.error("unexpected output of the shell");
+        let index: Option<usize> = fields.next().and_then(|index| index.parse().ok());
+        let port = index.and_then(|index| ports.get(index)).ok_or_else(unexpected)?;
+        let code = fields.next().ok_or_else(unexpected)?;
         if code == NOT_FOUND {
             machine.ssh.warn(
                 "it lacks bash or timeout, so the ports of the other machines are not tested",
@@ -210,7 +214,7 @@ fn failure(port: &Port, code: &str, output: &str) -> Option<String> {
     match code {
         "0" => None,
         TIMED_OUT => Some("no response".into()),
-        _ if cause == "Connection refused" && !port.is_open => None,
+        _ if cause == "Connection refused" && !port.is_open() => None,
         _ => Some(cause.to_lowercase()),
     }
 }
@@ -221,10 +225,10 @@ mod tests {
 
     #[test]
     fn refusal_passes_only_for_a_port_that_is_not_open_yet() {
-        let port = |is_open| Port {
+        let port = |is_open: bool| Port {
             address: ([10, 0, 0, 1], 6443).into(),
             purpose: Purpose::Api,
-            is_open,
+            joiner: (!is_open).then_some(0),
         };
         let refused = "bash: line 1: /dev/tcp/10.0.0.1/6443: Connection refused";
         assert_eq!(failure(&port(false), "1", refused), None);

@@ -10,6 +10,7 @@ use crate::command::NetError;
 use crate::notices::{Notice, Notices};
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
+use serde_json::Value;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -57,15 +58,26 @@ pub async fn revoke(mark: &str, given: &[Allow]) -> Result<bool, NetError> {
     Ok(firewalld::revoke(given).await? || changed)
 }
 
+/// The arguments of `nft` that produce the listing for [`listed_chains`].
+pub const LIST_CHAINS: [&str; 3] = ["--json", "list", "chains"];
+
+/// The chains in a listing of `nft`.
+pub fn listed_chains(listing: &Value) -> impl Iterator<Item = &Value> {
+    crate::devices::entries(&listing["nftables"]).map(|item| &item["chain"])
+}
+
+/// The family, the table and the name of a listed chain.
+pub fn chain_name(chain: &Value) -> [&str; 3] {
+    ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default())
+}
+
 /// The nftables chains of other programs that filter at a hook, such as `inet filter forward`.
 pub async fn foreign_chains(hook: &str) -> Result<Vec<String>, NetError> {
-    let output = crate::command::run("nft", &["--json", "list", "chains"], "").await?;
-    let listing: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
-    let chains = crate::devices::entries(&listing["nftables"]).map(|item| &item["chain"]);
+    let output = crate::command::run("nft", &LIST_CHAINS, "").await?;
+    let listing: Value = serde_json::from_str(&output).unwrap_or_default();
+    let chains = listed_chains(&listing);
     let filters = chains.filter(|chain| chain["hook"] == hook && chain["type"] == "filter");
-    let names = filters.map(|chain| {
-        ["family", "table", "name"].map(|key| chain[key].as_str().unwrap_or_default())
-    });
+    let names = filters.map(chain_name);
     let foreign = names.filter(|[_, table, _]| !table.starts_with(crate::nft::NAME));
     Ok(foreign.map(|name| name.join(" ")).collect())
 }

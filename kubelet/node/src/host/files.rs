@@ -1,9 +1,9 @@
 //! The requirements on mounts and files.
 
-use super::{Host, directory_id};
+use super::Host;
 use anyhow::{Result, ensure};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use rkube_kubelet::var_log;
+use rkube_kubelet::{directory_id, var_log};
 use rkube_net::cni;
 use std::path::Path;
 

@@ -17,10 +17,9 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
-use rkube_kubelet::KubeletConfig;
+use rkube_kubelet::{KubeletConfig, directory_id};
 use rkube_report::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
@@ -41,10 +40,6 @@ pub(crate) struct Host {
     pub clock: watch::Receiver<i64>,
     /// Makes the node set up its pod network again.
     pub network_resync: Arc<Notify>,
-}
-
-pub(crate) fn directory_id(dir: &Path) -> Option<(u64, u64)> {
-    dir.metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// A check or a repair. The error of a check has the cause, a semicolon and the remedy.

@@ -118,7 +118,11 @@ pub async fn connect_pods(host: &Host) -> Result<()> {
 /// A pod keeps the MTU with which it started, and requests packets of that size.
 pub async fn check_mtu(host: &Host) -> Result<()> {
     let Some(node_ips) = host.config.node_ip else { return Ok(()) };
-    let largest = unless_ip_is_missing(links::largest_pod_mtu(&pod_cidrs(host)).await)?;
+    let ranges = pod_cidrs(host);
+    if ranges.is_empty() {
+        return Ok(());
+    }
+    let largest = unless_ip_is_missing(links::largest_pod_mtu(&ranges).await)?;
     let Some(of_pods) = largest else { return Ok(()) };
     // Another condition reports a missing node IP, and a node on loopback has no network.
     if is_missing(node_ips.primary()) || node_ips.primary().is_loopback() {
@@ -159,10 +163,11 @@ pub fn check_conntrack() -> Result<()> {
             std::fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?;
         text.trim().parse::<u64>().ok()
     };
-    // A limit of 0 means none.
-    let (Some(count), Some(limit @ 1..)) = (read("count"), read("max")) else { return Ok(()) };
+    let Some(count) = read("count") else { return Ok(()) };
+    let Some(limit) = read("max") else { return Ok(()) };
+    let is_unlimited = limit == 0;
     ensure!(
-        count * 100 < limit * FULL_CONNTRACK_PERCENT,
+        is_unlimited || count * 100 < limit * FULL_CONNTRACK_PERCENT,
         "the conntrack table is full at {limit} entries, so new connections are dropped; raise the sysctl \
          net.netfilter.nf_conntrack_max"
     );

@@ -218,14 +218,16 @@ impl NodeNetwork {
 
     fn learn(&self, node: &Node, state: &mut State) {
         let name = node.name_any();
-        match node_status::is_probeable(node) {
-            true => state.probeable.insert(name.clone(), node_status::pod_mtu(node)),
-            false => state.probeable.remove(&name),
-        };
-        match reachability::is_in_ring(node) {
-            true => state.ring.insert(name.clone(), is_node_unreachable(node)),
-            false => state.ring.remove(&name),
-        };
+        if node_status::is_probeable(node) {
+            state.probeable.insert(name.clone(), node_status::pod_mtu(node));
+        } else {
+            state.probeable.remove(&name);
+        }
+        if reachability::is_in_ring(node) {
+            state.ring.insert(name.clone(), is_node_unreachable(node));
+        } else {
+            state.ring.remove(&name);
+        }
         if name == self.name {
             state.announced = node_status::announced(node);
             state.announced_mtu = node_status::announced_pod_mtu(node);

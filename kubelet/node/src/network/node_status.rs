@@ -3,6 +3,7 @@
 use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
+use rkube_api::object::typed::is_node_ready;
 use rkube_api::reachability::POD_NETWORK;
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
@@ -36,9 +37,7 @@ pub fn mode(chosen: Mode, announced: Option<&str>) -> Mode {
 
 /// Whether the node's address within its pod CIDR is expected to respond to probes.
 pub fn is_probeable(node: &Node) -> bool {
-    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let mut raised = conditions.filter(|condition| condition.status == "True");
-    raised.any(|condition| condition.type_ == "Ready") && announced(node).is_some()
+    is_node_ready(node) && announced(node).is_some()
 }
 
 /// The MTU of a node's pods, if the node has a probe pod. The annotation remains after a rollback to a version that has none.

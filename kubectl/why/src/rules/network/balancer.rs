@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::object::{last_seen, time};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
-use rkube_api::balancer::{CONDITION, SETTINGS};
+use rkube_api::balancer::{CONDITION, PORT_SERVED, PORT_TAKEN, SETTINGS};
 use rkube_api::object::{condition, list, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -14,9 +14,6 @@ use std::collections::BTreeSet;
 pub const ADDRESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// The reason of the event that a node emits when it claims the Service's virtual IP.
 const REASON_ADDRESS_TAKEN: &str = "AddressTaken";
-/// The reasons of the events that a node emits when a local process takes or releases a port.
-const REASON_PORT_TAKEN: &str = "PortTakenOnNode";
-const REASON_PORT_SERVED: &str = "PortServedOnNode";
 
 /// The external addresses of a Service or an Ingress.
 pub fn addresses(object: &Value) -> Vec<&str> {
@@ -111,9 +108,8 @@ fn taken_ports(service: &Value, newest_first: &[&Value]) -> Vec<Finding> {
         let (reason, message) = (text(&event["reason"]), text(&event["message"]));
         // Both messages begin with `port 80/TCP of node-1`.
         let subject = Vec::from_iter(message.split(' ').take(4)).join(" ");
-        let is_latest = [REASON_PORT_TAKEN, REASON_PORT_SERVED].contains(&reason)
-            && seen.insert(subject.clone());
-        if is_latest && reason == REASON_PORT_TAKEN {
+        let is_latest = [PORT_TAKEN, PORT_SERVED].contains(&reason) && seen.insert(subject.clone());
+        if is_latest && reason == PORT_TAKEN {
             let (cause, advice) =
                 message.split_once("; ").unwrap_or((message, "stop that process"));
             let finding = Finding::warning("PortTakenOnNode", service, cause).part(subject);

@@ -100,9 +100,9 @@ fn rejected<'a>(
         return fallback();
     };
     // The scheduler does not examine a pod again when a node is deleted.
-    // A verdict names no node if the obstacle concerns all, such as a claim that is not bound yet.
     let is_deleted =
         |node: &str| cluster.quietly(|| cluster.get(kinds::NODE, "", node)).is_absent();
+    // A verdict names no node if the obstacle concerns all, such as a claim that is not bound yet.
     if !best.closest.is_empty() && is_deleted(&best.closest) {
         let cause = format!(
             "its pods fit no node, and node {}, which came closest, has been deleted",
