@@ -24,6 +24,8 @@ struct Status {
     failures: u32,
     /// The cause and the remedy of the last failure.
     message: String,
+    /// Whether this node executed a repair after the last failure, without an error.
+    was_repaired: bool,
 }
 
 pub struct Keeper<'a> {
@@ -80,7 +82,7 @@ impl<'a> Keeper<'a> {
 
     async fn examine(&self, requirement: &Requirement, before: &Status) -> Status {
         let Err(error) = (requirement.check)(&self.host).await else {
-            if before.failures > 0 && requirement.repair.is_some() {
+            if before.was_repaired {
                 let message = format!("Repaired: {}", cause_of(&before.message));
                 let node = node_reference(&self.host.config.node_name);
                 self.recorder.event_about(node, EventType::Warning, "HostRepaired", &message);
@@ -95,9 +97,11 @@ impl<'a> Keeper<'a> {
                 "the host does not meet a requirement of the node"
             );
         }
-        if let Some(repair) = requirement.repair
-            && let Err(error) = repair(&self.host).await
-        {
+        let repair = match requirement.repair {
+            Some(repair) => Some(repair(&self.host).await),
+            None => None,
+        };
+        if let Some(Err(error)) = &repair {
             let failure = format!("{error:#}").replace("; ", ", ");
             message = format!(
                 "{}, and the repair failed: {failure}; correct that error",
@@ -108,6 +112,7 @@ impl<'a> Keeper<'a> {
             was_ever_met: before.was_ever_met,
             failures: before.failures.saturating_add(1),
             message,
+            was_repaired: matches!(repair, Some(Ok(()))),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tests the paths to other nodes' pods when this node starts and then periodically, and reports what blocks one. If the
 //! network drops packets with pod IPs, the node falls back to VXLAN, unless the administrator chose a mode.
 
-use super::path_test::{Obstacle, PathTest};
+use super::path_test::{Obstacle, PathTest, Verdict};
 use super::{NodeNetwork, Path, node_status};
 use futures::future::join_all;
 use kube::Client;
@@ -75,15 +75,22 @@ impl Checker<'_> {
     /// Returns the delay until the next round.
     async fn round(&mut self) -> kube::Result<Duration> {
         let sample = self.next_sample();
-        let obstacles = join_all(sample.iter().map(|path| self.lasting_obstacle(path))).await;
-        let blocked =
-            sample.iter().zip(&obstacles).filter_map(|(path, obstacle)| Some((path, (*obstacle)?)));
+        let verdicts = join_all(sample.iter().map(|path| self.lasting_verdict(path))).await;
+        let results = Vec::from_iter(sample.iter().zip(verdicts.iter().copied()));
+        let blocked = results.iter().filter_map(|(path, verdict)| match verdict {
+            Verdict::Blocked(obstacle) => Some((*path, *obstacle)),
+            Verdict::Open | Verdict::Unknown => None,
+        });
         // A direct path comes first, because falling back to VXLAN can fix it.
         let Some((path, obstacle)) = blocked.min_by_key(|(path, _)| path.transport) else {
+            if !proves_recovery(&results, self.blocked.as_deref()) {
+                return Ok(RETRY_DELAY);
+            }
             return Ok(self.report_open(sample.is_empty()));
         };
         // The mode applies to all paths, so a running node changes it only if none works.
-        let is_isolated = obstacles.iter().all(|obstacle| *obstacle == Some(Obstacle::Network));
+        let is_isolated =
+            verdicts.iter().all(|verdict| *verdict == Verdict::Blocked(Obstacle::Network));
         if obstacle == Obstacle::Network && self.change_mode(path, is_isolated).await? {
             return Ok(Duration::ZERO);
         }
@@ -114,23 +121,28 @@ impl Checker<'_> {
         sample
     }
 
-    async fn lasting_obstacle(&self, path: &Path) -> Option<Obstacle> {
+    /// Repeats the test for as long as the path is blocked, up to a limit.
+    async fn lasting_verdict(&self, path: &Path) -> Verdict {
         let attempts = if self.is_starting { ATTEMPTS_AT_START } else { LATER_ATTEMPTS };
-        let mut obstacle = None;
+        let mut verdict = Verdict::Unknown;
         for attempt in 1..=attempts {
             let probe_pod = self.network.probe_pod.borrow().clone();
             let test =
                 PathTest { path, probe_pod: probe_pod.as_deref(), kubelet_port: self.kubelet_port };
-            obstacle = Some(test.obstacle().await?);
-            if !self.network.paths.borrow().all.contains(path) {
-                return None;
+            verdict = test.run().await;
+            if !matches!(verdict, Verdict::Blocked(_)) {
+                return verdict;
+            }
+            let has_path_changed = !self.network.paths.borrow().all.contains(path);
+            if has_path_changed {
+                return Verdict::Unknown;
             }
             if attempt == RESYNC_ATTEMPT {
                 self.network.resync.notify_one();
             }
             sleep(ATTEMPT_INTERVAL).await;
         }
-        obstacle
+        verdict
     }
 
     /// Falls back to VXLAN or revokes that, if it may help. Returns whether the mode has changed.
@@ -195,6 +207,16 @@ impl Checker<'_> {
     }
 }
 
+/// Whether a round without a blocked path shows that pods can be reached. The path to the `reported` node must be open, or
+/// gone with its node. Without such a path, any open one suffices.
+fn proves_recovery(results: &[(&Path, Verdict)], reported: Option<&str>) -> bool {
+    let of_reported = results.iter().find(|(path, _)| reported == Some(path.name.as_str()));
+    match of_reported {
+        Some((_, verdict)) => *verdict == Verdict::Open,
+        None => results.is_empty() || results.iter().any(|(_, verdict)| *verdict == Verdict::Open),
+    }
+}
+
 /// A clause that names the chains of other programs at a hook; empty if there are none.
 pub async fn firewall_chains(hook: &str) -> String {
     let chains = firewall::foreign_chains(hook).await.unwrap_or_default();
@@ -237,17 +259,31 @@ fn explain_network(Path { name, nodes: [own, other], transport, .. }: &Path) -> 
 mod tests {
     use super::*;
 
-    #[test]
-    fn explanation_gives_the_remedy_for_each_transport() {
-        let path = |transport| Path {
-            name: "n2".into(),
+    fn path(name: &str, transport: Transport) -> Path {
+        Path {
+            name: name.into(),
             nodes: ["10.0.0.1", "10.0.1.2"].map(|ip| ip.parse().unwrap()),
             inner: ["10.42.0.0", "10.42.1.0"].map(|ip| ip.parse().unwrap()),
             transport,
             probe_pods: ["10.42.0.255", "10.42.1.255"].map(|ip| ip.parse().unwrap()),
             mtu: Some(1450),
-        };
-        assert!(explain_network(&path(Transport::Vxlan)).contains("ufw allow 8472/udp"));
-        assert!(explain_network(&path(Transport::Direct)).contains("--pod-network vxlan"));
+        }
+    }
+
+    #[test]
+    fn explanation_gives_the_remedy_for_each_transport() {
+        assert!(explain_network(&path("n2", Transport::Vxlan)).contains("ufw allow 8472/udp"));
+        assert!(explain_network(&path("n2", Transport::Direct)).contains("--pod-network vxlan"));
+    }
+
+    #[test]
+    fn inconclusive_test_clears_no_report() {
+        let down = (&path("down", Transport::Direct), Verdict::Unknown);
+        let open = (&path("open", Transport::Direct), Verdict::Open);
+        assert!(!proves_recovery(&[down], None));
+        assert!(!proves_recovery(&[down, open], Some("down")));
+        assert!(proves_recovery(&[down, open], Some("open")));
+        assert!(proves_recovery(&[down, open], Some("deleted")));
+        assert!(proves_recovery(&[], Some("deleted")));
     }
 }

@@ -36,6 +36,14 @@ pub enum Obstacle {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Open,
+    Blocked(Obstacle),
+    /// The test proves nothing about the path, for example because the other node's agent is down.
+    Unknown,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Response {
     Accepted,
     Refused,
@@ -57,12 +65,11 @@ pub struct PathTest<'a> {
 }
 
 impl PathTest<'_> {
-    /// `None` if the path works, or if the other node's agent is down, which proves nothing about the path.
-    pub async fn obstacle(&self) -> Option<Obstacle> {
-        let obstacle = self.first_obstacle().await?;
+    pub async fn run(&self) -> Verdict {
+        let Some(obstacle) = self.first_obstacle().await else { return Verdict::Open };
         let [own, other] = self.path.nodes;
         let agent = connect(None, own, (other, self.kubelet_port).into()).await;
-        (agent == Response::Accepted).then_some(obstacle)
+        if agent == Response::Accepted { Verdict::Blocked(obstacle) } else { Verdict::Unknown }
     }
 
     async fn first_obstacle(&self) -> Option<Obstacle> {
