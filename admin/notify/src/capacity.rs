@@ -1,8 +1,9 @@
 //! Limits the open findings of a target, so that the statuses of all targets fit into a ConfigMap. Pure.
 //!
 //! Each kind of finding may fill a target only up to its own limit, which leaves the rest to the more important kinds. So
-//! no number of warnings hides an error, and namespaces cannot hide a finding of the cluster of the same severity. One
-//! namespace alone cannot fill the share of all namespaces; several together can.
+//! no number of warnings hides an error, and namespaces cannot hide a finding of the cluster of the same severity. The cluster's
+//! warnings have a reserve that the errors of namespaces cannot take. One namespace alone cannot fill the share of all
+//! namespaces; several together can.
 
 use crate::tracker::{Changes, summary};
 use rkube_report::notifications::Summary;
@@ -12,15 +13,17 @@ use std::collections::BTreeMap;
 /// The findings of the control plane belong to this namespace.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
+/// A finding of the cluster is always sent while fewer than these of the cluster are open.
+const CLUSTER_RESERVE: usize = 15;
+
 /// A finding is sent only while fewer than these are open.
 struct Limits {
     total: usize,
     in_its_namespace: usize,
 }
 
-fn limits(finding: &Finding) -> Limits {
-    let is_of_cluster = ["", SYSTEM_NAMESPACE].contains(&finding.object.namespace.as_str());
-    match (finding.severity, is_of_cluster) {
+fn limits(severity: Severity, is_of_cluster: bool) -> Limits {
+    match (severity, is_of_cluster) {
         (Severity::Error, true) => Limits { total: 250, in_its_namespace: usize::MAX },
         (Severity::Error, false) => Limits { total: 210, in_its_namespace: 100 },
         (_, true) => Limits { total: 150, in_its_namespace: usize::MAX },
@@ -28,9 +31,12 @@ fn limits(finding: &Finding) -> Limits {
     }
 }
 
-/// The namespace of an open finding; for an object without one, its kind.
-fn group(summary: &Summary) -> String {
-    summary.object.split('/').next().unwrap_or_default().to_owned()
+/// The namespace of an open finding; `None` for a finding of the cluster.
+fn namespace(summary: &Summary) -> Option<String> {
+    let (first, rest) = summary.object.split_once('/')?;
+    // Without a namespace, the object is only a type and a name.
+    let is_namespaced = rest.contains('/');
+    (is_namespaced && first != SYSTEM_NAMESPACE).then(|| first.to_owned())
 }
 
 /// Removes the begun findings for which the target has no capacity, and returns them.
@@ -39,18 +45,22 @@ pub fn withhold<'a>(
     open: &BTreeMap<String, Summary>,
 ) -> Vec<&'a Finding> {
     let mut total = 0;
-    let mut by_group = BTreeMap::<String, usize>::new();
+    let mut by_namespace = BTreeMap::<Option<String>, usize>::new();
     for (_, summary) in open.iter().filter(|(id, _)| !changes.ended.contains_key(*id)) {
         total += 1;
-        *by_group.entry(group(summary)).or_default() += 1;
+        *by_namespace.entry(namespace(summary)).or_default() += 1;
     }
     let mut withheld = Vec::new();
     for finding in std::mem::take(&mut changes.begun) {
-        let limits = limits(finding);
-        let in_group = by_group.entry(group(&summary(finding))).or_default();
-        if total < limits.total && *in_group < limits.in_its_namespace {
+        let namespace = namespace(&summary(finding));
+        let is_of_cluster = namespace.is_none();
+        let limits = limits(finding.severity, is_of_cluster);
+        let in_namespace = by_namespace.entry(namespace).or_default();
+        let is_within_limits = total < limits.total && *in_namespace < limits.in_its_namespace;
+        let is_in_reserve = is_of_cluster && *in_namespace < CLUSTER_RESERVE;
+        if is_within_limits || is_in_reserve {
             total += 1;
-            *in_group += 1;
+            *in_namespace += 1;
             changes.begun.push(finding);
         } else {
             withheld.push(finding);
@@ -102,5 +112,15 @@ mod tests {
         assert_eq!(send(&mut open, Severity::Error, "a", 300), 50);
         assert_eq!(send(&mut open, Severity::Error, "b", 300), 10);
         assert_eq!(send(&mut open, Severity::Error, "", 300), 40);
+    }
+
+    #[test]
+    fn errors_of_namespaces_leave_capacity_for_warnings_and_errors_of_the_cluster() {
+        let mut open = BTreeMap::new();
+        for namespace in ["a", "b", "c"] {
+            send(&mut open, Severity::Error, namespace, 300);
+        }
+        assert_eq!(send(&mut open, Severity::Warning, "", 300), 15);
+        assert_eq!(send(&mut open, Severity::Error, "", 300), 25);
     }
 }
