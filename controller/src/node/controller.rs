@@ -3,7 +3,7 @@
 use super::{
     evidence::{Evidence, MAX_WITNESS_LEASE_AGE, is_replaceable},
     lifecycle::{Action, Reconciler, View},
-    taint::{condition, no_execute_taints},
+    taint::no_execute_taints,
 };
 use crate::{
     claim::ignore_not_found,
@@ -19,6 +19,7 @@ use k8s_openapi::api::{
 };
 use kube::api::Patch;
 use parking_lot::Mutex;
+use rkube_api::object::typed::is_node_ready;
 use rkube_api::{object::typed::controller_of, reachability::reported_by};
 use rkube_runtime::{
     ActError, Change, ClientError, Clock, Controller, EventType, Index, ObjectKey, Pod, Recorder,
@@ -102,21 +103,19 @@ pub(crate) async fn start(ctx: Context) {
 /// The changed node, or every node if the cluster went from no ready node to one or back, since that decides whether
 /// pods are evicted.
 fn affected(nodes: &Store<Node>, change: &Change<Node>) -> Vec<String> {
-    let [was, is] = [&change.old, &change.new].map(|node| node.as_deref().is_some_and(is_ready));
-    if was == is || nodes.any(|node| name(&node.metadata) != change.key.name && is_ready(node)) {
+    let [was, is] =
+        [&change.old, &change.new].map(|node| node.as_deref().is_some_and(is_node_ready));
+    if was == is || nodes.any(|node| name(&node.metadata) != change.key.name && is_node_ready(node))
+    {
         return vec![change.key.name.clone()];
     }
     nodes.names("", "").into_iter().collect()
 }
 
-fn is_ready(node: &Node) -> bool {
-    condition(node, "Ready") == "True"
-}
-
 /// Whether the node is ready and has no `NoExecute` taint, so that neither a heartbeat nor a new pod requires a sync.
 fn is_healthy(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    is_ready(node) && taints.all(|taint| taint.effect != "NoExecute")
+    is_node_ready(node) && taints.all(|taint| taint.effect != "NoExecute")
 }
 
 impl Heartbeats {
@@ -219,7 +218,7 @@ impl Controller for Nodes {
             self.no_execute.lock().remove(key);
             return None;
         };
-        let any_ready = is_ready(&node) || self.nodes.any(is_ready);
+        let any_ready = is_node_ready(&node) || self.nodes.any(is_node_ready);
         let pods = self.pods.by_index(Index::Node, key);
         let (last_heartbeat, no_execute) =
             (self.heartbeats.last_observed(&node), self.no_execute(&node));

@@ -283,7 +283,14 @@ pub async fn report(
             &format!("Published {}/{} at {place}", port.target, port.protocol),
         );
     }
-    warn_of_taken_ports(session).await
+    // The project runs, so a failure of this check must not fail the command.
+    if let Err(error) = warn_of_taken_ports(session).await {
+        session.ctx.io.warn(&format!(
+            "failed to check whether a process of a node uses a published port: {}",
+            error.unprefixed()
+        ));
+    }
+    Ok(())
 }
 
 /// Warns of the ports that a process of a node keeps, such as sshd. The nodes report those in events.
