@@ -42,7 +42,7 @@ impl Membership {
 }
 
 /// A node's files in `pki/`: `node.key`; `cluster.json` with the join response; `node.crt` and `ca.crt`, copied from
-/// that response for the kubelet's server; `token-id.json`; and `address.json`.
+/// that response for the kubelet's server; `token-id.json`; `address.json`; and `hardware.json`.
 pub struct NodeFiles {
     dir: PathBuf,
 }
@@ -108,6 +108,18 @@ impl NodeFiles {
             return Ok(());
         }
         write_private(&self.dir.join("address.json"), &serde_json::to_vec(&address)?)
+    }
+
+    /// The hardware's UUID at the last start.
+    pub fn hardware_uuid(&self) -> Result<Option<String>> {
+        read_json(&self.dir.join("hardware.json"))
+    }
+
+    pub fn save_hardware_uuid(&self, uuid: &str) -> Result<()> {
+        if self.hardware_uuid()?.as_deref() == Some(uuid) {
+            return Ok(());
+        }
+        write_private(&self.dir.join("hardware.json"), &serde_json::to_vec(uuid)?)
     }
 
     /// Saves the node's credentials and membership, the key first. Only the owner can read the files.

@@ -184,6 +184,7 @@ impl Node {
             ips.has(Family::V6) && self.args.pod_network.pod_mtu.is_some_and(|mtu| mtu < 1280);
         ensure!(!is_too_small, "--pod-mtu: IPv6 requires at least 1280 bytes");
         self.files.save_address(ips.primary())?;
+        clone::record_hardware(&self.files)?;
         Ok(Joined { membership, ips })
     }
 

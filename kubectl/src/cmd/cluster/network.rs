@@ -34,13 +34,18 @@ async fn source_towards(machine: &Machine, target: IpAddr) -> Result<Option<IpAd
 
 /// Fails if a machine has the data of a node that runs at an address which this machine lacks.
 pub async fn check_not_clone(machine: &Machine, node: &Value) -> Result<()> {
-    let addresses = list(&node["status"]["addresses"]).iter();
-    let Some(address) = addresses.filter_map(|entry| text(&entry["address"]).parse().ok()).next()
+    let addresses = list(&node["status"]["addresses"]);
+    let internal = addresses.iter().find(|entry| entry["type"] == "InternalIP");
+    let Some(address) = internal.and_then(|entry| text(&entry["address"]).parse::<IpAddr>().ok())
     else {
-        return Ok(());
+        return Err(machine.ssh.error(&format!(
+            "cannot determine whether it is node {} or a clone: that node reports no internal IP",
+            machine.name
+        )));
     };
-    let source = source_towards(machine, address).await?;
-    if source.is_none_or(|source| source == address) {
+    let interfaces = machine.ssh.run(&format!("ip -o address show to {address}")).await?;
+    let has_address = !interfaces.trim().is_empty();
+    if has_address {
         return Ok(());
     }
     Err(machine.ssh.error(&format!(
