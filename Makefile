@@ -30,7 +30,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
+	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -433,6 +433,10 @@ soak-operator-machines:
 soak-compose:
 	RKUBE_SOAK_STEPS=$(or $(STEPS),5000) RKUBE_SOAK_SEED=$(or $(SEED),$$(date +%s)) RKUBE_SHRINK_MINUTES=30 \
 		$(MAKE) e2e TEST=random_compose::
+
+## Deploy, drain, reboot, load and restart three machines ROUNDS times (default 12), and expect no notification
+soak-ordinary:
+	RKUBE_ORDINARY_ROUNDS=$(or $(ROUNDS),12) $(MAKE) e2e TEST=ordinary_events_cause_no_false_alarm
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

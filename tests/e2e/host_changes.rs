@@ -36,6 +36,7 @@ pub const OPERATIONS: MachinesTests = MachinesTests {
         ("ordinary_events_cause_no_false_alarm", ordinary_events),
         ("a_restart_refuses_no_connection", restart),
         ("clients_leave_an_isolated_member", isolated_member),
+        ("a_wrong_clock_is_reported", wrong_clock),
         ("a_clone_never_acts_as_the_original", clone),
     ],
 };
@@ -219,11 +220,25 @@ const REPORTED: &[Change] = &[
         "is read-only",
         "mount -o remount,bind,rw c/agent",
     ),
+    // The limit is the kernel's, which the machines share.
+    reported(
+        "the conntrack table is full",
+        "echo 1 >limit; mount --bind limit /proc/sys/net/netfilter/nf_conntrack_max",
+        "the conntrack table is full",
+        "umount /proc/sys/net/netfilter/nf_conntrack_max",
+    ),
+    reported(
+        "the network begins to drop packets with pod IPs, and VXLAN too",
+        "filter prerouting 'iifname eth0 ip daddr 10.42.0.0/16 drop; iifname eth0 udp dport 8472 drop'
+        timeout 120 sh -c 'until grep -q \"returning to direct routes\" c.log; do sleep 1; done'",
+        "drops packets with pod IPs",
+        "nft delete table inet admin; rkubectl get node c -o yaml >node.yaml; ! grep auto/vxlan node.yaml",
+    ),
     // The node stays with VXLAN, which the remaining changes need.
     heals(
         "the network begins to drop packets with pod IPs",
         "filter prerouting 'iifname eth0 ip daddr 10.42.0.0/16 drop'
-        timeout 90 sh -c 'until ip link show rkube.vxlan; do sleep 1; done'",
+        timeout 90 sh -c 'until rkubectl get node c -o yaml | grep auto/vxlan; do sleep 1; done'",
         "rkubectl get node c -o yaml | grep auto/vxlan",
     ),
     heals("the tunnel is deleted", "ip link delete rkube.vxlan", ""),
@@ -234,12 +249,18 @@ fn start() -> Machines {
     let programs = Path::new(RKUBECTL).parent().unwrap().into();
     let machines = Machines::with_profile(programs, 3, "", PROFILE.into());
     machines.deploy();
+    add_target(&machines, "ops", 8090, "requests", "--delay 1s");
+    machines
+}
+
+/// Adds a target for notifications on machine a, which appends its requests to `file`.
+fn add_target(machines: &Machines, name: &str, port: u16, file: &str, flags: &str) {
     let hook = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/hook.py");
-    machines
-        .shell('a', &format!("setsid -f python3 {hook} 10.8.0.97 8090 requests >hook.log 2>&1"))
-        .ok();
-    machines.until('a', "rkubectl notify add ops http://10.8.0.97:8090/ --format ntfy --delay 1s");
-    machines
+    let address = Machines::address('a');
+    let serve = format!("setsid -f python3 {hook} {address} {port} {file} >>hook.log 2>&1");
+    machines.shell('a', &serve).ok();
+    let add = format!("rkubectl notify add {name} http://{address}:{port}/ --format ntfy {flags}");
+    machines.until('a', &add);
 }
 
 fn apply_all(machines: &Machines, changes: &[Change]) {
@@ -297,29 +318,41 @@ fn restart_rkube(machines: &Machines, name: char) {
 }
 
 fn ordinary_events(machines: &mut Machines) {
-    let deploy =
-        "rkubectl rollout restart deploy/web; rkubectl rollout status deploy/web --timeout=80s";
-    let deny_unknown = r#"echo '{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "all"},
+    let rounds = std::env::var("RKUBE_ORDINARY_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+    let policy = r#"echo '{"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "all"},
         "spec": {"podSelector": {}, "ingress": [{}], "egress": [{}]}}' | rkubectl apply -f -"#;
-    machines.shell('a', deny_unknown).ok();
-    machines.shell('a', deploy).ok();
-    machines.shell('a', "rkubectl drain b --timeout=80s; rkubectl uncordon b").ok();
-    machines.power_off('c');
-    machines.power_on('c');
-    machines.await_health();
-    machines.shell('b', "for core in 1 2; do setsid -f timeout 20 sh -c 'while :; do :; done' >/dev/null 2>&1; done").ok();
-    for name in Machines::ALL {
-        restart_rkube(machines, name);
+    machines.shell('a', policy).ok();
+    add_target(machines, "patient", 8091, "patient-requests", "");
+    machines.shell('a', ": >patient-requests").ok();
+    for [drained, rebooted] in [['b', 'c'], ['c', 'b']].into_iter().cycle().take(rounds) {
+        ordinary_round(machines, drained, rebooted);
     }
-    machines.deploy();
     await_working_site(machines, "");
     machines.until('a', "rkubectl why -A | grep 'No problem found'");
     // With its short delay, the target was rightly notified of the events themselves.
     machines.until('a', "rkubectl notify list | grep -E '^ops .* 0 +Ok'");
     machines.shell('a', ": >requests").ok();
     std::thread::sleep(REPORT_DELAY);
-    let alarms = "cat requests; grep -h -e condition= -e 'requirement of' ?.log || true";
+    let alarms =
+        "cat requests patient-requests; grep -h -e condition= -e 'requirement of' ?.log || true";
     assert_eq!(machines.shell('a', alarms).ok(), "");
+}
+
+fn ordinary_round(machines: &mut Machines, drained: char, rebooted: char) {
+    let deploy =
+        "rkubectl rollout restart deploy/web; rkubectl rollout status deploy/web --timeout=80s";
+    machines.shell('a', deploy).ok();
+    let drain = format!("rkubectl drain {drained} --timeout=80s; rkubectl uncordon {drained}");
+    machines.shell('a', &drain).ok();
+    machines.power_off(rebooted);
+    machines.power_on(rebooted);
+    machines.await_health();
+    let load = "for core in 1 2; do setsid -f timeout 20 sh -c 'while :; do :; done' >/dev/null 2>&1; done";
+    machines.shell(drained, load).ok();
+    for name in Machines::ALL {
+        restart_rkube(machines, name);
+    }
+    machines.deploy();
 }
 
 fn restart(machines: &mut Machines) {
@@ -358,7 +391,33 @@ fn isolated_member(machines: &mut Machines) {
     machines.await_health();
 }
 
+/// A member's node compares its clock with its own API server, so only an agent shows this requirement.
+fn wrong_clock(machines: &mut Machines) {
+    machines.boot('e');
+    // libfaketime keeps a semaphore in /dev/shm.
+    let start = "mount -t tmpfs own /dev/shm; echo +60 >clock
+        setsid -f env FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
+        LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1) \
+        rkube agent --server=https://10.8.0.97:6443 --token=$(cat token) --node-name=e >>e.log 2>&1";
+    machines.shell('e', start).ok();
+    machines.until('a', "rkubectl why -A | grep -E 'node/e: .*clock is [0-9]+ s ahead'");
+    machines.shell('e', "echo +0 >next; mv next clock").ok();
+    machines.until('a', "rkubectl why -A | grep 'No problem found'");
+    machines.power_off('e');
+    machines.shell('a', "rkubectl delete node e").ok();
+}
+
+/// Gives a machine a hardware UUID, whether or not the host has one.
+fn set_hardware_uuid(machines: &Machines, name: char, uuid: &str) {
+    let script = format!(
+        "mount -t tmpfs own /sys/class; mkdir -p /sys/class/dmi/id; echo {uuid} >/sys/class/dmi/id/product_uuid"
+    );
+    machines.shell(name, &script).ok();
+}
+
 fn clone(machines: &mut Machines) {
+    set_hardware_uuid(machines, 'c', "original");
+    restart_rkube(machines, 'c');
     machines
         .shell_on_host("mkdir -p d/agent; cp -a c/agent/pki d/agent; cp -a c/server d || true")
         .ok();
@@ -373,7 +432,19 @@ fn clone(machines: &mut Machines) {
     let waiting = machines
         .shell('d', "rm d/agent/clone; timeout 3 rkube server --node-name=c --node-ip=10.8.0.99");
     assert_has(&waiting.fails(), &["waiting for the address 10.8.0.99"]);
-    machines.power_off('d');
+
+    // Only the hardware identifies a clone whose original is off.
+    machines.shell('d', "cp c/agent/pki/hardware.json d/agent/pki").ok();
+    set_hardware_uuid(machines, 'd', "copy");
+    assert_has(&machines.shell('d', start).fails(), &["ran on other hardware at 10.8.0.99"]);
+
+    // The administrator lets the clone replace the original, which then returns.
+    let replace = "rm -r d/agent/clone d/server
+        setsid -f rkube agent --server=https://10.8.0.97:6443 --node-name=c >>d.log 2>&1";
+    machines.shell('d', replace).ok();
+    machines.until('a', "rkubectl get node c -o wide | grep 10.8.0.100");
     machines.power_on('c');
-    machines.await_health();
+    machines.until('a', "rkubectl why -A | grep '10.8.0.99 and 10.8.0.100 both act as this node'");
+    machines.power_off('d');
+    restart_rkube(machines, 'c');
 }
