@@ -189,6 +189,14 @@ fn faults_of_whole_pods_are_explained() {
         (json!({"status": {"phase": "Failed", "reason": "OutOfcpu"}}), "PodRejected", "OutOfcpu"),
         (json!({"metadata": {"deletionTimestamp": ago(90)}}), "PodStuckTerminating", "--force"),
         (
+            json!({
+                "metadata": {"deletionTimestamp": ago(90)},
+                "spec": {"volumes": [{"name": "files", "nfs": {"server": "nas", "path": "/"}}]},
+            }),
+            "PodStuckTerminating",
+            "the NFS server nas responds",
+        ),
+        (
             json!({"metadata": {"deletionTimestamp": ago(90), "finalizers": ["a/b"]}}),
             "FinalizerBlocksDeletion",
             "a/b",
