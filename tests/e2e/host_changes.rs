@@ -37,6 +37,7 @@ pub const OPERATIONS: MachinesTests = MachinesTests {
         ("a_restart_refuses_no_connection", restart),
         ("clients_leave_an_isolated_member", isolated_member),
         ("a_wrong_clock_is_reported", wrong_clock),
+        ("a_member_that_starts_with_a_wrong_date_recovers", wrong_date),
         ("a_clone_never_acts_as_the_original", clone),
     ],
 };
@@ -309,9 +310,13 @@ fn await_working_site(machines: &Machines, proof: &str) {
     });
 }
 
-fn restart_rkube(machines: &Machines, name: char) {
+fn stop_rkube(machines: &Machines, name: char) {
     machines.shell(name, "pkill -x rkube").ok();
     machines.until(name, "! pgrep -r DRS -x rkube");
+}
+
+fn restart_rkube(machines: &Machines, name: char) {
+    stop_rkube(machines, name);
     machines.start_rkube(name);
     machines.until(name, &format!("rkubectl get --raw /api/v1/nodes/{name}/proxy/livez"));
     machines.await_health();
@@ -391,17 +396,47 @@ fn isolated_member(machines: &mut Machines) {
     machines.await_health();
 }
 
+/// Sets the offset of the clock for [`start_with_own_clock`], such as `+60` or `-3d`.
+fn set_clock(machines: &Machines, offset: &str) {
+    machines.shell_on_host(&format!("echo '{offset}' >next; mv next clock")).ok();
+}
+
+fn start_with_own_clock(machines: &Machines, name: char, arguments: &str) {
+    // libfaketime keeps a semaphore in /dev/shm.
+    let start = format!(
+        "mount -t tmpfs own /dev/shm
+        setsid -f env FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
+        LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1) rkube {arguments} --node-name={name} >>{name}.log 2>&1"
+    );
+    machines.shell(name, &start).ok();
+}
+
+/// A machine without a working hardware clock starts its services before NTP has set the date.
+fn wrong_date(machines: &mut Machines) {
+    stop_rkube(machines, 'c');
+    set_clock(machines, "-3000d");
+    machines.shell('c', ": >c.log").ok();
+    start_with_own_clock(machines, 'c', "server --advertise-address=10.8.0.99 --node-ip=10.8.0.99");
+    machines.until('c', "grep 'rejected client certificate' c.log");
+    machines.until('a', "rkubectl why -A | grep 'check the clock'");
+    // A renewal that is still pending would succeed later, and replace the node's connections.
+    machines.until('c', "grep 'failed to renew.*no quorum' c.log");
+    set_clock(machines, "+0");
+    machines.deploy();
+    machines.until('a', "rkubectl why -A | grep 'No problem found'");
+}
+
 /// A member's node compares its clock with its own API server, so only an agent shows this requirement.
 fn wrong_clock(machines: &mut Machines) {
     machines.boot('e');
-    // libfaketime keeps a semaphore in /dev/shm.
-    let start = "mount -t tmpfs own /dev/shm; echo +60 >clock
-        setsid -f env FAKETIME_TIMESTAMP_FILE=$PWD/clock FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1 \
-        LD_PRELOAD=$(ls /usr/lib/*/faketime/libfaketimeMT.so.1) \
-        rkube agent --server=https://10.8.0.97:6443 --token=$(cat token) --node-name=e >>e.log 2>&1";
-    machines.shell('e', start).ok();
+    set_clock(machines, "+60");
+    start_with_own_clock(
+        machines,
+        'e',
+        "agent --server=https://10.8.0.97:6443 --token=$(cat token)",
+    );
     machines.until('a', "rkubectl why -A | grep -E 'node/e: .*clock is [0-9]+ s ahead'");
-    machines.shell('e', "echo +0 >next; mv next clock").ok();
+    set_clock(machines, "+0");
     machines.until('a', "rkubectl why -A | grep 'No problem found'");
     machines.power_off('e');
     machines.shell('a', "rkubectl delete node e").ok();

@@ -31,6 +31,9 @@ use tracing::{debug, info};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client whose handshake failed may take to read the alert.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a connection with a rejected certificate accepts requests. The certificate is verified only at the handshake, and
+/// the rejection may have been wrong, for example before this machine's clock was set.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for the next request's headers. hyper counts from the end of the last response, so this is also the idle
 /// timeout. It is longer than that of clients (90 s in Go and hyper); otherwise a request would occasionally race with
 /// the close.
@@ -101,8 +104,13 @@ async fn serve_one(
     tokio::pin!(connection);
     // Use a child token; otherwise every poll of every connection would contend for one lock.
     let distrusted = keys.distrusted.child_token();
+    let is_rejected = matches!(client.caller, Caller::Rejected(_));
     let result = tokio::select! {
         result = connection.as_mut() => result,
+        () = tokio::time::sleep(REJECTION_TIMEOUT), if is_rejected => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
         // Close the connection of a revoked node, which ends its watches.
         () = api.settings.revocation(client.caller.node()) => Ok(()),
         // A key was retired, so the client must authenticate again.
