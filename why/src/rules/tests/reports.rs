@@ -200,7 +200,7 @@ fn codes_in(directory: &Path, codes: &mut BTreeSet<String>) {
 fn manual_lists_every_code() {
     let (root, mut codes) = (Path::new(env!("CARGO_MANIFEST_DIR")), BTreeSet::new());
     codes_in(&root.join("src"), &mut codes);
-    let manual = std::fs::read_to_string(root.join("../../docs/reference/findings.md")).unwrap();
+    let manual = std::fs::read_to_string(root.join("../docs/reference/findings.md")).unwrap();
     let rows = pattern!(r"(?m)^\| `([A-Z]\w+)` \|").captures_iter(&manual);
     let documented = BTreeSet::from_iter(rows.map(|row| row[1].to_owned()));
     let differences = Vec::from_iter(codes.symmetric_difference(&documented));
