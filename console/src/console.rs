@@ -5,7 +5,7 @@ use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::thread;
+use rkube_process::thread;
 use std::any::{Any, TypeId};
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -122,7 +122,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "rkube-notify",
-        &["rkube-api", "rkube-kubectl-core", "rkube-report", "rkube-transport", "rkube-why"],
+        &[
+            "rkube-api",
+            "rkube-kubectl-core",
+            "rkube-process",
+            "rkube-report",
+            "rkube-transport",
+            "rkube-why",
+        ],
     ),
     ("rkube-doctor", &["rkube-kubelet", "rkube-net", "rkube-process"]),
     (

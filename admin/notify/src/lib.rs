@@ -18,7 +18,7 @@ use rkube_kubectl_core::diagnosis::survey;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
 use rkube_kubectl_core::notifications::{status_map, targets};
-use rkube_kubectl_core::thread;
+use rkube_process::thread;
 use rkube_report::notifications::{Format, OBJECTS, Status, Target, key};
 use rkube_why::{Options, Report, Severity};
 use serde_json::{Value, json};

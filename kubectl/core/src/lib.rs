@@ -37,7 +37,6 @@ pub mod progress;
 pub mod resource;
 pub mod simulation;
 pub mod stream;
-pub mod thread;
 pub mod threeway;
 pub mod values;
 

@@ -25,6 +25,7 @@ pub mod revocable;
 pub mod tasks;
 #[cfg(target_os = "linux")]
 pub mod tcp;
+pub mod thread;
 pub mod version;
 
 #[cfg(target_os = "linux")]
