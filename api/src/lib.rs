@@ -16,6 +16,7 @@ pub mod compose;
 pub mod coredns;
 pub mod cron;
 pub mod csi;
+pub mod discovery;
 pub mod docker;
 pub mod error;
 pub mod family;

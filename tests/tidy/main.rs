@@ -124,7 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "rkube-notify",
         &[
             "rkube-api",
-            "rkube-kubectl-core",
+            "rkube-client",
             "rkube-process",
             "rkube-report",
             "rkube-transport",

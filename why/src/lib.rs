@@ -20,11 +20,13 @@ pub mod report;
 pub mod rescue;
 mod rules;
 pub mod source;
+mod survey;
 
 pub use cluster::{Cluster, Options, Read};
-pub use engine::{explain, survey};
+pub use engine::explain;
 pub use finding::{Diagnosis, Finding, Severity};
 pub use object::ObjectRef;
 pub use remedy::Remedy;
 pub use report::Report;
 pub use source::Source;
+pub use survey::survey;

@@ -3,24 +3,22 @@
 //! A message is recorded after it was delivered, so only a leader that fails between the two steps causes a duplicate.
 
 mod capacity;
+mod client;
 mod deliver;
 mod message;
 mod tracker;
 
+use anyhow::{Result, anyhow};
+use client::Client;
 use deliver::deliver;
 use futures::future::{BoxFuture, join_all};
+use http::Method;
 use jiff::Timestamp;
 use rkube_api::kinds::{CONFIG_MAP, SECRET};
 use rkube_api::object::text;
-use rkube_kubectl_core::client::{Http, JSON};
-use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::diagnosis::survey;
-use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::notifications::{status_map, targets};
 use rkube_process::thread;
 use rkube_report::notifications::{Format, OBJECTS, Status, Target, key};
-use rkube_why::{Options, Report, Severity};
+use rkube_why::{Options, Report, Severity, survey};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -38,14 +36,15 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Runs until the future is dropped.
 pub fn lead(client: kube::Client) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (http, changed) = (Http::new(client, Io::memory("").0, ""), Notify::new());
+        let client = Client(client);
+        let changed = Notify::new();
         let mut notifier = Notifier::default();
         let rounds = async {
             loop {
                 let started = Instant::now();
-                let interval = notifier.round(&http).await.unwrap_or_else(|error| {
+                let interval = notifier.round(&client).await.unwrap_or_else(|error| {
                     tracing::warn!(
-                        error = error.unprefixed(),
+                        error = error.to_string(),
                         "failed to send notifications, will retry"
                     );
                     Some(MAX_INTERVAL)
@@ -55,19 +54,15 @@ pub fn lead(client: kube::Client) -> BoxFuture<'static, ()> {
                     tokio::time::timeout(pause.unwrap_or(Duration::MAX), changed.notified()).await;
             }
         };
-        tokio::join!(rounds, watch_targets(&http, &changed));
+        tokio::join!(rounds, watch_targets(&client, &changed));
     })
 }
 
-async fn watch_targets(http: &Http, changed: &Notify) {
+async fn watch_targets(client: &Client, changed: &Notify) {
     let path =
         format!("{}?fieldSelector=metadata.name%3D{}", SECRET.collection(OBJECTS.0), OBJECTS.1);
     loop {
-        let wake = |_| {
-            changed.notify_one();
-            Ok(())
-        };
-        if http.changes(&path, JSON, String::new(), wake).await.is_err() {
+        if client.watch(&path, || changed.notify_one()).await.is_err() {
             tokio::time::sleep(MIN_INTERVAL).await;
         }
         changed.notify_one();
@@ -84,8 +79,9 @@ struct Notifier {
 
 impl Notifier {
     /// Returns the time until the next round, if there are targets.
-    async fn round(&mut self, http: &Http) -> Result<Option<Duration>> {
-        let (targets, stored) = (targets(http).await?, status_map(http).await?);
+    async fn round(&mut self, client: &Client) -> Result<Option<Duration>> {
+        let targets = Target::all(&client.get_or_null(&SECRET.path(OBJECTS.0, OBJECTS.1)).await?);
+        let stored = client.get_or_null(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1)).await?;
         let statuses = self.statuses.get_or_insert_with(|| Status::all(&stored));
         statuses.retain(|name, _| targets.contains_key(name));
         self.trackers.retain(|name, _| targets.contains_key(name));
@@ -93,7 +89,7 @@ impl Notifier {
         for (name, target) in &targets {
             let status = statuses.entry(name.clone()).or_default();
             self.trackers.entry(name.clone()).or_default();
-            status.error = target.as_ref().err().map(Error::unprefixed).or(status.error.take());
+            status.error = target.as_ref().err().map(ToString::to_string).or(status.error.take());
         }
         let all = targets.values().zip(statuses.values_mut()).zip(self.trackers.values_mut());
         work.extend(all.filter_map(|((target, status), tracker)| {
@@ -115,7 +111,7 @@ impl Notifier {
         if !has_tested {
             let mut can_notify = targets.values().all(Result::is_ok);
             if !receivers.is_empty() {
-                let (report, mut sends) = (examine(http).await?, Vec::new());
+                let (report, mut sends) = (examine(client).await?, Vec::new());
                 for (target, status, tracker) in receivers {
                     sends.push(notify(target, status, tracker, &report));
                 }
@@ -132,7 +128,7 @@ impl Notifier {
                 .await;
             }
         }
-        write_statuses(http, stored, statuses).await?;
+        write_statuses(client, stored, statuses).await?;
         Ok((!targets.is_empty()).then_some(if has_tested { MIN_INTERVAL } else { interval }))
     }
 }
@@ -174,32 +170,39 @@ async fn notify(
 }
 
 /// Runs `why -A` on a separate thread, because its future is not `Send` and computes for long.
-async fn examine(http: &Http) -> Result<Report> {
-    let context = Context::with_http(Default::default(), Io::memory("").0, http.clone());
-    let work =
-        async move || survey(&context, None, &Options { now: Timestamp::now(), live: true }).await;
+async fn examine(client: &Client) -> Result<Report> {
+    let client = client.clone();
+    let work = async move || -> Result<Report> {
+        let options = Options { now: Timestamp::now(), live: true };
+        let resources = client.discover().await?;
+        Ok(survey(&client, None, &resources, &options).await)
+    };
     let result =
         tokio::time::timeout(SURVEY_TIMEOUT, thread::run(true, work)).await.unwrap_or(Ok(None))?;
-    let report = result.ok_or_else(|| Error::msg("the examination did not complete"))??;
+    let report = result.ok_or_else(|| anyhow!("the examination did not complete"))??;
     match report.is_conclusive() {
         true => Ok(report),
-        false => Err(Error::msg(report.omissions().join(" "))),
+        false => Err(anyhow!(report.omissions().join(" "))),
     }
 }
 
-async fn write_statuses(http: &Http, stored: Value, all: &BTreeMap<String, Status>) -> Result<()> {
+async fn write_statuses(
+    client: &Client,
+    stored: Value,
+    all: &BTreeMap<String, Status>,
+) -> Result<()> {
     if Status::all(&stored) == *all {
         return Ok(());
     }
     let data = Value::from_iter(all.iter().map(|(name, one)| (key(name), json!(one).to_string())));
     let version = text(&stored["metadata"]["resourceVersion"]);
-    let map = json!({"metadata": {"name": OBJECTS.1, "resourceVersion": version}, "data": data});
-    match stored.is_null() {
-        true => {
-            http.create(&CONFIG_MAP.collection(OBJECTS.0), CONFIG_MAP.typed(map)).await.map(drop)
-        }
-        false => {
-            http.put(&CONFIG_MAP.path(OBJECTS.0, OBJECTS.1), &CONFIG_MAP.typed(map)).await.map(drop)
-        }
+    let mut map = json!({"metadata": {"name": OBJECTS.1}, "data": data});
+    if stored.is_null() {
+        client.write(Method::POST, &CONFIG_MAP.collection(OBJECTS.0), &CONFIG_MAP.typed(map)).await
+    } else {
+        map["metadata"]["resourceVersion"] = version.into();
+        client
+            .write(Method::PUT, &CONFIG_MAP.path(OBJECTS.0, OBJECTS.1), &CONFIG_MAP.typed(map))
+            .await
     }
 }

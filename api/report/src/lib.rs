@@ -8,6 +8,7 @@ pub mod node_conditions;
 pub mod notifications;
 pub mod plan;
 pub mod routes;
+pub mod status;
 pub mod usage;
 pub mod users;
 pub mod volumes;

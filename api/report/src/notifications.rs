@@ -1,6 +1,8 @@
 //! Where the leader sends notifications, and what it has sent. A Secret has a [`Target`] and a ConfigMap a [`Status`]
 //! for each name, both in JSON.
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -60,6 +62,23 @@ pub struct Summary {
     /// Such as `shop/deployment/web`.
     pub object: String,
     pub cause: String,
+}
+
+/// A target that cannot be decoded. The message does not repeat its content, which is secret.
+#[derive(Debug, thiserror::Error)]
+#[error("its settings are invalid; add it again")]
+pub struct InvalidTarget;
+
+impl Target {
+    /// The targets in the Secret, by name.
+    pub fn all(secret: &Value) -> BTreeMap<String, Result<Target, InvalidTarget>> {
+        let parse = |(key, encoded): (&String, &Value)| {
+            let json = encoded.as_str().and_then(|encoded| STANDARD.decode(encoded).ok());
+            let target = json.and_then(|json| serde_json::from_slice(&json).ok());
+            Some((name_of(key)?.to_owned(), target.ok_or(InvalidTarget)))
+        };
+        secret["data"].as_object().into_iter().flatten().filter_map(parse).collect()
+    }
 }
 
 impl Status {

@@ -2,79 +2,11 @@
 
 use crate::client::Http;
 use crate::error::{Error, Result};
+use rkube_api::discovery::{ACCEPT_AGGREGATED, ROOTS, aggregated};
 use rkube_api::object::{list, text};
 use serde_json::Value;
 
-/// A resource type, as API discovery reports it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ApiResource {
-    /// Empty for the core group.
-    pub group: String,
-    /// For example `v1`.
-    pub version: String,
-    /// For example `deployments`.
-    pub plural: String,
-    /// For example `deployment`.
-    pub singular: String,
-    /// For example `Deployment`.
-    pub kind: String,
-    /// For example `deploy`.
-    pub short_names: Vec<String>,
-    /// For example `all`.
-    pub categories: Vec<String>,
-    pub namespaced: bool,
-    /// The supported verbs.
-    pub verbs: Vec<String>,
-}
-
-impl ApiResource {
-    /// The `apiVersion`, such as `v1` or `apps/v1`.
-    pub fn api_version(&self) -> String {
-        rkube_api::meta::api_version(&self.group, &self.version)
-    }
-
-    /// The URL prefix of the group version, such as `/api/v1` or `/apis/apps/v1`.
-    pub fn base(&self) -> String {
-        if self.group.is_empty() {
-            format!("/api/{}", self.version)
-        } else {
-            format!("/apis/{}/{}", self.group, self.version)
-        }
-    }
-
-    /// The plural name with its group: `deployments.apps`, or `pods` in the core group.
-    pub fn qualified(&self) -> String {
-        with_group(&self.plural, &self.group)
-    }
-
-    /// An object's name as commands print it: `deployment.apps/web`.
-    pub fn named(&self, name: &str) -> String {
-        format!("{}/{name}", with_group(&self.kind.to_lowercase(), &self.group))
-    }
-
-    /// The URL path of the collection; `None` selects all namespaces.
-    pub fn collection(&self, namespace: Option<&str>) -> String {
-        match namespace {
-            Some(ns) if self.namespaced => {
-                format!("{}/namespaces/{}/{}", self.base(), crate::client::escape(ns), self.plural)
-            }
-            _ => format!("{}/{}", self.base(), self.plural),
-        }
-    }
-
-    /// The URL path of one object.
-    pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
-        format!("{}/{}", self.collection(namespace), crate::client::escape(name))
-    }
-
-    fn has_name(&self, name: &str) -> bool {
-        self.plural == name || self.singular == name || self.short_names.iter().any(|s| s == name)
-    }
-}
-
-fn with_group(name: &str, group: &str) -> String {
-    if group.is_empty() { name.into() } else { format!("{name}.{group}") }
-}
+pub use rkube_api::discovery::ApiResource;
 
 /// The built-in types, which need no discovery.
 pub fn well_known() -> impl Iterator<Item = ApiResource> {
@@ -130,14 +62,11 @@ pub fn find(resources: &[ApiResource], typed: &str) -> Option<ApiResource> {
 
 /// Discovers all resources of a server, with the preferred version of each first.
 pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
-    const ACCEPT_AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
     let mut found = Vec::new();
-    for root in ["/api", "/apis"] {
+    for root in ROOTS {
         let response = http.get_as(root, ACCEPT_AGGREGATED).await?;
         if response["kind"] == "APIGroupDiscoveryList" {
-            for group in list(&response["items"]) {
-                aggregated_group(group, &mut found);
-            }
+            found.extend(aggregated(&response));
         } else {
             for (group, version) in group_versions(&response) {
                 discover_version(http, &group, &version, &mut found).await?;
@@ -153,24 +82,6 @@ fn string(value: &Value) -> String {
 
 fn texts(value: &Value) -> Vec<String> {
     list(value).iter().map(string).collect()
-}
-
-fn aggregated_group(group: &Value, found: &mut Vec<ApiResource>) {
-    for version in list(&group["versions"]) {
-        for r in list(&version["resources"]) {
-            found.push(ApiResource {
-                group: string(&group["metadata"]["name"]),
-                version: string(&version["version"]),
-                plural: string(&r["resource"]),
-                singular: string(&r["singularResource"]),
-                kind: string(&r["responseKind"]["kind"]),
-                short_names: texts(&r["shortNames"]),
-                categories: texts(&r["categories"]),
-                namespaced: r["scope"] == "Namespaced",
-                verbs: texts(&r["verbs"]),
-            });
-        }
-    }
 }
 
 /// Group and version of an `APIVersions` or `APIGroupList`, preferred versions first.
