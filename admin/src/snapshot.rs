@@ -13,7 +13,7 @@ use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_process::file::{PRIVATE, Replacement, sync_parent};
 use rkube_process::{dir, host};
-use rkube_report::backups::{FORMER_MEMBER_PREFIX, RESTORE_RECORD};
+use rkube_wire::backups::{FORMER_MEMBER_PREFIX, RESTORE_RECORD};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;

@@ -105,7 +105,7 @@ pub struct Core {
 
 /// An authorized request for an operation on volumes.
 pub struct VolumeSession {
-    pub request: rkube_report::volumes::Request,
+    pub request: rkube_wire::volumes::Request,
     pub user: String,
     /// Whether the user may read the backups of deleted claims.
     pub is_administrator: bool,

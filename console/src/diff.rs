@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
-use rkube_report::diff::{Diff, FieldChange, HIDDEN};
 use rkube_why::object::counted;
+use rkube_wire::diff::{Diff, FieldChange, HIDDEN};
 
 /// Further fields are folded.
 const MAX_OPEN_FIELDS: usize = 6;

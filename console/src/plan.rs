@@ -10,7 +10,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::plan_text::{self, Section};
 use rkube_kubectl_core::simulation;
-use rkube_report::plan::{Action, Change, Report};
+use rkube_wire::plan::{Action, Change, Report};
 
 /// Further changes are only counted.
 const MAX_CHANGES_BYTES: usize = 100_000;

@@ -1,7 +1,7 @@
 //! The fields of a Secret that no view sends to the browser until the user requests them.
 
 use rkube_api::meta;
-use rkube_report::diff::HIDDEN;
+use rkube_wire::diff::HIDDEN;
 use serde_json::Value;
 
 /// The maps of a Secret whose values are masked. Some tools copy the whole object into an annotation.

@@ -10,7 +10,7 @@ use rkube_api::quantity::Quantity;
 use rkube_api::uri::escape;
 use rkube_kubectl_core::client::{Http, query};
 use rkube_kubectl_core::error::Result;
-use rkube_report::usage::Day;
+use rkube_wire::usage::Day;
 use serde::Deserialize;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -122,7 +122,7 @@ pub fn pod(page: &Page, namespace: &str, name: &str) -> Loaded<Series> {
 
 /// The day of a `node`, or of a `namespace` and a `labelSelector`. It is empty on a server that has none.
 pub fn day(page: &Page, parameters: &[(&str, String)]) -> Loaded<Day> {
-    let path = format!("{}{}", rkube_report::usage::PATH, query(parameters));
+    let path = format!("{}{}", rkube_wire::usage::PATH, query(parameters));
     page.poll(&path.clone(), DAY_INTERVAL, async move |console| {
         match console.http.get_typed(&path).await {
             Err(error) if error.is_not_found() => Ok(Day::default()),

@@ -4,7 +4,7 @@ use rkube_api::meta::split_api_version;
 use rkube_api::object::{condition, controller, text};
 use rkube_api::registry::Registry;
 use rkube_apiserver::plans::{Key, Object, View};
-use rkube_report::plan::ObjectRef;
+use rkube_wire::plan::ObjectRef;
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -31,10 +31,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Patch;
-use rkube_report::diagnostics::Verdict;
 use rkube_runtime::{
     Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict, is_terminal,
 };
+use rkube_wire::diagnostics::Verdict;
 use serde_json::json;
 use std::collections::HashMap;
 use std::sync::Arc;

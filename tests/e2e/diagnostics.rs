@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
-use rkube_report::diagnostics::{Denial, Obstacle, OomCause, PodDiagnostics, Verdict};
+use rkube_wire::diagnostics::{Denial, Obstacle, OomCause, PodDiagnostics, Verdict};
 
 pub const TESTS: &[Test] = &[
     ("node_reports_sockets_oom_kills_and_similar_images", node_facts),

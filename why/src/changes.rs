@@ -8,8 +8,8 @@ use crate::rules::helm;
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{controller, number, text};
-use rkube_report::diff::FieldChange;
-use rkube_report::history::{self, History, Operation, Origin, Query};
+use rkube_wire::diff::FieldChange;
+use rkube_wire::history::{self, History, Operation, Origin, Query};
 use serde_json::Value;
 
 /// How long before a fault a change of its object is a suspect.

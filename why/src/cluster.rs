@@ -10,7 +10,7 @@ use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
-use rkube_report::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
+use rkube_wire::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::RefCell;

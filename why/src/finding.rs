@@ -3,7 +3,7 @@
 use crate::object::ObjectRef;
 use crate::remedy::Remedy;
 use jiff::Timestamp;
-use rkube_report::diagnostics::ALMOST_FULL_REASON;
+use rkube_wire::diagnostics::ALMOST_FULL_REASON;
 use serde::{Deserialize, Serialize};
 
 /// What replaces a quotation.

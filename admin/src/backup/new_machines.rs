@@ -11,10 +11,10 @@ use base64::engine::general_purpose::STANDARD;
 use rkube_api::object::{controller, is_finished, list, name, namespace, text};
 use rkube_api::{acme, balancer, standby};
 use rkube_apiserver::membership::restoration::Restoration;
-use rkube_report::backups::{self, MACHINES, Omission, RESTORING_TAINT};
-use rkube_report::notifications;
-use rkube_report::volumes::SECRET;
-use rkube_report::volumes::settings::{FIELD, Key, Settings};
+use rkube_wire::backups::{self, MACHINES, Omission, RESTORING_TAINT};
+use rkube_wire::notifications;
+use rkube_wire::volumes::SECRET;
+use rkube_wire::volumes::settings::{FIELD, Key, Settings};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 

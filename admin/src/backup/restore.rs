@@ -8,7 +8,7 @@ use crate::args::{AdminArgs, BackupFile, BackupRestoreArgs};
 use crate::{client, snapshot};
 use anyhow::{Context, Result, ensure};
 use rkube_apiserver::membership::restoration::Restoration;
-use rkube_report::backups::{Description, Omission, RestoredImage};
+use rkube_wire::backups::{Description, Omission, RestoredImage};
 
 struct Opened {
     location: Location,

@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use rkube_api::cron::Schedule;
 use rkube_apiserver::{ApiServer, HexId};
-use rkube_report::backups::Status;
+use rkube_wire::backups::Status;
 use std::sync::Arc;
 use std::time::Duration;
 

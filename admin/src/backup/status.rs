@@ -4,7 +4,7 @@ use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use rkube_report::backups::{CONFIG_MAP, Status};
+use rkube_wire::backups::{CONFIG_MAP, Status};
 use serde_json::json;
 use std::time::Duration;
 

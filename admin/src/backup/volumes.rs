@@ -4,7 +4,7 @@ use super::archive::Passphrase;
 use super::location::Location;
 use crate::args::BackupSchedule;
 use anyhow::{Result, ensure};
-use rkube_report::volumes::settings::{Settings, first_lineage};
+use rkube_wire::volumes::settings::{Settings, first_lineage};
 use std::collections::BTreeMap;
 
 /// Variables with this prefix replace the bucket's credentials for volumes.

@@ -5,7 +5,7 @@ use super::PluginContext;
 use super::attributes::Attributes;
 use super::chain::Plugin;
 use rkube_api::ApiError;
-use rkube_report::history::REDACTED_ANNOTATION;
+use rkube_wire::history::REDACTED_ANNOTATION;
 
 /// Rejects a Secret that has [`REDACTED_ANNOTATION`].
 pub struct RedactedSecrets;

@@ -6,7 +6,7 @@ use super::chain::Plugin;
 use crate::authz;
 use rkube_api::ApiError;
 use rkube_api::claims::is_conversion;
-use rkube_report::volumes::{COMMAND, MODE, Mode};
+use rkube_wire::volumes::{COMMAND, MODE, Mode};
 
 /// Rejects an unknown mode, and a command from a user who may not run commands in containers. Only a user who may
 /// change volumes can state that a claim's volume was converted.

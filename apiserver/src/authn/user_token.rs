@@ -1,10 +1,10 @@
-//! Authenticates the tokens of [`rkube_report::users`], and notices when a connection's token stops being valid.
+//! Authenticates the tokens of [`rkube_wire::users`], and notices when a connection's token stops being valid.
 
 use crate::identity::Identity;
 use crate::storage::Storage;
 use jiff::Timestamp;
-use rkube_report::users::{NAMESPACE, User, digest, name_in, secret_name};
 use rkube_store::{Key, Scope, View};
+use rkube_wire::users::{NAMESPACE, User, digest, name_in, secret_name};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -12,8 +12,8 @@ use crate::identity::{Identity, MASTERS};
 use crate::storage::{Storage, store_error};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
-use rkube_report::history::VERB;
 use rkube_store::{JournalError, JournalReader, Key, Micros, View};
+use rkube_wire::history::VERB;
 use std::sync::Arc;
 
 const REMEDY: &str = "the ClusterRole rkube:history grants it";

@@ -13,10 +13,10 @@ use crate::object::{key_of, value_of};
 use jiff::Timestamp;
 use rkube_api::registry::Kind;
 use rkube_api::{ApiError, Reason};
-use rkube_report::history::{DEFAULT_LIMIT, Gap, History, MAX_LIMIT, Query, Versions};
 use rkube_store::{
     GapReason, JournalError, JournalReader, Key, Object, Operation, Scope, Selector,
 };
+use rkube_wire::history::{DEFAULT_LIMIT, Gap, History, MAX_LIMIT, Query, Versions};
 use serde_json::Value;
 use std::sync::Arc;
 

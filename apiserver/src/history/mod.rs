@@ -1,6 +1,6 @@
 //! The history API, which reads this member's journal: the changes of objects, and the state at a time.
 //!
-//! [`rkube_report::history`] defines the requests and responses. Each function here takes an [`Access`], and returns
+//! [`rkube_wire::history`] defines the requests and responses. Each function here takes an [`Access`], and returns
 //! only what that access allows.
 
 mod access;

@@ -5,7 +5,7 @@ use crate::http::request_info::{self, RequestInfo};
 use http::{Method, Uri};
 use jiff::Timestamp;
 use rkube_api::{ApiError, Reason};
-use rkube_report::history::{AT_PATH, PATH};
+use rkube_wire::history::{AT_PATH, PATH};
 
 /// What a request reads.
 #[derive(Debug, PartialEq)]

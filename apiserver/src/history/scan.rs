@@ -6,8 +6,8 @@
 use super::access::{Access, namespace_of, time_of};
 use super::writes;
 use rkube_api::object::references::named_in;
-use rkube_report::history::{Change, History, Origin, Query, Write, fold};
 use rkube_store::{self as store, JournalError, JournalReader, Key, Scope, Selector};
+use rkube_wire::history::{Change, History, Origin, Query, Write, fold};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

@@ -3,8 +3,8 @@
 use super::access::{Access, namespace_of};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::ApiError;
-use rkube_report::history::REDACTED_ANNOTATION;
 use rkube_store::{Key, NewObject, Object, Scope};
+use rkube_wire::history::REDACTED_ANNOTATION;
 use serde_json::Value;
 use std::sync::Arc;
 

@@ -2,10 +2,10 @@
 
 use super::access::time_of;
 use rkube_api::object::is_terminating;
-use rkube_report::diff::{Diff, HIDDEN};
-use rkube_report::history::{Author, Change, ObjectRef, Operation, Origin};
-use rkube_report::volumes;
 use rkube_store::{self as store, JournalError, JournalReader, Object, Versions};
+use rkube_wire::diff::{Diff, HIDDEN};
+use rkube_wire::history::{Author, Change, ObjectRef, Operation, Origin};
+use rkube_wire::volumes;
 use serde_json::Value;
 
 /// The users that the control plane writes as.

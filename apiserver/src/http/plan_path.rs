@@ -1,6 +1,6 @@
 //! Recognizes the paths of plans.
 
-use rkube_report::plan::PLANS;
+use rkube_wire::plan::PLANS;
 
 /// A path under `/rkube/v1/plans`, with the ID of the plan.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use crate::authz::Attributes;
 use crate::identity::Identity;
 use parking_lot::Mutex;
-use rkube_report::diagnostics::Denial;
+use rkube_wire::diagnostics::Denial;
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::time::{Duration, Instant};

@@ -20,8 +20,8 @@ use crate::object::key_of;
 use crate::sandbox::Sandbox;
 use crate::storage::Storage;
 use rkube_api::ApiError;
-use rkube_report::plan::PLANS;
 use rkube_store::{Key, Object, Scope, View};
+use rkube_wire::plan::PLANS;
 use std::sync::Arc;
 
 /// The group of join tokens.

@@ -36,7 +36,7 @@ use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
 use plan::Plan;
 use rkube_api::{ApiError, Reason};
-use rkube_report::plan::Created;
+use rkube_wire::plan::Created;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::pin::pin;

@@ -5,7 +5,7 @@
 //! both directions, unless its protocol is translated ([`crate::proxy::translation`]). If the kubelet rejects an
 //! upgrade, its response is returned unchanged.
 //!
-//! The permission for `pods/log` also covers the extensions in [`rkube_report::diagnostics`].
+//! The permission for `pods/log` also covers the extensions in [`rkube_wire::diagnostics`].
 
 use crate::authz::{self, Attributes};
 use crate::context::Cx;
@@ -24,9 +24,9 @@ use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
 use rkube_api::object;
 use rkube_api::uri::escape;
-use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER, PodDiagnostics};
-use rkube_report::routes;
 use rkube_store::Key;
+use rkube_wire::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER, PodDiagnostics};
+use rkube_wire::routes;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

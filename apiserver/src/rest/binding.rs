@@ -15,7 +15,7 @@ use rkube_api::object::{self, text};
 use rkube_api::registry::Target;
 use rkube_api::schema::{FieldValidation, decode::expect_kind};
 use rkube_api::{ApiError, FieldError, GroupVersionKind};
-use rkube_report::diagnostics::Verdict;
+use rkube_wire::diagnostics::Verdict;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use crate::{ApiServer, ApiServerConfig, Identity};
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
-use rkube_report::diagnostics::{Denial, PodDiagnostics, Verdict};
+use rkube_wire::diagnostics::{Denial, PodDiagnostics, Verdict};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;

@@ -60,11 +60,11 @@ pub async fn route(
         let response = tokio::time::timeout(timeout, Box::pin(work)).await;
         return response.unwrap_or_else(|_| Err(timed_out())).unwrap_or_else(|e| plain_error(&e));
     }
-    if info.path == rkube_report::volumes::PATH && request.method() == Method::POST {
+    if info.path == rkube_wire::volumes::PATH && request.method() == Method::POST {
         let response = Box::pin(super::volumes::accept(api, identity, &query, request)).await;
         return response.unwrap_or_else(|error| plain_error(&error));
     }
-    if info.path == rkube_report::usage::PATH && request.method() == Method::GET {
+    if info.path == rkube_wire::usage::PATH && request.method() == Method::GET {
         let response = Box::pin(super::usage::day(api, identity, &query)).await;
         return response.unwrap_or_else(|error| plain_error(&error));
     }

@@ -1,4 +1,4 @@
-//! Serves [`rkube_report::usage`] from the agents, to those who may read the present usage from `metrics.k8s.io`.
+//! Serves [`rkube_wire::usage`] from the agents, to those who may read the present usage from `metrics.k8s.io`.
 
 use crate::authz::Attributes;
 use crate::core::Core;
@@ -15,8 +15,8 @@ use rkube_api::object::text;
 use rkube_api::registry::usage::GROUP;
 use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
-use rkube_report::usage::{AGENT_PATH, Day, Series};
 use rkube_store::{Key, Object, Scope, View};
+use rkube_wire::usage::{AGENT_PATH, Day, Series};
 use serde_json::Value;
 use std::sync::Arc;
 

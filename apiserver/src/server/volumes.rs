@@ -1,4 +1,4 @@
-//! Authorizes the operations of [`rkube_report::volumes`].
+//! Authorizes the operations of [`rkube_wire::volumes`].
 //!
 //! They have no permission of their own. Each requires those with which the user could get the same effect: a user who may
 //! create pods in a namespace can read and replace the files of its claims.
@@ -11,7 +11,7 @@ use crate::identity::Identity;
 use http::{Response, StatusCode, header};
 use rkube_api::ApiError;
 use rkube_api::uri::escape;
-use rkube_report::volumes::{Action, PROTOCOL, Request, SECRET, Source};
+use rkube_wire::volumes::{Action, PROTOCOL, Request, SECRET, Source};
 
 const CLAIMS: &str = "persistentvolumeclaims";
 

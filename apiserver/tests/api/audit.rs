@@ -247,8 +247,8 @@ async fn reads_of_the_past_match_the_rules_of_their_resource() {
     let policy = "omitStages: [RequestReceived]\n\
         rules: [{level: Metadata, resources: [{resources: [configmaps]}]}]";
     let harness = audited(policy, None).await;
-    let at = format!("{}{MAPS}", rkube_report::history::at_prefix(jiff::Timestamp::now()));
-    let history = format!("{}{MAPS}/a", rkube_report::history::PATH);
+    let at = format!("{}{MAPS}", rkube_wire::history::at_prefix(jiff::Timestamp::now()));
+    let history = format!("{}{MAPS}/a", rkube_wire::history::PATH);
     harness.admin().get(&at).await.expect(200);
     harness.user("jane", None).get(&history).await.expect(403);
 

@@ -3,7 +3,7 @@
 use crate::common::{Client, Harness, MAPS, PODS, config_map, deployment};
 use http::Method;
 use jiff::Timestamp;
-use rkube_report::history::{self, History, Query, REDACTED_ANNOTATION, at_prefix};
+use rkube_wire::history::{self, History, Query, REDACTED_ANNOTATION, at_prefix};
 use serde_json::{Value, json};
 
 const MERGE: &str = "application/merge-patch+json";

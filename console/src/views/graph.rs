@@ -7,8 +7,8 @@ use crate::ui;
 use crate::usage::{self, Amount, Series};
 use jiff::Timestamp;
 use maud::{Markup, html};
-use rkube_report::usage::{self as stored, Day};
 use rkube_why::object::joined;
+use rkube_wire::usage::{self as stored, Day};
 use std::collections::BTreeMap;
 
 /// The parameter with the label of the longest period to show.

@@ -8,8 +8,8 @@ use crate::ui::{self, Tone};
 use crate::{icons, usage};
 use maud::{Markup, html};
 use rkube_kubectl_core::error::Error;
-use rkube_report::volumes::Row;
-use rkube_report::volumes::standby::{State, Status};
+use rkube_wire::volumes::Row;
+use rkube_wire::volumes::standby::{State, Status};
 use std::time::Duration;
 
 /// A node has to read the directories of a volume that has no size limit.

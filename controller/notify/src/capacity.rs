@@ -6,8 +6,8 @@
 //! namespaces; several together can.
 
 use crate::tracker::{Changes, summary};
-use rkube_report::notifications::Summary;
 use rkube_why::{Finding, Severity};
+use rkube_wire::notifications::Summary;
 use std::collections::BTreeMap;
 
 /// The findings of the control plane belong to this namespace.

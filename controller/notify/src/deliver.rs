@@ -7,9 +7,9 @@ use bytes::Bytes;
 use http::Response;
 use jiff::Timestamp;
 use rkube_api::text::shortened;
-use rkube_report::notifications::{Format, Target};
 use rkube_transport::http::{connect, exchange};
 use rkube_transport::tls::{self, Verifier};
+use rkube_wire::notifications::{Format, Target};
 use std::sync::Arc;
 use std::time::Duration;
 

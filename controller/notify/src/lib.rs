@@ -1,4 +1,4 @@
-//! The leader posts the lasting findings of `why -A` to the targets of [`rkube_report::notifications`].
+//! The leader posts the lasting findings of `why -A` to the targets of [`rkube_wire::notifications`].
 //!
 //! A message is recorded after it was delivered, so only a leader that fails between the two steps causes a duplicate.
 
@@ -17,8 +17,8 @@ use jiff::Timestamp;
 use rkube_api::kinds::{CONFIG_MAP, SECRET};
 use rkube_api::object::text;
 use rkube_process::thread;
-use rkube_report::notifications::{Format, OBJECTS, Status, Target, key};
 use rkube_why::{Options, Report, Severity, survey};
+use rkube_wire::notifications::{Format, OBJECTS, Status, Target, key};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

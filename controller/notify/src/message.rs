@@ -11,9 +11,9 @@ use http_body_util::Full;
 use jiff::Timestamp;
 use rkube_api::terminal::escape;
 use rkube_api::text::shortened;
-use rkube_report::notifications::{Format, Summary, Target};
 use rkube_why::object::counted;
 use rkube_why::{Finding, Remedy, Report, Severity};
+use rkube_wire::notifications::{Format, Summary, Target};
 use serde_json::{Value, json};
 
 /// Slack accepts 3,000 characters in a block, and ntfy 4,096 bytes.

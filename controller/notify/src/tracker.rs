@@ -5,8 +5,8 @@
 //! time are reported together, so that a failed machine causes one message.
 
 use rkube_api::text::shortened;
-use rkube_report::notifications::Summary;
 use rkube_why::{Finding, ObjectRef, Severity};
+use rkube_wire::notifications::Summary;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

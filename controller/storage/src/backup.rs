@@ -9,10 +9,10 @@ use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use rkube_report::volumes::settings::Settings;
-use rkube_report::volumes::tasks::{Saved, Snapshot, Subject, Target, Task};
-use rkube_report::volumes::{COMMAND, Failure, Mode, STATUS, Status, Template};
 use rkube_runtime::EventType;
+use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::tasks::{Saved, Snapshot, Subject, Target, Task};
+use rkube_wire::volumes::{COMMAND, Failure, Mode, STATUS, Status, Template};
 use serde_json::json;
 use std::time::Duration;
 

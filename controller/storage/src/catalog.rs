@@ -8,9 +8,9 @@ use crate::schedule::MAX_CLOCK_SKEW;
 use crate::settings;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use rkube_report::volumes::settings::Settings;
-use rkube_report::volumes::tasks::{Repository, Snapshot, Task};
-use rkube_report::volumes::{Backup, Counterpart, Mode, Template, Unclaimed};
+use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::tasks::{Repository, Snapshot, Task};
+use rkube_wire::volumes::{Backup, Counterpart, Mode, Template, Unclaimed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A snapshot of one claim.

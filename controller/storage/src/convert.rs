@@ -16,9 +16,9 @@ use kube::api::{Patch, PatchParams};
 use rkube_api::claims::{self, CONVERTED_TO, LOCAL_PROVISIONER, OLD_CLASS};
 use rkube_api::quantity::Quantity;
 use rkube_api::standby::{Policy, ROLES, Roles};
-use rkube_report::volumes::size_text;
-use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
+use rkube_wire::volumes::size_text;
+use rkube_wire::volumes::tasks::Task;
 use serde_json::json;
 use std::collections::BTreeMap;
 

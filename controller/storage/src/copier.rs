@@ -4,7 +4,7 @@
 use crate::node::Node;
 use crate::switch::{Budgets, Switch};
 use anyhow::Result;
-use rkube_report::volumes::tasks::Task;
+use rkube_wire::volumes::tasks::Task;
 use std::time::Duration;
 use tokio::time::Instant;
 

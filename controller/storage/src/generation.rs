@@ -6,7 +6,7 @@
 
 use jiff::Timestamp;
 use rkube_api::generation::REVISIONS_SKIPPED;
-use rkube_report::volumes::tasks::Snapshot;
+use rkube_wire::volumes::tasks::Snapshot;
 
 /// As many as there are milliseconds from 1970 to 2109.
 const EPOCHS_PER_GENERATION: u64 = 1 << 42;

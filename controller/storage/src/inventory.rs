@@ -9,8 +9,8 @@ use kube::api::{Api, ListParams};
 use rkube_api::claims::{self, LOCAL_NODE, annotation};
 use rkube_api::object::typed::{is_finished, is_node_ready, is_node_unreachable};
 use rkube_api::standby::{Policy, Roles};
-use rkube_report::volumes::{MODE, Mode, STATUS, Status, standby};
 use rkube_runtime::{Cached, Caches, Index, ObjectKey};
+use rkube_wire::volumes::{MODE, Mode, STATUS, Status, standby};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

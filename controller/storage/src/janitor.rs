@@ -10,10 +10,10 @@ use k8s_openapi::api::core::v1::{self as core, PersistentVolume};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, annotation};
 use rkube_api::object::typed::is_node_ready;
-use rkube_report::volumes::tasks::Task;
 use rkube_runtime::{
     ActError, Caches, Change, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };
+use rkube_wire::volumes::tasks::Task;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

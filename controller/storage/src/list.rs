@@ -12,9 +12,9 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, annotation, capacity, is_unlimited};
-use rkube_report::volumes::settings::Settings;
-use rkube_report::volumes::tasks::Task;
-use rkube_report::volumes::{Mode, Row, unclaimed_data};
+use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::tasks::Task;
+use rkube_wire::volumes::{Mode, Row, unclaimed_data};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

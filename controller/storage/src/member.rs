@@ -1,8 +1,8 @@
 //! What operations need from the member in which they run, beyond its API.
 
 use async_trait::async_trait;
-use rkube_report::volumes::Request;
 use rkube_streaming::link::{Receiver, Sender};
+use rkube_wire::volumes::Request;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ pub trait Member: Send + Sync {
     /// The store's cluster ID, which a restore changes.
     fn cluster_id(&self) -> String;
 
-    /// Opens a connection on which a node executes [`rkube_report::volumes::tasks`].
+    /// Opens a connection on which a node executes [`rkube_wire::volumes::tasks`].
     async fn connect(&self, node: &str) -> Result<(Sender, Receiver), ConnectError>;
 
     /// `None` if the node does not exist, or has no address.

@@ -5,8 +5,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
-use rkube_report::volumes::standby::State;
 use rkube_runtime::Change;
+use rkube_wire::volumes::standby::State;
 
 /// A name, its help, and the value for the claims that have one.
 type Definition = (&'static str, &'static str, fn(&PersistentVolumeClaim) -> Option<i64>);

@@ -3,8 +3,8 @@
 use crate::cluster::Cluster;
 use crate::member::ConnectError;
 use anyhow::{Context, Result};
-use rkube_report::volumes::tasks::Task;
 use rkube_streaming::link::{Frame, Receiver, Sender};
+use rkube_wire::volumes::tasks::Task;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

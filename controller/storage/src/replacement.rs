@@ -6,7 +6,7 @@ use crate::node;
 use anyhow::{Context, Result};
 use rkube_api::claims;
 use rkube_api::quantity::Quantity;
-use rkube_report::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES, Task};
+use rkube_wire::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES, Task};
 
 /// The larger of a volume's capacity and its claim's request.
 pub fn size(local: LocalClaim) -> Result<Quantity> {

@@ -14,10 +14,10 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::ResourceExt;
 use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
 use rkube_api::quantity::Quantity;
-use rkube_report::volumes::tasks::{Snapshot, Task};
-use rkube_report::volumes::{Mode, Restored, STATUS, Source, Status};
 use rkube_runtime::EventType;
 use rkube_streaming::link::Receiver;
+use rkube_wire::volumes::tasks::{Snapshot, Task};
+use rkube_wire::volumes::{Mode, Restored, STATUS, Source, Status};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,10 +11,10 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
 use rkube_api::claims::{LOCAL_NODE, annotation, volume_name};
 use rkube_api::cron::Schedule;
-use rkube_report::volumes::{Mode, SECRET, STATUS, Status};
 use rkube_runtime::{
     ActError, Caches, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };
+use rkube_wire::volumes::{Mode, SECRET, STATUS, Status};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

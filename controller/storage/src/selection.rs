@@ -9,8 +9,8 @@ use crate::standby::status;
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use kube::ResourceExt;
-use rkube_report::volumes::tasks::Repository;
-use rkube_report::volumes::{Backup, Source};
+use rkube_wire::volumes::tasks::Repository;
+use rkube_wire::volumes::{Backup, Source};
 use std::collections::BTreeMap;
 
 const CHANGED: &str = "the claims that belong to it have changed; try again";

@@ -28,8 +28,8 @@ use kube::api::{Api, DeleteParams, EvictParams, PatchParams, Preconditions};
 use rkube_api::claims::{self, SWITCHING};
 use rkube_api::object::typed::{controller_of, is_finished};
 use rkube_api::standby::Roles;
-use rkube_report::volumes::tasks::{Activated, Task};
 use rkube_runtime::{Caches, EventType, ObjectKey};
+use rkube_wire::volumes::tasks::{Activated, Task};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -288,7 +288,7 @@ impl<'a> Switch<'a> {
             keepers
                 .iter()
                 .flatten()
-                .map(|node| rkube_report::volumes::previous_data_remark(node))
+                .map(|node| rkube_wire::volumes::previous_data_remark(node))
                 .collect()
         };
         Ok(self.group.iter().map(remark).collect())

@@ -13,10 +13,10 @@ use crate::settings;
 use anyhow::{Context, Error, Result, ensure};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
-use rkube_report::volumes::settings::Settings;
-use rkube_report::volumes::tasks::{Snapshot, Task, Verdict};
-use rkube_report::volumes::{Backup, Status, Verification};
 use rkube_runtime::EventType;
+use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::tasks::{Snapshot, Task, Verdict};
+use rkube_wire::volumes::{Backup, Status, Verification};
 
 const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_hours(6);
 const MAX_LOCATION_CHECKS: usize = 8;

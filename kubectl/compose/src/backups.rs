@@ -5,7 +5,7 @@ use super::session::{Session, annotation, label};
 use rkube_api::object::name;
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::Result;
-use rkube_report::volumes::{COMMAND, MODE, SECRET, unclaimed_data};
+use rkube_wire::volumes::{COMMAND, MODE, SECRET, unclaimed_data};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

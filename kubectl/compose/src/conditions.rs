@@ -4,7 +4,7 @@ use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit
 use rkube_api::kept;
 use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
-use rkube_report::diagnostics::is_runtime_unanswered;
+use rkube_wire::diagnostics::is_runtime_unanswered;
 use serde_json::Value;
 use std::time::Duration;
 

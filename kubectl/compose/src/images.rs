@@ -18,7 +18,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::images::{self, PullPolicy};
 use rkube_kubectl_core::simulation::Simulation;
-use rkube_report::plan::Topic;
+use rkube_wire::plan::Topic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 

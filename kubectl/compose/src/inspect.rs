@@ -13,7 +13,7 @@ use rkube_kubectl_core::build::size;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
-use rkube_report::diagnostics::ContainerProcess;
+use rkube_wire::diagnostics::ContainerProcess;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::IsTerminal;

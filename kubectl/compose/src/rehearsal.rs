@@ -10,7 +10,7 @@ use rkube_api::object::{list, name};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
 use rkube_kubectl_core::simulation::{is_unavailable, on_copy};
-use rkube_report::plan::{Cause, Report};
+use rkube_wire::plan::{Cause, Report};
 use serde_json::Value;
 
 /// The fields of a pod's spec, and of its containers, for which the scheduler or admission may refuse it.

@@ -23,7 +23,7 @@ use rkube_compose_planner::{
     Binds, External, Inputs, OneOff, Plan, Upload, labels, plan, plan_one_off,
 };
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::plan::Topic;
+use rkube_wire::plan::Topic;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

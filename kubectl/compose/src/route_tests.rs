@@ -5,7 +5,7 @@ use super::state::{Snapshot, State};
 use futures::future::join_all;
 use rkube_api::ingress::{CLOSED_PORTS, EXCLUDED};
 use rkube_api::object::{is_node_unreachable, name, text};
-use rkube_report::routes::{RouteOutcome, RouteTest};
+use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

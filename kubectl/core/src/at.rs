@@ -4,7 +4,7 @@ use crate::client::Http;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
-use rkube_report::history;
+use rkube_wire::history;
 use serde::de::DeserializeOwned;
 use std::str::FromStr;
 

@@ -21,8 +21,8 @@ const SERVER_METADATA: [&str; 7] = [
 const CONTROLLER_ANNOTATIONS: [&str; 12] = [
     rkube_api::claims::OPERATION,
     rkube_api::claims::SWITCHING,
-    rkube_report::volumes::STATUS,
-    rkube_report::volumes::standby::STATUS,
+    rkube_wire::volumes::STATUS,
+    rkube_wire::volumes::standby::STATUS,
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
     "pv.kubernetes.io/bind-completed",

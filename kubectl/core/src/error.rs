@@ -3,7 +3,7 @@
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-pub use rkube_report::status::Status;
+pub use rkube_wire::status::Status;
 
 /// The exit code after an interrupt, as in a shell and in Docker Compose.
 pub const INTERRUPTED: u8 = 130;

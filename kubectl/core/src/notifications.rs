@@ -3,7 +3,7 @@
 use crate::client::Http;
 use crate::error::{Error, Result, found};
 use rkube_api::kinds::{CONFIG_MAP, SECRET};
-use rkube_report::notifications::{OBJECTS, Target};
+use rkube_wire::notifications::{OBJECTS, Target};
 use serde_json::Value;
 use std::collections::BTreeMap;
 

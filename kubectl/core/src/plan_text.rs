@@ -1,11 +1,11 @@
 //! Formats the report of a plan as text.
 
 use rkube_api::terminal::escape;
-use rkube_report::plan::{
+use rkube_why::object::counted;
+use rkube_wire::plan::{
     Action, Blocked, Cause, Change, DeletedVolume, NotRestarted, NotSimulated, ObjectRef,
     Preemption, Report, Unblocked, Workload,
 };
-use rkube_why::object::counted;
 
 /// A list of sentences about one kind of consequence. They may contain control characters.
 pub struct Section {

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::error::{Error, INTERRUPTED, Result};
 use crate::platform::interrupted;
 use http::Method;
-use rkube_report::plan::{self, Created, NotSimulated, Report, Settled, Topic};
+use rkube_wire::plan::{self, Created, NotSimulated, Report, Settled, Topic};
 use serde::de::DeserializeOwned;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};

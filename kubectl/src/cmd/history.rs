@@ -7,7 +7,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::printers::{json, tabwriter, yaml};
 use rkube_kubectl_core::resource::{self, Info, Selection};
-use rkube_report::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
+use rkube_wire::history::{Change, DEFAULT_LIMIT, History, MAX_LIMIT, Query, VERB};
 
 /// The server reads a bounded number of writes for a page, so a page can have few changes or none.
 const MAX_PAGES: usize = 100;
@@ -193,8 +193,8 @@ fn notes(history: &History, since: Option<Timestamp>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_report::diff::Diff;
-    use rkube_report::history::{Author, Effect, Gap, ObjectRef};
+    use rkube_wire::diff::Diff;
+    use rkube_wire::history::{Author, Effect, Gap, ObjectRef};
     use serde_json::json;
 
     #[test]

@@ -7,7 +7,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::pods;
 use rkube_kubectl_core::resource::{self, Info};
-use rkube_report::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER};
+use rkube_wire::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER};
 use std::time::Duration;
 
 /// Print the logs of a container in a pod.

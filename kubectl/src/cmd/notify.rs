@@ -13,7 +13,7 @@ use rkube_kubectl_core::duration;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::read_text;
 use rkube_kubectl_core::notifications::{status_map, targets};
-use rkube_report::notifications::{Format, MAX_TARGETS, OBJECTS, Status, Target, key};
+use rkube_wire::notifications::{Format, MAX_TARGETS, OBJECTS, Status, Target, key};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -8,7 +8,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::plan_text;
 use rkube_kubectl_core::simulation::on_copy;
-use rkube_report::plan::Report;
+use rkube_wire::plan::Report;
 use serde::Serialize;
 
 /// Show what applying a configuration would do, without changing the cluster.

@@ -1,4 +1,4 @@
-//! `user`: kubeconfigs for people and CI jobs. [`rkube_report::users`] describes what is stored.
+//! `user`: kubeconfigs for people and CI jobs. [`rkube_wire::users`] describes what is stored.
 
 use super::listing::Output;
 use base64::Engine;
@@ -13,7 +13,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::printers::yaml;
 use rkube_kubectl_core::{duration, kubeconfig};
-use rkube_report::users::{self, LABEL, NAMESPACE, TOKEN_PREFIX, User, secret_name};
+use rkube_wire::users::{self, LABEL, NAMESPACE, TOKEN_PREFIX, User, secret_name};
 use serde_json::{Value, json};
 use std::time::Duration;
 

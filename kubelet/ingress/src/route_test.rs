@@ -1,4 +1,4 @@
-//! Tests a route from within the proxy, as [`rkube_report::routes`] describes.
+//! Tests a route from within the proxy, as [`rkube_wire::routes`] describes.
 
 use crate::body::Upload;
 use crate::client::Client;
@@ -10,7 +10,7 @@ use crate::service::Core;
 use crate::table::{Backend, Port};
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request};
-use rkube_report::routes::{RESPONSE_TIMEOUT, RouteOutcome, RouteTest};
+use rkube_wire::routes::{RESPONSE_TIMEOUT, RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Keeps the Node's conditions of [`rkube_report::node_conditions`] equal to what this agent has found, also if another
+//! Keeps the Node's conditions of [`rkube_wire::node_conditions`] equal to what this agent has found, also if another
 //! writer changes them.
 
 use k8s_openapi::api::core::v1::Node;

@@ -11,7 +11,7 @@ use rkube_api::family::Dual;
 use rkube_net::devices;
 use rkube_net::route_notices::AddressNotices;
 use rkube_process::host;
-use rkube_report::node_conditions::NODE_IP_MISSING;
+use rkube_wire::node_conditions::NODE_IP_MISSING;
 use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};

@@ -14,7 +14,7 @@ use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
 use rkube_net::services::departure::Departure;
 use rkube_net::{HostPorts, NetError, PortMapping};
-use rkube_report::routes::{RouteOutcome, RouteTest};
+use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;

@@ -6,7 +6,7 @@ use rkube_net::dns::Resolver;
 use rkube_net::dns::message::{Question, kind};
 use rkube_net::dns::upstream::PORT as DNS_PORT;
 use rkube_net::netns;
-use rkube_report::node_conditions::NOT_SERVING;
+use rkube_wire::node_conditions::NOT_SERVING;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

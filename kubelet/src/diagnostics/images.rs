@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{ContainerStateWaiting, Pod};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use rkube_api::images::{digest_of, is_valid, qualified, registry_and_path, repository};
-use rkube_report::diagnostics::nearest;
+use rkube_wire::diagnostics::nearest;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 

@@ -18,7 +18,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use kube::ResourceExt;
 use rkube_cri::{ContainerState, Runtime};
-use rkube_report::diagnostics::{OomKill, Socket};
+use rkube_wire::diagnostics::{OomKill, Socket};
 use samples::Samples;
 use std::collections::BTreeMap;
 use std::path::Path;

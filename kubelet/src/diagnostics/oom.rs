@@ -6,7 +6,7 @@
 use crate::cgroup::MemoryPeak;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use rkube_api::quantity::Quantity;
-use rkube_report::diagnostics::{OomCause, OomKill};
+use rkube_wire::diagnostics::{OomCause, OomKill};
 
 /// The memory limit in bytes of a container or a pod.
 pub fn limit(resources: Option<&ResourceRequirements>) -> Option<u64> {

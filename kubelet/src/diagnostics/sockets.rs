@@ -3,7 +3,7 @@
 //! The tables of a network namespace also hold sockets of others: the node's for a `hostNetwork` pod, and the agent's
 //! embedded DNS server. A socket therefore counts only if a process of the container has it open.
 
-use rkube_report::diagnostics::{PodDiagnostics, Protocol, Socket};
+use rkube_wire::diagnostics::{PodDiagnostics, Protocol, Socket};
 use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, ErrorKind};

@@ -8,7 +8,7 @@ use crate::files::read_versioned;
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use rkube_process::file::{self, sync_directory};
-use rkube_report::volumes::tasks::Activated;
+use rkube_wire::volumes::tasks::Activated;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::PathBuf;

@@ -6,7 +6,7 @@ use super::tools::{BUSY_RETRY_DELAY, ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir, loop_devices};
 use crate::mounts::is_mount;
 use anyhow::{Context as _, Result, anyhow, ensure};
-use rkube_report::volumes::tasks::SMALL_BLOCKS_BELOW_BYTES;
+use rkube_wire::volumes::tasks::SMALL_BLOCKS_BELOW_BYTES;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;

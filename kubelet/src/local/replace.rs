@@ -12,7 +12,7 @@ use crate::rooted::Handle;
 use anyhow::{Context as _, Result, ensure};
 use jiff::{SignedDuration, Timestamp};
 use rkube_process::file::sync_directory;
-use rkube_report::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES};
+use rkube_wire::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;

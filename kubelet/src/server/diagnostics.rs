@@ -2,8 +2,8 @@
 
 use super::handler::{Body, Query, Shared, json, text};
 use http::{Response, StatusCode};
-use rkube_report::diagnostics::PodDiagnostics;
-use rkube_report::routes::TEST_PARAMETER;
+use rkube_wire::diagnostics::PodDiagnostics;
+use rkube_wire::routes::TEST_PARAMETER;
 
 /// Tests a route of an Ingress in `namespace`.
 pub async fn test_route(shared: &Shared, namespace: &str, query: &Query) -> Response<Body> {

@@ -1,5 +1,5 @@
 //! `/volumes/NAME`: creates, expands and removes local volumes for the provisioner.
-//! `/transfers`: executes the tasks of [`rkube_report::volumes::tasks`].
+//! `/transfers`: executes the tasks of [`rkube_wire::volumes::tasks`].
 //! `/standby`: receives heartbeats and snapshots from another node.
 
 use super::handler::{Body, Shared, json, text};
@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kube::ResourceExt;
-use rkube_report::volumes::PROTOCOL;
+use rkube_wire::volumes::PROTOCOL;
 use serde::Deserialize;
 
 /// The request body is a small JSON object.

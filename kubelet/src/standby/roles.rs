@@ -6,8 +6,8 @@ use crate::context::Context;
 use crate::local::Subvolumes;
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use rkube_report::volumes::standby::DIVERGED_TTL;
 use rkube_standby::replica::Replica;
+use rkube_wire::volumes::standby::DIVERGED_TTL;
 
 pub fn settle(context: &Context, lock: &VolumeLock) -> Result<()> {
     let replicas = &context.replicas;

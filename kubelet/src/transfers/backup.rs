@@ -10,8 +10,8 @@ use super::staging::{self, Stage};
 use super::{command, uploads};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use jiff::{SignedDuration, Timestamp};
-use rkube_report::volumes::size_text;
-use rkube_report::volumes::tasks::{Saved, Snapshot, Subject, Target};
+use rkube_wire::volumes::size_text;
+use rkube_wire::volumes::tasks::{Saved, Snapshot, Subject, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 

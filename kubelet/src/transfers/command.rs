@@ -5,7 +5,7 @@ use crate::pod::containers::specs;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::claims::claim_name;
-use rkube_report::volumes::tasks::Subject;
+use rkube_wire::volumes::tasks::Subject;
 use std::time::Duration;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -1,4 +1,4 @@
-//! The node's part of backups, restores, imports, exports and moves: the tasks of [`rkube_report::volumes::tasks`].
+//! The node's part of backups, restores, imports, exports and moves: the tasks of [`rkube_wire::volumes::tasks`].
 //!
 //! Each connection has a thread, which ends with it.
 

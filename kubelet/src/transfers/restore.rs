@@ -9,8 +9,8 @@ use crate::files::{remove_dir_if_exists, try_names};
 use crate::local::Replacement;
 use crate::rooted::Handle;
 use anyhow::{Context as _, Result, bail, ensure};
-use rkube_report::volumes::size_text;
-use rkube_report::volumes::tasks::Repository;
+use rkube_wire::volumes::size_text;
+use rkube_wire::volumes::tasks::Repository;
 use std::fs;
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Selects the snapshots that a new one makes obsolete. Pure.
 
-use rkube_report::volumes::tasks::Snapshot;
+use rkube_wire::volumes::tasks::Snapshot;
 use std::collections::BTreeMap;
 
 /// Returns the snapshots, with those marked as incomplete whose counterpart is missing, because its upload failed. `set`

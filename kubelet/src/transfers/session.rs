@@ -3,8 +3,8 @@
 use crate::context::Context;
 use crate::tree::Change;
 use anyhow::{Context as _, Result};
-use rkube_report::volumes::size_text;
 use rkube_streaming::link::{Frame, Sender};
+use rkube_wire::volumes::size_text;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,8 +5,8 @@
 use super::restic::{Entry, Restic, RestoreError};
 use super::session::Session;
 use anyhow::{Result, bail, ensure};
-use rkube_report::volumes::size_text;
-use rkube_report::volumes::tasks::{Repository, Verdict};
+use rkube_wire::volumes::size_text;
+use rkube_wire::volumes::tasks::{Repository, Verdict};
 use std::fs;
 use std::io;
 use std::path::Path;

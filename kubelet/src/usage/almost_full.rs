@@ -3,7 +3,7 @@
 use super::volumes::{Amount, volumes};
 use crate::context::Context;
 use crate::node::machine::storage;
-use rkube_report::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
+use rkube_wire::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use parking_lot::Mutex;
 use rkube_api::selector::LabelSelector;
 use rkube_process::file;
-use rkube_report::usage::{MINUTES_PER_DAY, Series};
+use rkube_wire::usage::{MINUTES_PER_DAY, Series};
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 use crate::replica::PROMOTION_TIMEOUT;
 use rkube_api::registry::human_duration;
 use rkube_api::standby::{Policy, Roles};
-use rkube_report::volumes::standby::{Checkpoint, Report, State};
+use rkube_wire::volumes::standby::{Checkpoint, Report, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! A node's part of the rules. `now` is the time since the machine started.
 
 use rkube_api::standby::Roles;
-use rkube_report::volumes::standby::{Assignment, Checkpoint};
+use rkube_wire::volumes::standby::{Assignment, Checkpoint};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

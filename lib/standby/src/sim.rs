@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use rkube_api::standby::{Policy, Roles};
-use rkube_report::volumes::standby::{Assignment, Checkpoint, Report, State};
+use rkube_wire::volumes::standby::{Assignment, Checkpoint, Report, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use crate::{admission, pod, references};
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER};
 use rkube_api::object::{claims_of, condition, namespace, text};
 use rkube_apiserver::plans::Object;
-use rkube_report::plan::{Blocked, Cause, NotSimulated, Topic};
+use rkube_wire::plan::{Blocked, Cause, NotSimulated, Topic};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

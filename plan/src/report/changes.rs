@@ -5,8 +5,8 @@ use crate::object::{
     self, CLAIMS, DEPLOYMENTS, PODS, REPLICA_SETS, VOLUMES, reference, version_in,
 };
 use rkube_apiserver::plans::{Change, Key, Object};
-use rkube_report::diff::Diff;
-use rkube_report::plan::{self, Action};
+use rkube_wire::diff::Diff;
+use rkube_wire::plan::{self, Action};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

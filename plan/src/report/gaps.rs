@@ -7,7 +7,7 @@ use super::{Outcome, Writer};
 use crate::object::{self, CLAIMS, JOBS, NODES, PODS, is_workload, reference};
 use rkube_api::object::{list, text};
 use rkube_apiserver::plans::{Key, Object, Scope};
-use rkube_report::plan::{Action, NotSimulated, Topic};
+use rkube_wire::plan::{Action, NotSimulated, Topic};
 use serde_json::Value;
 use std::collections::BTreeSet;
 

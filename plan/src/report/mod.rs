@@ -13,7 +13,7 @@ use crate::object::{self, DEPLOYMENTS, REPLICA_SETS, controller_of};
 use jiff::Timestamp;
 use rkube_api::registry::Registry;
 use rkube_apiserver::plans::{Change, Fork, Key, Object, View};
-use rkube_report::plan::{MAX_ENTRIES, Report};
+use rkube_wire::plan::{MAX_ENTRIES, Report};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 

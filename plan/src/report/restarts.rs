@@ -7,7 +7,7 @@ use crate::pod::{is_active, is_running};
 use crate::references;
 use rkube_api::object::references::{Reference, of_pod};
 use rkube_apiserver::plans::{Key, Object, Scope};
-use rkube_report::plan::{Action, NotRestarted};
+use rkube_wire::plan::{Action, NotRestarted};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::pod::{self, is_active, is_pending, is_running, ready_since};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::object::condition;
 use rkube_apiserver::plans::{Change, Key, Object, View};
-use rkube_report::plan::{self, Preemption, Replicas, Unblocked};
+use rkube_wire::plan::{self, Preemption, Replicas, Unblocked};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 

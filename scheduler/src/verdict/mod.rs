@@ -13,7 +13,7 @@ use crate::preemption;
 use crate::resources::Resources;
 use crate::snapshot::Snapshot;
 use obstacles::Misfit;
-use rkube_report::diagnostics::{NodeGroup, Obstacle, Preemption, ReasonCount, Verdict};
+use rkube_wire::diagnostics::{NodeGroup, Obstacle, Preemption, ReasonCount, Verdict};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -13,7 +13,7 @@ use crate::volumes::reason::NoVolume;
 use k8s_openapi::api::core::v1::Taint;
 use rkube_api::affinity::{NODE_NAME, NodeTerm};
 use rkube_api::selector::{Operator, Requirement};
-use rkube_report::diagnostics::{Obstacle, Shortage, nearest};
+use rkube_wire::diagnostics::{Obstacle, Shortage, nearest};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::plan::{Decision, Planner};
 use crate::pod::info;
 use crate::snapshot::tests::{node, pod, set};
-use rkube_report::diagnostics::Shortage;
+use rkube_wire::diagnostics::Shortage;
 use serde_json::{Value, json};
 
 fn error_of(snapshot: &mut Snapshot, pod: &Arc<PodInfo>) -> FitError {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rkube_api::ApiError;
 use rkube_apiserver::plans::{Fork, PlanLimits, Simulation, Simulator};
 use rkube_plan::Planner;
-use rkube_report::plan::{Action, Cause, Replicas, Report, Topic, Workload};
+use rkube_wire::plan::{Action, Cause, Replicas, Report, Topic, Workload};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,8 @@ use super::cluster::Cluster;
 use super::scenario::Write;
 use crate::history::{Event, Objects, fold, name_of};
 use crate::rest::{condition, controller, is_active, is_ready};
-use rkube_report::diff::Diff;
-use rkube_report::plan::{ObjectRef, Report};
+use rkube_wire::diff::Diff;
+use rkube_wire::plan::{ObjectRef, Report};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -126,7 +126,7 @@ impl Summary {
             summary.add("in progress", id(&w.object), w.in_progress.into());
         }
         for blocked in &report.blocked {
-            use rkube_report::plan::Cause::*;
+            use rkube_wire::plan::Cause::*;
             let topic = match blocked.cause {
                 Rejected => "rejected",
                 Unschedulable => "unschedulable",

@@ -9,7 +9,7 @@ use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{is_ready, list, text};
-use rkube_report::diagnostics::{Denial, STATUS_FAILURE_REASON};
+use rkube_wire::diagnostics::{Denial, STATUS_FAILURE_REASON};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 

@@ -5,7 +5,7 @@ use crate::object::duration_text;
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
 use rkube_api::object::{name, namespace};
-use rkube_report::volumes::Status;
+use rkube_wire::volumes::Status;
 use serde_json::Value;
 
 /// The backups of one node run one after another, so each may be this late.

@@ -17,7 +17,7 @@ use rkube_api::object::{
     condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_report::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
+use rkube_wire::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
 use serde_json::{Value, json};
 
 /// How long a provisioner or a resizer may take.
@@ -244,7 +244,7 @@ fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
         Read::Unknown => cluster.warnings(claim).iter().any(|event| event["reason"] == "NodeGone"),
         read => read.is_absent(),
     };
-    let has_copy = rkube_report::volumes::standby::Status::of(claim)
+    let has_copy = rkube_wire::volumes::standby::Status::of(claim)
         .is_some_and(|status| status.copied_at.is_some());
     (is_gone && !has_copy).then(|| {
         let within = namespace(claim);
@@ -254,7 +254,7 @@ fn node_gone<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
         if !pods.is_empty() {
             give_up = give_up.run(within, "delete pod {}...", &pods);
         }
-        if let Some(time) = rkube_report::volumes::Status::of(claim).last_time() {
+        if let Some(time) = rkube_wire::volumes::Status::of(claim).last_time() {
             give_up = Remedy::new(format!("if the machine is permanently gone, restore the backup of {time:.0}; later changes are lost"))
                 .run(within, "volume restore --lost", &[]);
         }

@@ -10,7 +10,7 @@ use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::kept::Rest;
 use rkube_api::object::{condition, is_finished, list, name, text};
-use rkube_report::diagnostics::is_runtime_unanswered;
+use rkube_wire::diagnostics::is_runtime_unanswered;
 use serde_json::{Value, json};
 
 /// How long an init container may run before it is suspected of waiting in vain.

@@ -6,7 +6,7 @@ use crate::object::{ObjectRef, counted};
 use crate::{Finding, Remedy};
 use rkube_api::kinds;
 use rkube_api::object::{is_node_ready, list, name, text};
-use rkube_report::{backups, notifications};
+use rkube_wire::{backups, notifications};
 use serde_json::Value;
 
 pub const NAMESPACE: &str = "kube-system";

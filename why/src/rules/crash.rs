@@ -12,7 +12,7 @@ use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{list, name, number, text};
 use rkube_api::quantity::Quantity;
-use rkube_report::diagnostics::{OomCause, OomKill};
+use rkube_wire::diagnostics::{OomCause, OomKill};
 use serde_json::{Value, json};
 
 /// How long an OOM kill is reported after the container has restarted.

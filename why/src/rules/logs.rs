@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use rkube_api::kinds;
 use rkube_api::object::references::{Target, of_pod};
 use rkube_api::object::text;
-use rkube_report::diff::HIDDEN;
+use rkube_wire::diff::HIDDEN;
 use serde_json::Value;
 
 const EXCERPT_LINES: usize = 8;

@@ -7,7 +7,7 @@ use crate::{Diagnosis, Finding, Remedy, Severity};
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
 use rkube_api::reachability::UNREACHABLE_NODES;
-use rkube_report::node_conditions;
+use rkube_wire::node_conditions;
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {

@@ -5,7 +5,7 @@ use crate::finding::Finding;
 use crate::remedy::Workload;
 use regex::Regex;
 use rkube_api::object::{list, text};
-use rkube_report::diagnostics::{Protocol, Socket};
+use rkube_wire::diagnostics::{Protocol, Socket};
 use serde_json::Value;
 use std::net::SocketAddr;
 

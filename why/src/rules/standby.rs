@@ -5,7 +5,7 @@ use crate::object::duration_text;
 use crate::{Diagnosis, Finding, Remedy};
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, name, namespace};
-use rkube_report::volumes::standby::{Failover, State, Status};
+use rkube_wire::volumes::standby::{Failover, State, Status};
 use serde_json::Value;
 
 pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) {

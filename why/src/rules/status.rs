@@ -7,7 +7,7 @@ use crate::object::{ObjectRef, duration_text, event_text, joined, last_seen, sho
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::object::{is_terminating, list, text};
-use rkube_report::diagnostics::STATUS_FAILURE_REASON;
+use rkube_wire::diagnostics::STATUS_FAILURE_REASON;
 use serde_json::{Value, json};
 
 /// How long a finalizer may take.

@@ -14,7 +14,7 @@ use kube::client::Body;
 use rkube_api::images::{Loaded, copy_name, copy_path};
 use rkube_api::uri::escape;
 use rkube_cri::oci::Descriptor;
-use rkube_report::backups::RestoredImage;
+use rkube_wire::backups::RestoredImage;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};

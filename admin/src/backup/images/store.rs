@@ -20,7 +20,7 @@ use anyhow::{Result, anyhow};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rkube_apiserver::HexId;
 use rkube_cri::oci::Descriptor;
-use rkube_report::volumes::settings::Key;
+use rkube_wire::volumes::settings::Key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};

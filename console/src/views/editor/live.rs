@@ -13,7 +13,7 @@ use rkube_kubectl_core::io::Io;
 use rkube_kubectl_core::manifest::Manifest;
 use rkube_kubectl_core::resource::Info;
 use rkube_kubectl_core::simulation;
-use rkube_report::diff::{Diff, FieldChange};
+use rkube_wire::diff::{Diff, FieldChange};
 use serde_json::Value;
 
 /// How often a write is attempted while the object's status changes.

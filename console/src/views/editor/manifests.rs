@@ -11,8 +11,8 @@ use rkube_kubectl_core::io::Captured;
 use rkube_kubectl_core::prerequisites;
 use rkube_kubectl_core::resource::Info;
 use rkube_kubectl_core::{manifest, simulation};
-use rkube_report::plan::{NotSimulated, Report, Topic};
 use rkube_why::ObjectRef;
+use rkube_wire::plan::{NotSimulated, Report, Topic};
 use serde_json::Value;
 
 /// The text is the command's stdin. `namespace` is the chosen one, or empty.

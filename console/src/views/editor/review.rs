@@ -2,9 +2,9 @@
 
 use super::problems::{self, Problem};
 use rkube_kubectl_core::resource::Info;
-use rkube_report::diff::Diff;
-use rkube_report::plan::{self, Action, Change, Report};
 use rkube_why::ObjectRef;
+use rkube_wire::diff::Diff;
+use rkube_wire::plan::{self, Action, Change, Report};
 use serde_json::Value;
 
 #[derive(Default)]

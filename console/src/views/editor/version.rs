@@ -13,7 +13,7 @@ use rkube_api::meta::LAST_APPLIED;
 use rkube_api::{meta, yaml_text};
 use rkube_kubectl_core::edit::without_server_fields;
 use rkube_kubectl_core::manifest::{self, Manifest};
-use rkube_report::diff::HIDDEN;
+use rkube_wire::diff::HIDDEN;
 use serde_json::{Map, Value, json};
 use std::sync::LazyLock;
 
@@ -124,7 +124,7 @@ pub fn with_values(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_report::diff::Diff;
+    use rkube_wire::diff::Diff;
 
     fn secret() -> Value {
         json!({

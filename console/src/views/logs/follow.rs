@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::error::Error;
 use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
-use rkube_report::diagnostics::DELETED_POD_PARAMETER;
+use rkube_wire::diagnostics::DELETED_POD_PARAMETER;
 use serde::Serialize;
 use std::cell::Cell;
 use std::rc::Rc;

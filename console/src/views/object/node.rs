@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_api::object::name;
 use rkube_api::registry::human_duration;
-use rkube_report::usage::Day;
+use rkube_wire::usage::Day;
 use serde_json::Value;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -9,9 +9,9 @@ use crate::route::Route;
 use crate::ui::Tone;
 use jiff::Timestamp;
 use maud::{Markup, html};
-use rkube_report::history::{Change, History, Origin};
 use rkube_why::ObjectRef;
 use rkube_why::object::{counted, duration_text, joined};
+use rkube_wire::history::{Change, History, Origin};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use crate::{icons, ui};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::history::History;
+use rkube_wire::history::History;
 use std::collections::BTreeSet;
 
 /// The values of the parameter `show`, with their labels.

@@ -5,7 +5,7 @@ use super::range::Window;
 use crate::diff;
 use crate::events::{Event, newest_first};
 use jiff::{SignedDuration, Timestamp};
-use rkube_report::history::{Change, Gap, History, Operation, Origin};
+use rkube_wire::history::{Change, Gap, History, Operation, Origin};
 use std::cmp::Reverse;
 
 /// Applies to warnings and to other events separately.
@@ -171,7 +171,7 @@ fn can_undo(change: &Change, later: &[Change]) -> bool {
 mod tests {
     use super::*;
     use Operation::{Create, Delete, Update};
-    use rkube_report::diff::Diff;
+    use rkube_wire::diff::Diff;
     use serde_json::{Value, json};
 
     fn at(millisecond: i64) -> Timestamp {

@@ -11,8 +11,8 @@ use jiff::Timestamp;
 use maud::{Markup, html};
 use rkube_api::terminal::escape;
 use rkube_api::text::shortened;
-use rkube_report::history::{Change, Operation, Origin};
 use rkube_why::object::counted;
+use rkube_wire::history::{Change, Operation, Origin};
 
 /// The text of one change's differences. `rkubectl history` shows the rest.
 const MAX_DIFF_BYTES: usize = 3_000;

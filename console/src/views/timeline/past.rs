@@ -14,7 +14,7 @@ use rkube_api::kinds::POD;
 use rkube_kubectl_core::at::get_from;
 use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::error::Result;
-use rkube_report::history::{Change, History, MAX_LIMIT, Origin, Query, Versions, versions_path};
+use rkube_wire::history::{Change, History, MAX_LIMIT, Origin, Query, Versions, versions_path};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -226,7 +226,7 @@ fn merge(pages: impl Iterator<Item = History>) -> History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_report::history::{ObjectRef, Operation};
+    use rkube_wire::history::{ObjectRef, Operation};
 
     #[test]
     fn merged_pages_have_no_duplicates_and_no_holes() {

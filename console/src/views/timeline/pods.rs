@@ -3,9 +3,9 @@
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::kinds;
 use rkube_api::object::{self, condition, controller, list, number, text};
-use rkube_report::history::{Change, Operation};
 use rkube_why::ObjectRef;
 use rkube_why::object::time;
+use rkube_wire::history::{Change, Operation};
 use serde_json::Value;
 use std::rc::Rc;
 
@@ -236,7 +236,7 @@ impl Track<'_> {
 mod tests {
     use super::*;
     use Phase::{Failed, NotReady, Pending, Running, Terminating};
-    use rkube_report::diff::Diff;
+    use rkube_wire::diff::Diff;
     use serde_json::json;
 
     fn at(second: i64) -> Timestamp {

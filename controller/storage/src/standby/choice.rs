@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Volume;
 use kube::ResourceExt;
 use rkube_api::standby::image_size;
-use rkube_report::volumes::size_text;
 use rkube_standby::decide::Observed;
+use rkube_wire::volumes::size_text;
 use std::collections::BTreeSet;
 
 /// Why a failover would not help these claims' pods on any node.

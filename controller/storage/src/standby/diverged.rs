@@ -6,9 +6,9 @@ use crate::inventory::{Inventory, LocalClaim, standby_status};
 use crate::node::Node;
 use anyhow::{Context, Result};
 use jiff::Timestamp;
-use rkube_report::volumes::standby::{Diverged, Status};
-use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
+use rkube_wire::volumes::standby::{Diverged, Status};
+use rkube_wire::volumes::tasks::Task;
 use std::collections::BTreeSet;
 
 /// The oldest first. A user can write the claim's status, but the tasks concern only the claim's own volume.

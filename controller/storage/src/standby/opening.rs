@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::operation::is_switching;
 use crate::switch::WAIT_TIMEOUT;
 use anyhow::{Result, bail, ensure};
-use rkube_report::volumes::tasks::Task;
+use rkube_wire::volumes::tasks::Task;
 use std::time::{Duration, Instant};
 
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -10,12 +10,12 @@ use crate::switch::Switch;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
-use rkube_report::volumes::Promotion;
-use rkube_report::volumes::standby::{Failover, Report};
-use rkube_report::volumes::tasks::Task;
 use rkube_runtime::EventType;
 use rkube_standby::decide::Observed;
 use rkube_standby::replica::PROMOTION_TIMEOUT;
+use rkube_wire::volumes::Promotion;
+use rkube_wire::volumes::standby::{Failover, Report};
+use rkube_wire::volumes::tasks::Task;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

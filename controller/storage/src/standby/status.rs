@@ -7,9 +7,9 @@ use crate::operation::is_switching;
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use rkube_report::volumes::standby::{DIVERGED_TTL, Diverged, Report, STATUS, State, Status};
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
+use rkube_wire::volumes::standby::{DIVERGED_TTL, Diverged, Report, STATUS, State, Status};
 use serde_json::json;
 
 /// The status that a claim has, or with which it starts.

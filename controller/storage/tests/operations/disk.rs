@@ -1,8 +1,8 @@
 //! A fake node's volumes and standby roles. [`Replica`] has the rules, and this follows them like `kubelet/src/standby`.
 
 use jiff::Timestamp;
-use rkube_report::volumes::standby::{Assignment, Report};
 use rkube_standby::replica::Replica;
+use rkube_wire::volumes::standby::{Assignment, Report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

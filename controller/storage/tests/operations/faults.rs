@@ -4,7 +4,7 @@ use crate::nodes::Response;
 use crate::site::{Application, CLAIMS, Call, Site, restore};
 use kube::ResourceExt;
 use rkube_api::claims::{OPERATION, SWITCHING};
-use rkube_report::volumes::{Action, Source};
+use rkube_wire::volumes::{Action, Source};
 use std::time::Duration;
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,13 +9,13 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 use rkube_api::claims::SWITCHING;
-use rkube_report::volumes::standby::{Assignment, Report};
-use rkube_report::volumes::tasks::{
-    Activated, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
-};
 use rkube_standby::replica::PROMOTION_TIMEOUT;
 use rkube_storage::{ConnectError, Member};
 use rkube_streaming::link::{self, Frame, Receiver, Sender};
+use rkube_wire::volumes::standby::{Assignment, Report};
+use rkube_wire::volumes::tasks::{
+    Activated, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;

@@ -3,8 +3,8 @@
 use crate::nodes::State;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
-use rkube_report::volumes::standby::Checkpoint;
 use rkube_standby::replica::Replica;
+use rkube_wire::volumes::standby::Checkpoint;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Test restores, and the scheduled reading of all data.
 
 use crate::site::{Application, Site};
-use rkube_report::volumes::{Action, Row, Status, Verification};
+use rkube_wire::volumes::{Action, Row, Status, Verification};
 use serde_json::json;
 use std::time::Duration;
 

@@ -4,8 +4,8 @@ use super::restore_record::RestoreRecord;
 use super::ssh::{Login, Ssh};
 use rkube_api::authority::ca_hashes;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::backups::RESTORE_RECORD;
 use rkube_why::remedy::quote;
+use rkube_wire::backups::RESTORE_RECORD;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

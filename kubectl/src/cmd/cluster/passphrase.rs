@@ -7,8 +7,8 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::read_text;
 use rkube_process::file;
-use rkube_report::backups::{ONLY_FIRST_LINE, has_further_lines, passphrase_in};
-use rkube_report::volumes::settings::Key;
+use rkube_wire::backups::{ONLY_FIRST_LINE, has_further_lines, passphrase_in};
+use rkube_wire::volumes::settings::Key;
 use std::path::Path;
 
 const CHANGE: &str =

@@ -12,8 +12,8 @@ use rkube_api::object::{is_node_ready, name, namespace, text};
 use rkube_api::standby::{ROLES, Roles};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::volumes::standby::Status;
-use rkube_report::volumes::{Row, previous_data_remark};
+use rkube_wire::volumes::standby::Status;
+use rkube_wire::volumes::{Row, previous_data_remark};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 //!
 //! A restored cluster has the CA of its original. Only this record tells their machines apart.
 
-use rkube_report::backups::{Description, Omission};
+use rkube_wire::backups::{Description, Omission};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]

@@ -54,7 +54,7 @@ pub async fn use_retained_volume(
         && !(is_released && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete");
     if !(volume.is_object() && is_kept && (is_ours || holder.is_null())) {
         restored.notes.push("The volume's data is not restored.".into());
-        if let Some(time) = rkube_report::volumes::Status::of(deleted).last_time() {
+        if let Some(time) = rkube_wire::volumes::Status::of(deleted).last_time() {
             let command = format!("rkubectl volume backups {}", rkube_api::object::name(deleted));
             restored.notes.push(format!("Its last backup is from {time:.0}. An administrator can restore it: see `{command}`."));
         }

@@ -17,8 +17,8 @@ use rkube_kubectl_core::client::{PatchType, escape as escape_path};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::resource::Info;
-use rkube_report::diff::Diff;
-use rkube_report::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
+use rkube_wire::diff::Diff;
+use rkube_wire::history::{Change, History, Operation, Origin, Query, Versions, versions_path};
 use serde_json::{Value, json};
 
 const FIELD_MANAGER: &str = "kubectl-undo";

@@ -7,7 +7,7 @@ use rkube_api::object::{condition, controller, is_finished, is_terminating, list
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::resource::Info;
-use rkube_report::history::{Operation, at_prefix};
+use rkube_wire::history::{Operation, at_prefix};
 use serde_json::Value;
 
 /// The resources that have no history, or that only describe other objects.

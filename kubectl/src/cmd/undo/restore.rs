@@ -257,7 +257,7 @@ pub fn is_same_intent(a: &Value, b: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_report::history::REDACTED_ANNOTATION;
+    use rkube_wire::history::REDACTED_ANNOTATION;
     use serde_json::json;
 
     fn object(api_version: &str, kind: &str, mut rest: Value) -> Value {

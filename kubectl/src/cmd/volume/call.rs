@@ -5,8 +5,8 @@ use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
-use rkube_report::volumes::{Action, PATH, PROTOCOL, Request, Source, size_text};
 use rkube_streaming::link::{self, CHUNK_BYTES, Frame, Lost, Sender};
+use rkube_wire::volumes::{Action, PATH, PROTOCOL, Request, Source, size_text};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 

@@ -7,7 +7,7 @@ use rkube_api::standby::ROLES;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource::Info;
-use rkube_report::volumes::Action;
+use rkube_wire::volumes::Action;
 use std::collections::BTreeMap;
 
 /// A namespace and a name.

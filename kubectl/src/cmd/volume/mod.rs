@@ -15,7 +15,7 @@ use restore::RestoreArgs;
 use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::volumes::{Action, Backup, Promotion, Row, Source, Unclaimed};
+use rkube_wire::volumes::{Action, Backup, Promotion, Row, Source, Unclaimed};
 use serde_json::Value;
 use std::io::IsTerminal;
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
-use rkube_report::volumes::{Action, Backup, Row, Source, Template, Unclaimed};
+use rkube_wire::volumes::{Action, Backup, Row, Source, Template, Unclaimed};
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]

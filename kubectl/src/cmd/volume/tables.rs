@@ -4,8 +4,8 @@ use crate::cmd::listing::Output;
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
 use rkube_kubectl_core::context::Context;
-use rkube_report::volumes::standby::{State, Status};
-use rkube_report::volumes::{Backup, Row, Unclaimed, size_text};
+use rkube_wire::volumes::standby::{State, Status};
+use rkube_wire::volumes::{Backup, Row, Unclaimed, size_text};
 
 pub fn age(ctx: &Context, time: Timestamp) -> String {
     human_duration(ctx.now().duration_since(time).as_secs().max(0))

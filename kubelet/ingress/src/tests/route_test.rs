@@ -2,7 +2,7 @@
 
 use super::harness::{Harness, named};
 use rkube_net::services::AppProtocol;
-use rkube_report::routes::{RouteOutcome, RouteTest};
+use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::io::Error;
 
 fn app() -> RouteTest {

@@ -4,9 +4,9 @@ use super::{Host, REQUIREMENTS, Requirement, Schedule};
 use crate::conditions::Conditions;
 use crate::pod_network::Pods;
 use rkube_net::route_notices::ChangeNotices;
-use rkube_report::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
 use rkube_runtime::event::node_reference;
 use rkube_runtime::{EventType, Recorder};
+use rkube_wire::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
 use std::convert::Infallible;
 use std::time::Duration;
 

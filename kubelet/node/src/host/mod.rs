@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, ready};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use rkube_kubelet::{KubeletConfig, directory_id};
-use rkube_report::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
+use rkube_wire::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use kube::Client;
 use rkube_net::routes::{vxlan, wireguard};
 use rkube_net::{Mode, Transport, firewall};
-use rkube_report::node_conditions::POD_NETWORK_BLOCKED;
+use rkube_wire::node_conditions::POD_NETWORK_BLOCKED;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

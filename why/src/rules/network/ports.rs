@@ -10,7 +10,7 @@ use crate::rules::sockets;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
 use rkube_api::object::{containers, is_ready, list, number, text};
-use rkube_report::diagnostics::Socket;
+use rkube_wire::diagnostics::Socket;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 

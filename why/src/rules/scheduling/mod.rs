@@ -12,7 +12,7 @@ use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{claims_of, condition, namespace, text};
-use rkube_report::diagnostics::{NodeGroup, Obstacle, Preemption, Verdict};
+use rkube_wire::diagnostics::{NodeGroup, Obstacle, Preemption, Verdict};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use crate::object::joined;
 use crate::remedy::Workload;
 use crate::{Finding, Remedy};
 use rkube_api::affinity::NODE_NAME;
-use rkube_report::diagnostics::NodeGroup;
+use rkube_wire::diagnostics::NodeGroup;
 use serde_json::{Value, json};
 
 pub const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";

@@ -12,7 +12,7 @@ use crate::{Finding, Remedy, Severity};
 use rkube_api::claims::SELECTED_NODE;
 use rkube_api::object::{claims_of, containers, is_finished, list, name, namespace, text};
 use rkube_api::{compose, kinds};
-use rkube_report::diagnostics::{NodeGroup, Obstacle, Shortage};
+use rkube_wire::diagnostics::{NodeGroup, Obstacle, Shortage};
 use serde_json::{Value, json};
 
 /// A pod, and the group of nodes on which it is closest to fitting.

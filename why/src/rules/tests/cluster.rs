@@ -4,7 +4,7 @@
 use super::assert_finds;
 use crate::Report;
 use crate::fake::{Fake, ago};
-use rkube_report::diagnostics::Verdict;
+use rkube_wire::diagnostics::Verdict;
 use serde_json::{Value, json};
 
 fn pending(groups: Value) -> Value {

@@ -12,12 +12,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rkube_api::claims::{self, LOCAL_NODE, LOCAL_PROVISIONER, OPERATION, annotation};
 use rkube_api::standby::Roles;
-use rkube_report::volumes::{self, Action, Backup, Row};
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::ClaimMetrics;
 use rkube_testing::volumes::{
     Class, Failover, Fate, MACHINES, Machine, Observation, SPARE, Source, World,
 };
+use rkube_wire::volumes::{self, Action, Backup, Row};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -25,8 +25,8 @@ use report::Report;
 use rkube_api::object::{list, name};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::backups::{Description, RESTORING_TAINT, passphrase_in};
-use rkube_report::volumes::settings::Key;
+use rkube_wire::backups::{Description, RESTORING_TAINT, passphrase_in};
+use rkube_wire::volumes::settings::Key;
 use std::path::PathBuf;
 
 const REHEARSAL_NOTICE: &str = "The applications and CronJobs of a rehearsal run as in the original. They can send mail, and \

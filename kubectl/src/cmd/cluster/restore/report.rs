@@ -4,7 +4,7 @@ use super::settings;
 use crate::cmd::cluster::restore_record::RestoreRecord;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_report::backups::Omission;
+use rkube_wire::backups::Omission;
 
 pub struct Report {
     restored: Vec<String>,

@@ -2,8 +2,8 @@
 
 use crate::cmd::cluster::join::{has_flag, inherited, is_shared};
 use crate::cmd::cluster::machine::Role;
-use rkube_report::backups::Omission;
 use rkube_why::object::plain;
+use rkube_wire::backups::Omission;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
