@@ -1,6 +1,6 @@
 //! `rkube image`: sends image archives to the nodes through the API server, so it needs only a kubeconfig.
 //!
-//! An image that is loaded onto all nodes is also shared ([`rkube_api::images`]), so that later nodes get it too.
+//! An image that is loaded onto all nodes is also shared ([`rkube_api::extensions::images`]), so that later nodes get it too.
 
 pub(crate) mod sharing;
 

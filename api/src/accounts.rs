@@ -1,6 +1,6 @@
 //! Resolves users and groups in an image's `/etc/passwd` and `/etc/group`, by Docker's rules.
 
-use crate::docker::Account;
+use crate::extensions::docker::Account;
 
 /// The contents of an image's two files.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use crate::tree::{Content, Directory, Item, Kind, Tree};
 use anyhow::{Context as _, Result};
 use rkube_api::accounts::{self, User};
-use rkube_api::docker::Account;
+use rkube_api::extensions::docker::Account;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;

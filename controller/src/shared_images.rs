@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, Node, PodSpec, PodTemplateSpec, ReplicationController,
 };
 use kube::api::Patch;
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, copy_path, digest_of};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, copy_path, digest_of};
 use rkube_api::object::typed::is_node_ready;
 use rkube_runtime::{
     ActError, Cached, Caches, Change, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,

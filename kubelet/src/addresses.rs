@@ -1,4 +1,4 @@
-//! Gives a pod with [kept containers](rkube_api::kept) the address that it had before, or else that of a predecessor: a pod of
+//! Gives a pod with [kept containers](rkube_api::extensions::kept) the address that it had before, or else that of a predecessor: a pod of
 //! its namespace whose first container had the same name. Like Docker, this reserves nothing.
 //!
 //! containerd cannot request an address from CNI plugins. The plugin `host-local` hands out the first free address after
@@ -68,7 +68,7 @@ fn read_address(path: &Path) -> Option<IpAddr> {
 /// `None` for a pod whose address does not matter.
 fn name_of(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref().filter(|spec| spec.host_network != Some(true))?;
-    rkube_api::kept::lineage(&pod.metadata, &spec.containers.first()?.name)
+    rkube_api::extensions::kept::lineage(&pod.metadata, &spec.containers.first()?.name)
 }
 
 fn previous(ip: IpAddr) -> IpAddr {

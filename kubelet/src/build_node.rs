@@ -5,7 +5,7 @@ use crate::pod::build_sandbox;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;
-use rkube_api::images::{PullPolicy, copy_name, registry};
+use rkube_api::extensions::images::{PullPolicy, copy_name, registry};
 use rkube_builder::protocol::{BuildRequest, Credentials};
 use rkube_builder::{Node, Sandbox};
 use rkube_cri::config::AuthConfig;

@@ -6,7 +6,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::Secret;
-use rkube_api::images;
+use rkube_api::extensions::images;
 use rkube_cri::config::AuthConfig;
 use serde::Deserialize;
 use std::cmp::Reverse;

@@ -2,7 +2,7 @@
 
 use crate::ctr;
 use async_compression::tokio::bufread::GzipDecoder;
-use rkube_api::images::{is_valid, qualified};
+use rkube_api::extensions::images::{is_valid, qualified};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;

@@ -14,7 +14,7 @@ use crate::sharing::{self, SharedImage, Sharing};
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::{Client, ResourceExt};
-use rkube_api::images::{
+use rkube_api::extensions::images::{
     COPY_REPOSITORY, PullPolicy, digest_of, is_shared_reference, is_valid, pod_reference,
     qualified, repository,
 };

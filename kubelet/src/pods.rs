@@ -319,7 +319,7 @@ impl Pods {
             *other != uid
                 && !self.rejected.contains(*other)
                 && !already_terminal(pod)
-                && rkube_api::kept::Rest::of_status(pod.status.as_ref()).is_none()
+                && rkube_api::extensions::kept::Rest::of_status(pod.status.as_ref()).is_none()
         };
         let others: Vec<Arc<Pod>> =
             known.iter().filter(counts).map(|(_, pod)| pod.clone()).collect();

@@ -156,7 +156,8 @@ impl PodInfo {
         let waiting = pod.node().is_none().then_some(spec);
         let node_affinity = waiting.and(affinity);
         // A pod whose kept containers are at rest uses no resources and no ports.
-        let is_at_rest = rkube_api::kept::Rest::of_status(pod.status.as_ref()).is_some();
+        let is_at_rest =
+            rkube_api::extensions::kept::Rest::of_status(pod.status.as_ref()).is_some();
         let counted = if is_at_rest { Default::default() } else { resize::counted(pod) };
         let controller = controller_of(meta);
         PodInfo {

@@ -1,4 +1,4 @@
-//! Makes a pod with [kept containers](rkube_api::kept) prefer the node of a deleted pod that it replaces, where the
+//! Makes a pod with [kept containers](rkube_api::extensions::kept) prefer the node of a deleted pod that it replaces, where the
 //! agent gives it the same address. Each deleted pod attracts one new pod, so further replicas spread as usual.
 
 use rkube_api::affinity::{NODE_NAME, NodeTerm};
@@ -23,7 +23,10 @@ struct Vacancy {
 }
 
 fn service_of(pod: &Pod) -> Option<String> {
-    rkube_api::kept::lineage(&pod.metadata, &pod.spec.as_ref()?.containers.first()?.name)
+    rkube_api::extensions::kept::lineage(
+        &pod.metadata,
+        &pod.spec.as_ref()?.containers.first()?.name,
+    )
 }
 
 impl Vacancies {

@@ -8,7 +8,7 @@ use crate::dns::{self, COREDNS_CUSTOM_CONFIG, ConfigMapGuard};
 use crate::pod_network::restart_agent;
 use crate::prober::Net;
 use crate::run::{eventually, run};
-use rkube_api::docker::{CONTAINER_OPTIONS, HOST_GATEWAY, NETWORK_ALIASES, NETWORKS};
+use rkube_api::extensions::docker::{CONTAINER_OPTIONS, HOST_GATEWAY, NETWORK_ALIASES, NETWORKS};
 use rkube_cri::Runtime;
 use serde_json::{Value, json};
 use std::net::{TcpListener, UdpSocket};

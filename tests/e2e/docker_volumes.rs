@@ -4,7 +4,7 @@ use crate::Test;
 use crate::claims::{InNamespace, claim};
 use crate::cluster::Cluster;
 use crate::run::eventually;
-use rkube_api::docker::{CONTAINER_OPTIONS, DIRECTORY_CLASS, directory_class};
+use rkube_api::extensions::docker::{CONTAINER_OPTIONS, DIRECTORY_CLASS, directory_class};
 use serde_json::{Value, json};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};

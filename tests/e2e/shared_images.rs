@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, Namespace, demo_images};
 use crate::lost_nodes::KilledNode;
 use crate::run::{CommandOutput, eventually, finish, run};
 use k8s_openapi::api::core::v1::ConfigMap;
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, copy_path};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, copy_path};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::{TcpListener, TcpStream};

@@ -75,7 +75,7 @@ pub fn annotate(cluster: &Cluster, mut finding: Finding, with_history: bool) -> 
 
 fn manager(object: &Value) -> Option<String> {
     let metadata = &object["metadata"];
-    if let Some(project) = metadata["labels"][rkube_api::compose::PROJECT].as_str() {
+    if let Some(project) = metadata["labels"][rkube_api::extensions::compose::PROJECT].as_str() {
         return Some(format!("the Compose file of project {project}"));
     }
     if let Some(release) = metadata["annotations"][helm::RELEASE].as_str() {

@@ -162,12 +162,13 @@ impl<'a> Workload<'a> {
 
     /// Whether a Compose file defines the workload. A direct change would not last.
     pub fn is_compose(&self) -> bool {
-        self.object["metadata"]["labels"][rkube_api::compose::PROJECT].is_string()
+        self.object["metadata"]["labels"][rkube_api::extensions::compose::PROJECT].is_string()
     }
 
     /// The Compose service that a container runs, or else the one that owns the pod.
     pub fn compose_service(&self, container: Option<&str>) -> Option<String> {
-        let record = self.object["metadata"]["annotations"][rkube_api::compose::RECORD].as_str()?;
+        let record = self.object["metadata"]["annotations"][rkube_api::extensions::compose::RECORD]
+            .as_str()?;
         let record: Value =
             serde_json::from_str(record).ok().filter(|_| self.reference.kind != "Pod")?;
         let mut services = list(&record["services"]).iter();

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, PostParams};
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path, is_digest};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path, is_digest};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -182,7 +182,10 @@ fn matches(pattern: &str, name: &str) -> bool {
 pub(super) fn controller_name(key: &str) -> Option<String> {
     let key = key.to_ascii_lowercase();
     let (prefix, name) = key.split_once('/')?;
-    DOMAINS.iter().any(|domain| crate::acme::is_within(prefix, domain)).then(|| name.to_owned())
+    DOMAINS
+        .iter()
+        .any(|domain| crate::extensions::acme::is_within(prefix, domain))
+        .then(|| name.to_owned())
 }
 
 /// The annotations of one Ingress.

@@ -1,13 +1,13 @@
-//! Validates the annotations of [`crate::docker`] and [`crate::kept`].
+//! Validates the annotations of [`crate::extensions::docker`] and [`crate::extensions::kept`].
 
 use super::access::{get, items, text};
 use super::field::{ErrorList, Path};
-use crate::docker::{
+use crate::extensions::docker::{
     Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_NAME_BYTES,
     NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, REPLICA_NAMES, ReplicaNames, ULIMITS,
     is_host_name,
 };
-use crate::kept::{self, Control};
+use crate::extensions::kept::{self, Control};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashSet};

@@ -9,7 +9,7 @@ use super::rules::{Rules, annotation, spec, status};
 use super::{Kind, metadata, names};
 use crate::claims::{DEFAULT_CLASS, LOCAL_PROVISIONER};
 use crate::error::FieldError;
-use crate::standby::Policy;
+use crate::extensions::standby::Policy;
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,

@@ -3,9 +3,10 @@
 use super::PluginContext;
 use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
-use rkube_api::coredns::{CONFIG_MAP, Custom};
+use rkube_api::ApiError;
+use rkube_api::extensions::coredns::{CONFIG_MAP, Custom};
+use rkube_api::extensions::{acme, balancer};
 use rkube_api::object;
-use rkube_api::{ApiError, acme, balancer};
 use rkube_store::Key;
 
 /// Warns about the ConfigMaps `coredns-custom` and `acme`, and about annotations of Services. It rejects nothing.

@@ -6,7 +6,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::authz;
 use rkube_api::ApiError;
-use rkube_api::images::{CONFIG_MAP, Catalog};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog};
 use serde::Deserialize;
 
 /// Requires the permission that building and loading images require, and rejects a malformed catalog.

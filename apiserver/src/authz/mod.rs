@@ -14,9 +14,10 @@ use crate::identity::{Identity, MASTERS};
 use crate::storage::graph::NodeGraph;
 use rbac::Index;
 use rkube_api::authority::ROOT_CA;
+use rkube_api::extensions::{acme, balancer, coredns, images};
 use rkube_api::gateway::{self, Kind};
 use rkube_api::selector::FieldSelector;
-use rkube_api::{ApiError, Reason, acme, balancer, coredns, images};
+use rkube_api::{ApiError, Reason};
 
 /// The ConfigMaps that every node may read, as namespace and name. They configure cluster DNS and the load balancer
 /// addresses, and list the shared images and the ACME challenges.

@@ -143,7 +143,7 @@ async fn bind(
         set_scheduled(&mut new, &metadata::time(cx.now));
         if carry_metadata(binding, &mut new) {
             let mut errors = kind.strategy.validate(&new);
-            errors.extend(rkube_api::docker::validate_pod_update(&new, old));
+            errors.extend(rkube_api::extensions::docker::validate_pod_update(&new, old));
             if !errors.is_empty() {
                 return Err(ApiError::invalid("", "Pod", name, &errors));
             }

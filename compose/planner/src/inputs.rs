@@ -23,7 +23,7 @@ pub struct Inputs {
     /// `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     pub binds: Binds,
-    /// The StorageClass of claims; by default [`DIRECTORY_CLASS`](rkube_api::docker::DIRECTORY_CLASS).
+    /// The StorageClass of claims; by default [`DIRECTORY_CLASS`](rkube_api::extensions::docker::DIRECTORY_CLASS).
     pub storage_class: Option<String>,
     /// The classes that a volume may name. `None` if they are unknown.
     pub classes: Option<BTreeSet<String>>,
@@ -31,7 +31,7 @@ pub struct Inputs {
     pub allocated_ports: BTreeMap<String, Vec<PublishedPort>>,
     /// Ports that other applications use, which are never chosen.
     pub taken_ports: BTreeSet<(u16, Protocol)>,
-    /// Whether workloads get the annotations of [kept containers](rkube_api::kept). They are not part of the hash.
+    /// Whether workloads get the annotations of [kept containers](rkube_api::extensions::kept). They are not part of the hash.
     pub keeps_containers: bool,
     /// The project's claims by name. That of an anonymous volume which is not dangling has its
     /// [`NAME`](crate::labels::NAME).

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use rkube_api::compose::{NAME, PROJECT, RECORD, REPLICA, SERVICE};
+pub use rkube_api::extensions::compose::{NAME, PROJECT, RECORD, REPLICA, SERVICE};
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
 pub const ONE_OFF: &str = "compose.rkube.dev/one-off";

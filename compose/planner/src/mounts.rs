@@ -6,7 +6,7 @@ use crate::planner::{Member, Planner};
 use crate::report::Key;
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, engine_socket, names};
-use rkube_api::docker::DIRECTORY_CLASS;
+use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

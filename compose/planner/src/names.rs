@@ -45,7 +45,7 @@ pub fn shared_upload(origin: &str) -> String {
 
 /// Whether a Secret or ConfigMap can have this key.
 pub(crate) fn is_data_key(key: &str) -> bool {
-    rkube_api::docker::is_host_name(key) && key != "." && !key.starts_with("..")
+    rkube_api::extensions::docker::is_host_name(key) && key != "." && !key.starts_with("..")
 }
 
 /// Lowercase letters and digits, with a hyphen for everything else between them.

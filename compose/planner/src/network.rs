@@ -4,7 +4,9 @@ use crate::model::{Network, NetworkMode, Service};
 use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
 use crate::{labels, names};
-use rkube_api::docker::{self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames};
+use rkube_api::extensions::docker::{
+    self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

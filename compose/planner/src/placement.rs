@@ -12,7 +12,7 @@ use crate::pod::Pod;
 use crate::report::Report;
 use crate::storage::{Claim, Needs, Purpose};
 use crate::{Binds, constraints, labels, names};
-use rkube_api::docker::DIRECTORY_CLASS;
+use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

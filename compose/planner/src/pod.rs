@@ -7,7 +7,7 @@ use crate::planner::{Member, Planner};
 use crate::ports::{Binding, container_ports};
 use crate::storage::Needs;
 use crate::{names, security};
-use rkube_api::docker::{self, ContainerOptions};
+use rkube_api::extensions::docker::{self, ContainerOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

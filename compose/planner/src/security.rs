@@ -5,7 +5,7 @@ use crate::object::{compact, flag};
 use crate::planner::Member;
 use crate::pod::Pod;
 use crate::report::Key;
-use rkube_api::docker::{ContainerOptions, Device, Ulimit};
+use rkube_api::extensions::docker::{ContainerOptions, Device, Ulimit};
 use rkube_api::sysctl;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

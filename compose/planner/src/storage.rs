@@ -6,7 +6,7 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::{Binds, External, Upload, labels, names};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE};
-use rkube_api::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
+use rkube_api::extensions::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

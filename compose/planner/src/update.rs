@@ -26,7 +26,7 @@ pub(crate) struct Update {
     pub hashed_rolling: Option<Map<String, Value>>,
     /// With `rolling`, the startup probe of a service without a health check.
     pub port_probe: Option<Value>,
-    /// The value of [`rkube_api::compose::HTTP_PROBE`], if that probe's port serves plain HTTP.
+    /// The value of [`rkube_api::extensions::compose::HTTP_PROBE`], if that probe's port serves plain HTTP.
     pub probed_site: Option<String>,
     pub on_failure: Option<OnFailure>,
 }

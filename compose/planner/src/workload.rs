@@ -11,9 +11,9 @@ use crate::ports::Binding;
 use crate::storage::Needs;
 use crate::update::Update;
 use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, validate};
-use rkube_api::compose::HTTP_PROBE;
-use rkube_api::docker::ReplicaNames;
-use rkube_api::kept::{self, Control};
+use rkube_api::extensions::compose::HTTP_PROBE;
+use rkube_api::extensions::docker::ReplicaNames;
+use rkube_api::extensions::kept::{self, Control};
 use serde_json::{Value, json};
 
 /// The number of hexadecimal digits of a configuration hash.

@@ -3,7 +3,7 @@
 use super::{AppType, Pod};
 use crate::ui::{self, Tone};
 use maud::{Markup, Render};
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{condition, is_terminating, list, number};
 use rkube_compose_planner::labels;
 use rkube_why::object::time;

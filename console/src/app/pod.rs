@@ -4,8 +4,8 @@ use super::{AppType, Owner};
 use crate::ui::Tone;
 use crate::usage::Amount;
 use jiff::Timestamp;
-use rkube_api::compose::workload_of;
-use rkube_api::kept::Rest;
+use rkube_api::extensions::compose::workload_of;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{
     claims_of, condition, controller, is_finished, is_ready, is_sidecar, is_terminating, list,
     name, number, text,

@@ -11,7 +11,7 @@ use prometheus_client::{
     },
     registry::Registry,
 };
-use rkube_api::acme;
+use rkube_api::extensions::acme;
 use std::sync::LazyLock;
 
 /// Counted for the whole process, because watches are created without [`Metrics`].

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{DeleteParams, ObjectMeta, Patch};
 use parking_lot::Mutex;
-use rkube_api::acme::{self, Cause, Settings, Statuses};
+use rkube_api::extensions::acme::{self, Cause, Settings, Statuses};
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::{ingress::Classes, meta::split_api_version, tls_secret};
 use rkube_runtime::gateway::{resource, watch_definition};

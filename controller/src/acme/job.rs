@@ -14,7 +14,7 @@ use instant_acme::{
 };
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rkube_api::acme::{Cause, Problem, Settings};
+use rkube_api::extensions::acme::{Cause, Problem, Settings};
 use rkube_api::tls_secret::{self, Leaf};
 use rkube_runtime::{ClientError, Clock};
 use rustls::pki_types::CertificateDer;

@@ -25,7 +25,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use record::Record;
 use requests::{LOCAL_CA, Owners, Request, Site, Wish};
-use rkube_api::acme::{self, Cause, Host, Problem, Settings, Status, Statuses};
+use rkube_api::extensions::acme::{self, Cause, Host, Problem, Settings, Status, Statuses};
 use rkube_api::tls_secret::Leaf;
 use rkube_api::{gateway::Objects, ingress::Classes};
 use rkube_runtime::{ObjectKey, Plan, Reconcile, Store};

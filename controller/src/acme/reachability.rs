@@ -4,7 +4,7 @@
 
 use futures::StreamExt;
 use http::{Request, header::HOST};
-use rkube_api::acme::{CHALLENGE_PATH, Cause, Problem};
+use rkube_api::extensions::acme::{CHALLENGE_PATH, Cause, Problem};
 use rkube_transport::http::exchange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -6,7 +6,7 @@ use super::digest;
 use super::requests::Request;
 use crate::common::{after, fnv32};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::acme::{Cause, Problem};
+use rkube_api::extensions::acme::{Cause, Problem};
 use rkube_api::tls_secret::Leaf;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use instant_acme::LetsEncrypt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use rkube_api::acme::{self, Cause, Problem, Settings, is_local, is_within};
+use rkube_api::extensions::acme::{self, Cause, Problem, Settings, is_local, is_within};
 use rkube_api::gateway::{self, Gateway, Kind, Object};
 use rkube_api::ingress::seniority;
 use rkube_api::object::{list, text};

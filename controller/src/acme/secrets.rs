@@ -8,7 +8,7 @@ use crate::context::Context;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Patch;
-use rkube_api::acme::{self, Cause, Problem};
+use rkube_api::extensions::acme::{self, Cause, Problem};
 use rkube_api::tls_secret::{self, Leaf};
 use rkube_runtime::{Client, ClientError, ObjectKey, Store};
 use serde_json::json;

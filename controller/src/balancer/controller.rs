@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     networking::v1::{Ingress, IngressClass},
 };
 use kube::api::Patch;
-use rkube_api::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
+use rkube_api::extensions::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
 use rkube_api::family::Dual;
 use rkube_api::ingress::{Classes, class_of};
 use rkube_runtime::{

@@ -12,7 +12,7 @@ use k8s_openapi::{
     api::core::v1::{Node, Service},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
-use rkube_api::balancer::{CONDITION, NO_ENDPOINTS, Pool, condition, ingress};
+use rkube_api::extensions::balancer::{CONDITION, NO_ENDPOINTS, Pool, condition, ingress};
 use rkube_api::family::Family;
 use rkube_runtime::{ObjectKey, Plan, Reconcile};
 use std::{
@@ -395,7 +395,7 @@ mod tests {
         assert_eq!(decided(&after_ingress(5)), (vec![], PORT_IN_USE.into(), true));
         assert_eq!(decided(&after_ingress(6)).0, ["10.0.0.1", "10.0.0.2"]);
         let mut moved = after_ingress(1);
-        let ports = [(rkube_api::balancer::INGRESS_PORTS.into(), "8080,0".into())];
+        let ports = [(rkube_api::extensions::balancer::INGRESS_PORTS.into(), "8080,0".into())];
         Arc::make_mut(&mut moved.nodes[1]).metadata.annotations = Some(ports.into());
         assert_eq!(decided(&moved).0, ["10.0.0.2"]);
     }
@@ -407,7 +407,7 @@ mod tests {
         let decide = |in_use: [&str; 2]| {
             let mut view = view(service("web", 1, spec.clone(), json!({})), &[]);
             for (node, ports) in view.nodes.iter_mut().zip(in_use) {
-                let ports = [(rkube_api::balancer::PORTS_IN_USE.into(), ports.into())];
+                let ports = [(rkube_api::extensions::balancer::PORTS_IN_USE.into(), ports.into())];
                 Arc::make_mut(node).metadata.annotations = Some(ports.into());
             }
             decided(&view)

@@ -3,7 +3,7 @@
 use super::plan::{Assignment, View};
 use super::service::{families, is_ours, keeps_local, ports, rank};
 use k8s_openapi::api::core::v1::{Node, Service};
-use rkube_api::balancer::{
+use rkube_api::extensions::balancer::{
     self, OWN_ADDRESS, Pool, REQUESTED_IPS, SETTINGS, SHARING_KEY, metallb_annotation,
     own_addresses,
 };
@@ -173,7 +173,7 @@ mod tests {
     use crate::balancer::plan::testing::{decide, decided, service, view, written};
     use crate::balancer::{Action, plan::Reconciler};
     use crate::testing::at;
-    use rkube_api::balancer::Settings;
+    use rkube_api::extensions::balancer::Settings;
     use rkube_runtime::Reconcile;
     use serde_json::{Value, json};
 

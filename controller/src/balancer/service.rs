@@ -3,7 +3,9 @@
 use crate::common::{annotation, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
-use rkube_api::balancer::{INGRESS_PORTS, PORTS_IN_USE, condition, ingress, own_addresses};
+use rkube_api::extensions::balancer::{
+    INGRESS_PORTS, PORTS_IN_USE, condition, ingress, own_addresses,
+};
 use rkube_api::family::Family;
 use std::collections::BTreeSet;
 

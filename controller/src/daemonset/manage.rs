@@ -85,7 +85,7 @@ pub(super) fn new_pod(work: &Work, node: &str) -> Pod {
         generate_name: Some(format!("{}-", name(set))),
         namespace: set.namespace.clone(),
         labels: Some(labels),
-        annotations: rkube_api::kept::inherit(of_template.annotations, set),
+        annotations: rkube_api::extensions::kept::inherit(of_template.annotations, set),
         finalizers: of_template.finalizers,
         owner_references: Some(vec![controlled_by(set, "apps/v1", "DaemonSet")]),
         ..ObjectMeta::default()

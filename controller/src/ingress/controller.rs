@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use parking_lot::Mutex;
-use rkube_api::balancer::Settings;
+use rkube_api::extensions::balancer::Settings;
 use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Recorder, Store, WorkQueue,
 };

@@ -16,7 +16,7 @@ use crate::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use rkube_api::kept::{JOB_EXITED, Rest};
+use rkube_api::extensions::kept::{JOB_EXITED, Rest};
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::Value;

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::common::{is_active, is_terminating, name, phase, pod_condition, uid};
 use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus, UncountedTerminatedPods};
-use rkube_api::kept::{self, Rest};
+use rkube_api::extensions::kept::{self, Rest};
 use rkube_runtime::Pod;
 use std::{
     collections::{HashMap, HashSet},

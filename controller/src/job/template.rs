@@ -73,7 +73,7 @@ fn pod(progress: &Progress<'_>, pod_name: String, base: &str) -> Pod {
         generate_name: Some(format!("{base}-")),
         namespace: job.namespace.clone(),
         labels: of_template.labels,
-        annotations: rkube_api::kept::inherit(of_template.annotations, job),
+        annotations: rkube_api::extensions::kept::inherit(of_template.annotations, job),
         finalizers: Some(finalizers),
         owner_references: Some(vec![controlled_by(job, "batch/v1", "Job")]),
         ..Default::default()

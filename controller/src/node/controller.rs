@@ -19,8 +19,8 @@ use k8s_openapi::api::{
 };
 use kube::api::Patch;
 use parking_lot::Mutex;
-use rkube_api::object::typed::is_node_ready;
-use rkube_api::{object::typed::controller_of, reachability::reported_by};
+use rkube_api::extensions::reachability::reported_by;
+use rkube_api::object::typed::{controller_of, is_node_ready};
 use rkube_runtime::{
     ActError, Change, ClientError, Clock, Controller, EventType, Index, ObjectKey, Pod, Recorder,
     Store, WorkQueue, evict,

@@ -9,8 +9,8 @@ use crate::common::{after, name};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration, Volume};
+use rkube_api::extensions::{compose, reachability};
 use rkube_api::toleration::{DEFAULT_SECONDS, tolerates};
-use rkube_api::{compose, reachability};
 use rkube_runtime::Pod;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -121,8 +121,8 @@ fn is_temporary(volume: &Volume) -> bool {
 mod tests {
     use super::*;
     use crate::testing::at;
+    use rkube_api::extensions::reachability::{POD_NETWORK, UNREACHABLE_NODES};
     use rkube_api::patch::merge;
-    use rkube_api::reachability::{POD_NETWORK, UNREACHABLE_NODES};
     use serde_json::{Value, from_value, json};
 
     /// The nodes a, b and so on, each with its report. `down` is a node that is not ready.

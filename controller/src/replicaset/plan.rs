@@ -130,7 +130,7 @@ fn new_pod(view: &View, template: &PodTemplateSpec, pod_name: String) -> Pod {
         generate_name: Some(format!("{}-", name(&set.metadata))),
         namespace: set.metadata.namespace.clone(),
         labels: of_template.labels,
-        annotations: rkube_api::kept::inherit(of_template.annotations, &set.metadata),
+        annotations: rkube_api::extensions::kept::inherit(of_template.annotations, &set.metadata),
         finalizers: of_template.finalizers,
         owner_references: Some(vec![controlled_by(&set.metadata, owner.api_version, owner.kind)]),
         ..Default::default()

@@ -20,8 +20,8 @@ use rkube_api::claims::{
     annotation, capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited,
     requested, volume_name,
 };
+use rkube_api::extensions::standby::{Policy, ROLES, Roles};
 use rkube_api::object::typed::is_node_unreachable;
-use rkube_api::standby::{Policy, ROLES, Roles};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -362,7 +362,7 @@ mod tests {
             view.quotas = vec![serde_json::from_value(quota).unwrap()];
             actions(&view) == [Action::Provision(node())]
         };
-        let unlimited = || Some(rkube_api::docker::directory_class());
+        let unlimited = || Some(rkube_api::extensions::docker::directory_class());
         assert!(is_provisioned(None, "requests.storage"));
         assert!(is_provisioned(unlimited(), "pods"));
         assert!(!is_provisioned(unlimited(), "requests.storage"));

@@ -11,7 +11,7 @@ use crate::common::{annotation, name};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::{OPERATION, is_built_in};
-use rkube_api::standby::Roles;
+use rkube_api::extensions::standby::Roles;
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;

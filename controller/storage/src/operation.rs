@@ -26,7 +26,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Resource, ResourceExt};
 use rkube_api::claims::{LOCAL_NODE, OPERATION, SELECTED_NODE, SWITCHING, annotation, capacity};
-use rkube_api::standby::{ROLES, Roles};
+use rkube_api::extensions::standby::{ROLES, Roles};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -373,7 +373,7 @@ fn released(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_api::standby::Policy;
+    use rkube_api::extensions::standby::Policy;
 
     const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 

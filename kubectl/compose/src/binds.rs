@@ -6,7 +6,7 @@ mod uploader;
 use crate::file_sync::Route;
 use futures::future::{join_all, try_join_all};
 use http::Method;
-use rkube_api::file_sync::Identity;
+use rkube_api::extensions::file_sync::Identity;
 use rkube_api::object::{is_node_unreachable, list, text};
 use rkube_compose_planner::Upload;
 use rkube_compose_planner::model::BindSource;

@@ -4,7 +4,7 @@
 use super::decide::reference;
 use super::objects::await_removal;
 use super::session::{Session, annotation};
-use rkube_api::docker::DIRECTORY_CLASS;
+use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
 use rkube_api::object::{name, text};
 use rkube_api::quantity::Quantity;

@@ -1,7 +1,7 @@
 //! Decides whether a service has reached a state, is on its way there, or has failed. Pure.
 
 use super::state::{Container, Snapshot, State, Workload, is_scheduled, last_exit};
-use rkube_api::kept;
+use rkube_api::extensions::kept;
 use rkube_api::object::{is_terminating, list, name, number, text};
 use rkube_compose_planner::model::Condition;
 use rkube_wire::diagnostics::is_runtime_unanswered;

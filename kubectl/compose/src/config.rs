@@ -110,7 +110,7 @@ pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Resul
     let mut objects =
         Vec::from_iter(objects.map(|object| in_namespace(object.clone(), &namespace)));
     if objects.iter().any(needs_storage_class) {
-        objects.insert(0, rkube_api::docker::directory_class());
+        objects.insert(0, rkube_api::extensions::docker::directory_class());
     }
     ctx.io.note("Note: the manifests omit the order of depends_on, and each image's HEALTHCHECK and VOLUME.");
     if services.iter().any(|service| checked.model.services[service].build.is_some()) {

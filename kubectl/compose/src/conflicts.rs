@@ -10,7 +10,7 @@ use super::tracker::Tracker;
 use super::urls::is_secure;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
-use rkube_api::balancer::{INGRESS_PORTS, SETTINGS, Settings};
+use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};
 use rkube_api::ingress::{Classes, lost};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, name, namespace};

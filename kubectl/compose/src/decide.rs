@@ -3,7 +3,7 @@
 use super::order::dependencies;
 use super::session::{annotation, label};
 use super::state::{Container, OwnedWorkload, Snapshot, pod_of};
-use rkube_api::kept::{self, Control};
+use rkube_api::extensions::kept::{self, Control};
 use rkube_api::object::references::required;
 use rkube_api::object::{is_terminating, list, name, text};
 use rkube_compose_planner::labels;

@@ -9,7 +9,7 @@ use super::project::{Deployed, active_services};
 use super::session::Session;
 use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
 use super::tracker::Tracker;
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::{self};
 use rkube_api::object::name;
 use rkube_compose_planner::labels;

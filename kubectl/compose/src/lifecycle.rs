@@ -1,6 +1,6 @@
 //! Starts, stops and removes workloads.
 //!
-//! A pod stays until its workload is removed or replaced. Its containers are [kept](rkube_api::kept) ones, which their
+//! A pod stays until its workload is removed or replaced. Its containers are [kept](rkube_api::extensions::kept) ones, which their
 //! controls stop and start. The workload has the same controls, for the pods that it creates later.
 
 use super::args::WaitFlags;
@@ -15,8 +15,8 @@ use super::tracker::Tracker;
 use super::update;
 use super::wait::{explain, wait};
 use futures::future::try_join_all;
-use rkube_api::compose::workload_of;
-use rkube_api::kept::{self, Control};
+use rkube_api::extensions::compose::workload_of;
+use rkube_api::extensions::kept::{self, Control};
 use rkube_api::object::{DELETION_COST, is_terminating, name, text, uid};
 use rkube_compose_planner::labels::{self, OnFailure, ServiceRecord};
 use rkube_compose_planner::model::Condition;

@@ -15,7 +15,7 @@ use super::session::{Session, annotation, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
 use super::{binds, conflicts, ports, pull_secrets, update};
-use rkube_api::docker::VOLUME_GROUP;
+use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds::{self};
 use rkube_api::object::{name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};

@@ -243,7 +243,7 @@ impl Run<'_> {
         if let Some(pod) = &self.pod {
             let live = self.session.get(kinds::POD, name(pod.value())).await?.unwrap_or_default();
             match live["status"]["phase"].as_str() {
-                _ if !args.rm && rkube_api::kept::Rest::of_pod(&live).is_some() => {}
+                _ if !args.rm && rkube_api::extensions::kept::Rest::of_pod(&live).is_some() => {}
                 Some("Running") if !args.rm => return Ok(()),
                 Some("Succeeded" | "Failed") if !args.rm => {}
                 _ => self.rollout.lifecycle().remove(pod).await?,

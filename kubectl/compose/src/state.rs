@@ -2,8 +2,8 @@
 
 use super::session::{annotation, label};
 use jiff::Timestamp;
-use rkube_api::compose::workload_of;
-use rkube_api::kept::{self, Control, Rest};
+use rkube_api::extensions::compose::workload_of;
+use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::object::{
     condition, is_finished, is_node_unreachable, is_terminating, list, name, number, text, uid,
 };

@@ -5,7 +5,7 @@
 
 use super::session::printable;
 use super::state::{OwnedWorkload, Snapshot, is_scheduled, is_terminal};
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{is_terminating, list, name, namespace, text, uid};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;

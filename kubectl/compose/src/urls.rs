@@ -9,7 +9,7 @@ use super::state::Snapshot;
 use super::tracker::Tracker;
 use super::wait::{REPORT_DELAY, findings};
 use futures::future::join_all;
-use rkube_api::acme::{self, Status};
+use rkube_api::extensions::acme::{self, Status};
 use rkube_api::kinds;
 use rkube_api::object::{name, number, text};
 use rkube_compose_planner::model::Protocol;

@@ -3,7 +3,7 @@
 use crate::node::seconds;
 use jiff::Timestamp;
 use kube::core::Object;
-use rkube_api::kept::{self, Control, Rest};
+use rkube_api::extensions::kept::{self, Control, Rest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::net::Ipv4Addr;

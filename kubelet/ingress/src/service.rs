@@ -16,7 +16,7 @@ use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Uri, Version, request::Parts};
 use hyper::body::Incoming;
-use rkube_api::acme::CHALLENGE_PATH;
+use rkube_api::extensions::acme::CHALLENGE_PATH;
 use rkube_api::gateway::cors;
 use rkube_api::gateway::filter::{Origin, Redirect};
 use rkube_api::ingress::normalized;

@@ -3,7 +3,7 @@
 use crate::listeners::{self, Entry, Listeners, Socket, Target};
 use crate::rules::AnnotatedRule;
 use k8s_openapi::api::networking::v1::Ingress;
-use rkube_api::acme;
+use rkube_api::extensions::acme;
 use rkube_api::gateway::hostname::Specificity;
 use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::nginx::Options;

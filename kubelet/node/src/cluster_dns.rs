@@ -3,7 +3,7 @@
 use crate::files::Membership;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
-use rkube_api::coredns::{self, Custom};
+use rkube_api::extensions::coredns::{self, Custom};
 use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::dns::{Forwarding, Resolver, server};
 use rkube_runtime::ListWatch;

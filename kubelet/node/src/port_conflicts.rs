@@ -4,7 +4,7 @@
 use crate::annotate::Annotation;
 use crate::service_events::ServiceEvents;
 use kube::Client;
-use rkube_api::balancer::{PORT_SERVED, PORT_TAKEN, PORTS_IN_USE};
+use rkube_api::extensions::balancer::{PORT_SERVED, PORT_TAKEN, PORTS_IN_USE};
 use rkube_net::listeners;
 use rkube_net::nft::Protocol;
 use rkube_net::services::Name;

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::{Api, Client};
 use parking_lot::RwLock;
-use rkube_api::balancer::INGRESS_PORTS;
+use rkube_api::extensions::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
 use rkube_ingress::{Handover, RouteTester};
 use rkube_net::dns::embedded::ClusterDns;

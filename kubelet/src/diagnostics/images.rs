@@ -9,7 +9,9 @@ use crate::push::Registry;
 use k8s_openapi::api::core::v1::{ContainerStateWaiting, Pod};
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use rkube_api::images::{digest_of, is_valid, qualified, registry_and_path, repository};
+use rkube_api::extensions::images::{
+    digest_of, is_valid, qualified, registry_and_path, repository,
+};
 use rkube_wire::diagnostics::nearest;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@
 use super::{Content, Slot, State, digest_of, failed, split};
 use crate::rooted::{Handle, if_exists};
 use nix::sys::statfs::{self, FsType};
-use rkube_api::file_sync::{Change, Outcome};
+use rkube_api::extensions::file_sync::{Change, Outcome};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -3,7 +3,7 @@
 //! The first line is [`HEADER`]. Each further line is a JSON pair of a path and its record, or `null` for none.
 
 use crate::rooted::if_exists;
-use rkube_api::file_sync::{Manifest, Record};
+use rkube_api::extensions::file_sync::{Manifest, Record};
 use rkube_process::file;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};

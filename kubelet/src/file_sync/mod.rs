@@ -1,4 +1,4 @@
-//! Applies the changes that `rkubectl compose` sends ([`rkube_api::file_sync`]) to a local volume or a container.
+//! Applies the changes that `rkubectl compose` sends ([`rkube_api::extensions::file_sync`]) to a local volume or a container.
 //!
 //! A file is overwritten in place, because a bind mount of it would not show a replacement. A request is complete before
 //! anything is written, so an interrupted client leaves no partial file. All functions do disk I/O.
@@ -12,7 +12,7 @@ pub mod volume;
 
 use crate::rooted::{Handle, if_exists};
 use nix::errno::Errno;
-use rkube_api::file_sync::{Change, Entry, Kind};
+use rkube_api::extensions::file_sync::{Change, Entry, Kind};
 use sha2::{Digest, Sha256};
 use std::ffi::OsStr;
 use std::fs::{self, File, OpenOptions, Permissions};

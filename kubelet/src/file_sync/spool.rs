@@ -1,6 +1,6 @@
 //! Collects contents that span several requests in a file, and divides a batch's contents among its changes.
 
-use rkube_api::file_sync::{Batch, Change, Part};
+use rkube_api::extensions::file_sync::{Batch, Change, Part};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};

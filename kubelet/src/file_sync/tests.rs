@@ -2,7 +2,7 @@
 
 use super::container::Files;
 use super::*;
-use rkube_api::file_sync::{Batch, Manifest, Outcome, Part, Record};
+use rkube_api::extensions::file_sync::{Batch, Manifest, Outcome, Part, Record};
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

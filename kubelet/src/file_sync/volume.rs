@@ -6,7 +6,7 @@ use super::journal::Journal;
 use super::{Content, MODE_MASK, Slot, State, digest_of, failed, split};
 use crate::rooted::Handle;
 use nix::errno::Errno;
-use rkube_api::file_sync::{Change, Outcome, Record};
+use rkube_api::extensions::file_sync::{Change, Outcome, Record};
 use std::io;
 use std::path::Path;
 

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
-use rkube_api::standby::image_size;
+use rkube_api::extensions::standby::image_size;
 use rkube_process::programs;
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{Node, NodeSpec, NodeStatus};
 use kube::api::{Api, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Client, ResourceExt};
 use rkube_api::claims::LOCAL_FREE;
-use rkube_api::standby;
+use rkube_api::extensions::standby;
 use rkube_runtime::EventType;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ use crate::context::Context;
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, HostAlias, Pod, PodSpec};
 use kube::api::ObjectMeta;
-use rkube_api::docker::HOST_GATEWAY;
+use rkube_api::extensions::docker::HOST_GATEWAY;
 use rkube_builder::Sandbox;
 use rkube_builder::protocol::ExtraHost;
 use rkube_cri::config::LinuxContainerConfig;

@@ -13,7 +13,7 @@ use crate::user_namespaces::{self, IDS_PER_POD};
 use anyhow::{Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};
 use kube::ResourceExt;
-use rkube_api::docker::NETWORKS;
+use rkube_api::extensions::docker::NETWORKS;
 use rkube_cri::{Features, Runtime};
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The rules of [kept containers](rkube_api::kept), as pure functions of a pod's [`State`].
+//! The rules of [kept containers](rkube_api::extensions::kept), as pure functions of a pod's [`State`].
 //!
 //! Each start is a new instance in the runtime, which takes over the [writable layer](super::layer) and the log of the
 //! one before. While all containers are at rest, the pod's sandbox is stopped.
@@ -8,7 +8,7 @@ use super::containers::{Role, find, specs};
 use super::probes::{Kind, Timing};
 use super::state::{State, after, may_run, time};
 use jiff::Timestamp;
-use rkube_api::kept::{self, Control, Rest};
+use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_cri::{self as cri, ContainerState};
 use std::collections::BTreeMap;
 

@@ -50,7 +50,7 @@ impl Job {
 
     /// Another pod may have taken the host ports of kept containers while they were at rest.
     pub(super) async fn check_host_ports(&self) -> Result<()> {
-        let is_kept = !rkube_api::kept::controls(&self.pod.metadata).is_empty();
+        let is_kept = !rkube_api::extensions::kept::controls(&self.pod.metadata).is_empty();
         let ports = if is_kept { host_ports(&self.pod) } else { Vec::new() };
         if self.context.network.taken_port(&ports).is_some() {
             // A failed attempt of this pod may have mapped them.

@@ -9,7 +9,7 @@ use super::volumes::image::with_files;
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rkube_api::accounts::Accounts;
-use rkube_api::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
+use rkube_api::extensions::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
 use rkube_cri::config::{
     ContainerConfig, Device, Int64Value, LinuxContainerSecurityContext, SupplementalGroupsPolicy,
 };

@@ -105,7 +105,9 @@ impl Job {
 fn marker(pod: &Pod, volume: &Volume) -> Option<PathBuf> {
     let source = match (&volume.persistent_volume_claim, &volume.host_path) {
         (Some(claim), _) if claim.read_only != Some(true) => &claim.claim_name,
-        (_, Some(host)) if !rkube_api::kept::controls(&pod.metadata).is_empty() => &host.path,
+        (_, Some(host)) if !rkube_api::extensions::kept::controls(&pod.metadata).is_empty() => {
+            &host.path
+        }
         _ => return None,
     };
     let is_writable = specs(pod).any(|(container, _)| {

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use rkube_api::compose::HTTP_PROBE;
+use rkube_api::extensions::compose::HTTP_PROBE;
 use rkube_wire::routes::RESPONSE_TIMEOUT;
 use std::time::Duration;
 

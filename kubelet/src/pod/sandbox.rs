@@ -7,7 +7,7 @@ use crate::user_namespaces::{self, IDS_PER_POD};
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 use kube::ResourceExt;
-use rkube_api::docker::{self, RESOLVER};
+use rkube_api::extensions::docker::{self, RESOLVER};
 use rkube_cri::Map;
 use rkube_cri::config::{DnsConfig, LinuxPodSandboxConfig, PodSandboxConfig, PodSandboxMetadata};
 use rkube_net::dns::{aliases, embedded, upstream};

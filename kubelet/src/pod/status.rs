@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use rkube_api::kept;
+use rkube_api::extensions::kept;
 use rkube_cri::{self as cri, ContainerState as Cri};
 use rkube_runtime::clock::whole_seconds;
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ pub use registry::Registry;
 
 use crate::sharing::{Error, Result};
 use async_compression::tokio::bufread::GzipEncoder;
-use rkube_api::images::{registry_and_path, repository};
+use rkube_api::extensions::images::{registry_and_path, repository};
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use rkube_cri::{Map, Store};

@@ -14,7 +14,7 @@ use http::header::{
 };
 use http::request::Builder;
 use http::{Method, Request, Response, StatusCode, Uri};
-use rkube_api::images::{qualified, registry_and_path, repository};
+use rkube_api::extensions::images::{qualified, registry_and_path, repository};
 use rkube_api::uri::escape;
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor};

@@ -1,4 +1,4 @@
-//! `/files` and `/restart`: the routes of [`rkube_api::file_sync`].
+//! `/files` and `/restart`: the routes of [`rkube_api::extensions::file_sync`].
 
 use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, running};
@@ -13,7 +13,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kube::ResourceExt;
-use rkube_api::file_sync::{Batch, Identity, MAX_BATCH_BYTES};
+use rkube_api::extensions::file_sync::{Batch, Identity, MAX_BATCH_BYTES};
 use serde::Serialize;
 use std::fs;
 use std::io;

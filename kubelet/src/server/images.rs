@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
-use rkube_api::images::Loaded;
+use rkube_api::extensions::images::Loaded;
 use rkube_cri::CriError;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -20,7 +20,7 @@ use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use rkube_api::accounts::User;
-use rkube_api::docker::Account;
+use rkube_api::extensions::docker::Account;
 use rkube_cri::Store;
 use rkube_cri::store::{Process, ProcessOptions};
 use rkube_streaming::spdy::server::{Input, status_frame};

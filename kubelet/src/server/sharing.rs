@@ -1,4 +1,4 @@
-//! The routes below `/images/`, which [`rkube_api::images`] describes.
+//! The routes below `/images/`, which [`rkube_api::extensions::images`] describes.
 
 use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
 use crate::images::Images;
@@ -7,7 +7,7 @@ use crate::{credentials, push};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
-use rkube_api::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
+use rkube_api::extensions::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
 use rkube_cri::config::AuthConfig;
 use serde::de::DeserializeOwned;
 use std::path::Path;

@@ -3,7 +3,7 @@
 use super::{Error, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
-use rkube_api::images::{CONFIG_MAP, Catalog};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Shares built and loaded images between nodes; see [`rkube_api::images`].
+//! Shares built and loaded images between nodes; see [`rkube_api::extensions::images`].
 //!
 //! A node's copy of a shared image is the name `rkube.local/shared@DIGEST` in containerd. That name protects the image
 //! from garbage collection, and permits other nodes to read its blobs. Tags are derived from the catalog.
@@ -11,7 +11,7 @@ use crate::ctr;
 use crate::keyed_locks::KeyedLocks;
 use follower::Follower;
 use kube::Client;
-use rkube_api::images::{Entry, copy_name, is_shared_reference, qualified};
+use rkube_api::extensions::images::{Entry, copy_name, is_shared_reference, qualified};
 use rkube_cri::oci::{Descriptor, Platform};
 use rkube_cri::store::{ImageRecord, PlatformImage};
 use rkube_cri::{CriError, Map, Runtime, Store};

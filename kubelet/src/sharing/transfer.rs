@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams};
 use kube::client::Body;
-use rkube_api::images::{copy_path, is_digest};
+use rkube_api::extensions::images::{copy_path, is_digest};
 use rkube_api::object::typed::is_node_ready;
 use rkube_cri::oci::{self, Descriptor, Index, Manifest, Platform};
 use rkube_cri::{Map, Store};

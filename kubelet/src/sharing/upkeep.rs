@@ -4,7 +4,7 @@ use super::{Result, SharedImage};
 use crate::context::Context;
 use crate::gc::uses_image;
 use crate::pod::volumes;
-use rkube_api::images::{COPY_REPOSITORY, Catalog, copy_name, digest_of, repository};
+use rkube_api::extensions::images::{COPY_REPOSITORY, Catalog, copy_name, digest_of, repository};
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::ImageRecord;
 use std::collections::BTreeMap;
@@ -162,7 +162,7 @@ async fn release(context: &Context, digest: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_api::images::Entry;
+    use rkube_api::extensions::images::Entry;
 
     const NOW: SystemTime = SystemTime::UNIX_EPOCH;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::support::eventually;
-use rkube_api::kept::{Control, key};
+use rkube_api::extensions::kept::{Control, key};
 use std::fs;
 
 const POD: &str = "/api/v1/namespaces/default/pods/kept";

@@ -5,8 +5,8 @@
 //! the standby is sealed.
 
 use crate::replica::PROMOTION_TIMEOUT;
+use rkube_api::extensions::standby::{Policy, Roles};
 use rkube_api::registry::human_duration;
-use rkube_api::standby::{Policy, Roles};
 use rkube_wire::volumes::standby::{Checkpoint, Report, State};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! A node's part of the rules. `now` is the time since the machine started.
 
-use rkube_api::standby::Roles;
+use rkube_api::extensions::standby::Roles;
 use rkube_wire::volumes::standby::{Assignment, Checkpoint};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

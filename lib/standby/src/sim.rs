@@ -6,7 +6,7 @@ use crate::replica::{FENCE_TIMEOUT, PROMOTION_TIMEOUT, Replica};
 use jiff::Timestamp;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use rkube_api::standby::{Policy, Roles};
+use rkube_api::extensions::standby::{Policy, Roles};
 use rkube_wire::volumes::standby::{Assignment, Checkpoint, Report, State};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -26,7 +26,9 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
     // A volume of the directory class has no size limit, so its capacity means nothing.
     let capacity = |object: &Value, part: &str| {
         let size = object[part]["capacity"]["storage"].as_str().map(str::to_owned);
-        size.filter(|_| object["spec"]["storageClassName"] != rkube_api::docker::DIRECTORY_CLASS)
+        size.filter(|_| {
+            object["spec"]["storageClassName"] != rkube_api::extensions::docker::DIRECTORY_CLASS
+        })
     };
 
     let mut listed = HashSet::new();

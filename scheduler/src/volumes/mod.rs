@@ -18,7 +18,7 @@ use rkube_api::claims::{
     LOCAL_PROVISIONER, SELECTED_NODE, annotation, class_of_claim, find_class, is_enough, refers_to,
     requested, volume_name,
 };
-use rkube_api::docker::VOLUME_GROUP;
+use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_runtime::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -14,9 +14,9 @@ use rkube_api::claims::{
     BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, annotation, check_owner,
     class_of_claim, preference_key, suits, volume_name,
 };
+use rkube_api::extensions::standby;
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
-use rkube_api::standby;
 use rkube_runtime::ObjectKey;
 use std::collections::HashMap;
 use std::sync::Arc;

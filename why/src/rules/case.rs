@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::finding::Log;
 use crate::remedy::Workload;
 use jiff::SignedDuration;
-use rkube_api::kept::Control;
+use rkube_api::extensions::kept::Control;
 use rkube_api::object::{is_sidecar, list, name, namespace, number, text};
 use serde_json::Value;
 use std::fmt;

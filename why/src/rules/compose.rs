@@ -4,8 +4,8 @@
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
 use crate::remedy::Remedy;
-use rkube_api::compose;
-use rkube_api::kept::Rest;
+use rkube_api::extensions::compose;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_terminating, namespace};
 use serde_json::Value;

@@ -8,7 +8,7 @@ use crate::nearest::nearest;
 use crate::object::{counted, data_keys, duration_text};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{condition, is_finished, list, name, text};
 use rkube_wire::diagnostics::is_runtime_unanswered;
 use serde_json::{Value, json};

@@ -312,7 +312,7 @@ fn volume_full(case: &Case, container: Container, path: &str) -> Option<Finding>
     let claim = case.cluster.get(kinds::CLAIM, case.namespace(), wanted).found()?;
     let size = &claim["status"]["capacity"]["storage"];
     let (state, remedy) =
-        match claim["spec"]["storageClassName"] == rkube_api::docker::DIRECTORY_CLASS {
+        match claim["spec"]["storageClassName"] == rkube_api::extensions::docker::DIRECTORY_CLASS {
             true => ("the disk of its node is full".into(), Remedy::new("free space on that node")),
             false => (format!("the volume is full at {}", plain(size)), expand(claim)),
         };

@@ -35,7 +35,7 @@ pub fn unknown(case: &Case) -> Vec<Finding> {
     };
     // A Compose network and search domains resolve names that are no Services, so only a failed lookup counts.
     let has_other_names = !uses_cluster_dns
-        || !case.pod["metadata"]["annotations"][rkube_api::docker::NETWORKS].is_null()
+        || !case.pod["metadata"]["annotations"][rkube_api::extensions::docker::NETWORKS].is_null()
         || !list(&spec["dnsConfig"]["searches"]).is_empty();
     let mut findings = Vec::new();
     for container in Container::all(case.pod).filter(|c| has_run(*c)) {
@@ -105,7 +105,7 @@ fn docker_host(case: &Case, container: Container, host: &str) -> Option<Finding>
         let cause = format!("{container} uses the host {host}, which only Docker defines");
         let action = format!(
             "give the pod the annotation {}: '[\"{host}\"]'",
-            rkube_api::docker::HOST_GATEWAY
+            rkube_api::extensions::docker::HOST_GATEWAY
         );
         Finding::error("UnknownHost", &case.workload, cause).remedy(case.workload.edit(action))
     })

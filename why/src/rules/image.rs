@@ -7,7 +7,7 @@ use crate::finding::Finding;
 use crate::nearest::nearest;
 use crate::object::joined;
 use crate::remedy::Remedy;
-use rkube_api::images::{
+use rkube_api::extensions::images::{
     CONFIG_MAP, COPY_REPOSITORY, Catalog, qualified, registry, registry_and_path, repository,
 };
 use rkube_api::kinds;

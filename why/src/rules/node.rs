@@ -4,9 +4,9 @@ use crate::cluster::{Cluster, Read};
 use crate::object::{condition_text, joined, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity};
+use rkube_api::extensions::reachability::UNREACHABLE_NODES;
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
-use rkube_api::reachability::UNREACHABLE_NODES;
 use rkube_wire::node_conditions;
 use serde_json::{Value, json};
 

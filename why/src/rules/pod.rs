@@ -9,7 +9,7 @@ use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
 use crate::remedy::{Remedy, Workload};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_ready, is_terminating, list, name, namespace, number, text};
 use serde_json::{Value, json};

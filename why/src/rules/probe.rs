@@ -6,7 +6,7 @@ use super::{crash, sockets};
 use crate::finding::{Diagnosis, Finding};
 use crate::object::{duration_text, joined, last_seen, plain, time};
 use crate::remedy::Remedy;
-use rkube_api::compose::HTTP_PROBE;
+use rkube_api::extensions::compose::HTTP_PROBE;
 use rkube_api::object::{list, number, text};
 use rkube_api::text::capitalized;
 use serde_json::{Value, json};

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use kube::Client;
 use kube::client::Body;
-use rkube_api::images::{copy_path, is_digest};
+use rkube_api::extensions::images::{copy_path, is_digest};
 use rkube_cri::oci::{Descriptor, Index, Manifest, Platform};
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};

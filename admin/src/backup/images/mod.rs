@@ -19,7 +19,7 @@ pub use upkeep::{Verification, prune};
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{Api, Client};
-use rkube_api::images::{CONFIG_MAP, Catalog, Entry};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry};
 use rkube_api::object::typed::is_node_ready;
 
 /// An image that has a name or a workload.

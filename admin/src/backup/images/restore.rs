@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use http_body_util::StreamBody;
 use kube::Client;
 use kube::client::Body;
-use rkube_api::images::{Loaded, copy_name, copy_path};
+use rkube_api::extensions::images::{Loaded, copy_name, copy_path};
 use rkube_api::uri::escape;
 use rkube_cri::oci::Descriptor;
 use rkube_wire::backups::RestoredImage;

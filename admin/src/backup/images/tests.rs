@@ -8,7 +8,7 @@ use futures::TryStreamExt;
 use jiff::Timestamp;
 use kube::client::Body;
 use parking_lot::Mutex;
-use rkube_api::images::Entry;
+use rkube_api::extensions::images::Entry;
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::{Target, Targets, published, udp};
 use crate::outside::Outside;
-use rkube_api::docker::localhost_key;
+use rkube_api::extensions::docker::localhost_key;
 use rkube_net::netns;
 use rkube_net::nft::Protocol as Transport;
 use std::collections::BTreeMap;

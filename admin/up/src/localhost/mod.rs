@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Pod, Service, Servic
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerIngress};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{Api, Client, Resource, ResourceExt};
-use rkube_api::balancer;
+use rkube_api::extensions::balancer;
 use rkube_api::gateway::{self, Gateway, Listener, Protocol};
 use rkube_api::host_port::HostPort;
 use rkube_api::object::list;

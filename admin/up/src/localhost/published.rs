@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
-use rkube_api::docker::LOCALHOST_PORTS;
+use rkube_api::extensions::docker::LOCALHOST_PORTS;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;

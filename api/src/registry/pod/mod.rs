@@ -158,7 +158,7 @@ impl Strategy for PodRules {
 
     fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = metadata::validate_update(new, old);
-        errors.0.extend(crate::docker::validate_pod_update(new, old));
+        errors.0.extend(crate::extensions::docker::validate_pod_update(new, old));
         docker::controls(&mut errors, &Path::root("metadata").field("annotations"), new);
         let none = Value::Null;
         let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));

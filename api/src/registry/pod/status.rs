@@ -59,7 +59,7 @@ fn restarts(errors: &mut ErrorList, status: &Value, old: &Value) {
     let containers = || items(spec, "containers").chain(items(spec, "initContainers"));
     let mut rules = containers().flat_map(|(_, c)| items(c, "restartPolicyRules"));
     let mut annotations = old["metadata"]["annotations"].as_object().into_iter().flatten();
-    let is_kept = annotations.any(|(key, _)| key.starts_with(crate::kept::PREFIX));
+    let is_kept = annotations.any(|(key, _)| key.starts_with(crate::extensions::kept::PREFIX));
     let is_kept = is_kept && !crate::object::is_finished(old);
     if is_kept || rules.any(|(_, rule)| rule["action"] == "RestartAllContainers") {
         return;

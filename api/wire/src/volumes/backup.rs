@@ -5,7 +5,7 @@
 
 use super::tasks::Snapshot;
 use jiff::Timestamp;
-use rkube_api::docker::VOLUME_GROUP;
+use rkube_api::extensions::docker::VOLUME_GROUP;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

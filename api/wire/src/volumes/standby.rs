@@ -1,8 +1,8 @@
 //! Standby copies: what the leader assigns to nodes, what they report, and what a claim records.
 
 use jiff::{SignedDuration, Timestamp};
+use rkube_api::extensions::standby::Roles;
 use rkube_api::object::{text, uid};
-use rkube_api::standby::Roles;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::SocketAddr;

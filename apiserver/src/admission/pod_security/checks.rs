@@ -1,9 +1,9 @@
 //! The checks of the Pod Security Standards, with upstream's order and messages. Pure.
 //!
 //! Policies and checks are versioned by Kubernetes release (1.N), so a namespace that pins a version is not affected
-//! when a later release adds checks. The annotations of [`rkube_api::docker`] count like the fields that they stand for.
+//! when a later release adds checks. The annotations of [`rkube_api::extensions::docker`] count like the fields that they stand for.
 
-use rkube_api::docker::{Account, CONTAINER_OPTIONS, ContainerOptions};
+use rkube_api::extensions::docker::{Account, CONTAINER_OPTIONS, ContainerOptions};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;

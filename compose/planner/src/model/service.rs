@@ -126,7 +126,7 @@ pub enum NetworkMode<'a> {
 impl Service {
     /// Whether the last part of its image's repository is `name`.
     pub fn runs_image(&self, name: &str) -> bool {
-        let repository = self.image.as_deref().map(rkube_api::images::repository);
+        let repository = self.image.as_deref().map(rkube_api::extensions::images::repository);
         repository.and_then(|repository| repository.rsplit('/').next()) == Some(name)
     }
 

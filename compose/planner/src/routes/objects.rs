@@ -6,7 +6,7 @@ use crate::object::{Metadata, compact};
 use crate::planner::{Member, Planner};
 use crate::{labels, names};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use rkube_api::acme;
+use rkube_api::extensions::acme;
 use rkube_api::ingress::{Annotations, CLASS, htpasswd, identity, nginx};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::Protocol;
-use rkube_api::docker::{HOST_GATEWAY, NETWORK_ALIASES, NETWORKS};
+use rkube_api::extensions::docker::{HOST_GATEWAY, NETWORK_ALIASES, NETWORKS};
 use serde_json::json;
 
 const NETWORKED: &str = "services:

@@ -4,7 +4,7 @@ use super::*;
 use crate::labels::{self, Record};
 use crate::model::Condition;
 use crate::{OneOff, WorkloadKind, plan_one_off};
-use rkube_api::docker::CONTAINER_OPTIONS;
+use rkube_api::extensions::docker::CONTAINER_OPTIONS;
 use serde_json::json;
 
 #[test]

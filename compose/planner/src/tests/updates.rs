@@ -24,7 +24,7 @@ fn start_first_is_a_rolling_update_whose_services_wait_for_the_port() {
 fn a_site_is_probed_with_http() {
     let plan = planned(&web("restart: always, x-rkube: {domains: [a.test], port: 80}"));
     let annotations = &template(&plan, "web")["metadata"]["annotations"];
-    assert_eq!(annotations[rkube_api::compose::HTTP_PROBE], "a.test");
+    assert_eq!(annotations[rkube_api::extensions::compose::HTTP_PROBE], "a.test");
     assert_eq!(workload(&plan, "web")["spec"]["minReadySeconds"], 10);
 }
 

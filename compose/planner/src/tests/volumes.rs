@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{Binds, External, labels};
-use rkube_api::docker::CONTAINER_OPTIONS;
+use rkube_api::extensions::docker::CONTAINER_OPTIONS;
 use rkube_compose_loader::{Memory, Options};
 use serde_json::json;
 

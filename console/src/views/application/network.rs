@@ -5,7 +5,7 @@ use crate::page::Page;
 use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::watch::Objects;
-use rkube_api::acme::{self, Statuses};
+use rkube_api::extensions::acme::{self, Statuses};
 use rkube_api::gateway::hostname;
 use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, text};

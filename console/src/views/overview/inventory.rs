@@ -5,7 +5,7 @@ use crate::source::{Loaded, Missing};
 use crate::ui::Tone;
 use crate::usage::{self, Amount, Series};
 use crate::watch::Objects;
-use rkube_api::kept::{self, Control, Rest};
+use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{condition, is_final_phase, name, text};
 use rkube_compose_planner::labels;

@@ -138,7 +138,9 @@ cached!(ServiceCIDR, cluster);
 cached!(Lease, namespaced);
 cached!(Namespace, cluster);
 cached!(Node, cluster, |node| {
-    rkube_api::reachability::reported_by(node).map(|name| (Index::Node, name.into())).collect()
+    rkube_api::extensions::reachability::reported_by(node)
+        .map(|name| (Index::Node, name.into()))
+        .collect()
 });
 cached!(PersistentVolume, cluster, |volume| terms_of_volume(volume));
 cached!(PersistentVolumeClaim, namespaced);

@@ -6,7 +6,7 @@ use crate::placement::{self, free_bytes};
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Volume;
 use kube::ResourceExt;
-use rkube_api::standby::image_size;
+use rkube_api::extensions::standby::image_size;
 use rkube_standby::decide::Observed;
 use rkube_wire::volumes::size_text;
 use std::collections::BTreeSet;

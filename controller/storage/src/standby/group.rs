@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use rkube_api::claims::capacity;
-use rkube_api::standby::{ROLES, Roles};
+use rkube_api::extensions::standby::{ROLES, Roles};
 use rkube_standby::decide::Observed;
 use rkube_wire::volumes::standby::{Assignment, Report};
 use rkube_wire::volumes::tasks::Task;

@@ -3,7 +3,7 @@
 use crate::site::{Application, CLAIMS, Site, restore};
 use kube::api::Patch;
 use rkube_api::claims::{LOCAL_NODE, SWITCHING};
-use rkube_api::standby::{ROLES, Roles};
+use rkube_api::extensions::standby::{ROLES, Roles};
 use rkube_wire::volumes::{Action, Backup, Row, Source, Unclaimed, standby};
 use serde_json::json;
 

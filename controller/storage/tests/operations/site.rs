@@ -13,7 +13,7 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
 use rkube_api::claims::{LOCAL_FREE, LOCAL_NODE, LOCAL_PROVISIONER, PROVISIONED_BY, affinity_to};
-use rkube_api::standby::{NODE_LABEL, Policy, ROLES, Roles};
+use rkube_api::extensions::standby::{NODE_LABEL, Policy, ROLES, Roles};
 use rkube_apiserver::{ApiServer, ApiServerConfig, HexId};
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::{ClaimMetrics, Cluster, Session};

@@ -5,7 +5,7 @@
 
 use futures::StreamExt;
 use futures::future::try_join_all;
-use rkube_api::docker::{DIRECTORY_CLASS, directory_class};
+use rkube_api::extensions::docker::{DIRECTORY_CLASS, directory_class};
 use rkube_api::object::{list, text};
 use rkube_compose_planner::Upload;
 use rkube_kubectl_core::client::{Http, JSON, query};

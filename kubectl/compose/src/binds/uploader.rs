@@ -5,7 +5,7 @@ use crate::file_sync::scan::{Scan, Visit, join, local_path};
 use crate::file_sync::{self, Route, Transfer};
 use http::Method;
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
-use rkube_api::file_sync::{Change, Entry, Kind, Manifest, Outcome, Record};
+use rkube_api::extensions::file_sync::{Change, Entry, Kind, Manifest, Outcome, Record};
 use rkube_api::object::text;
 use rkube_compose_planner::Upload;
 use rkube_kubectl_core::client::Http;

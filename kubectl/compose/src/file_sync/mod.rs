@@ -1,4 +1,4 @@
-//! Sends local files to a volume or a container on a node: the client of [`rkube_api::file_sync`].
+//! Sends local files to a volume or a container on a node: the client of [`rkube_api::extensions::file_sync`].
 //!
 //! Memory holds the list of files and one batch, whatever the size of the files.
 
@@ -7,7 +7,7 @@ pub mod scan;
 use crate::project::Running;
 use bytes::Bytes;
 use http::{Method, Request};
-use rkube_api::file_sync::{Batch, Change, Kind, Outcome, Part};
+use rkube_api::extensions::file_sync::{Batch, Change, Kind, Outcome, Part};
 use rkube_api::object::{name, namespace, text};
 use rkube_kubectl_core::client::{Http, escape};
 use rkube_kubectl_core::context::Context;
@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 
-/// Together, these limits keep a batch below [`rkube_api::file_sync::MAX_BATCH_BYTES`].
+/// Together, these limits keep a batch below [`rkube_api::extensions::file_sync::MAX_BATCH_BYTES`].
 const MAX_CONTENT_BYTES: u64 = 4 << 20;
 const MAX_CHANGES: usize = 1000;
 
@@ -190,7 +190,7 @@ impl<'a> Pending<'a> {
 mod tests {
     use super::*;
     use kube::client::Body;
-    use rkube_api::file_sync::Entry;
+    use rkube_api::extensions::file_sync::Entry;
     use rkube_kubectl_core::flags::GlobalFlags;
     use rkube_kubectl_core::io::Io;
     use std::sync::{Arc, Mutex};

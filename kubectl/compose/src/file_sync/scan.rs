@@ -2,7 +2,7 @@
 //!
 //! A path is relative to the source, with `/` as the separator. The source itself has the empty path.
 
-use rkube_api::file_sync::{Entry, Kind};
+use rkube_api::extensions::file_sync::{Entry, Kind};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::platform;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use super::events::{Changes, canonical};
 use crate::file_sync::Transfer;
 use crate::file_sync::scan::{Difference, Scan, Visit, join, local_path, relative};
-use rkube_api::file_sync::{Change, Entry, Kind};
+use rkube_api::extensions::file_sync::{Change, Entry, Kind};
 use rkube_compose_planner::Model;
 use rkube_compose_planner::model::{Hook, WatchAction, WatchRule};
 use rkube_dockerfile::ignore::Ignore;

@@ -75,7 +75,7 @@ pub fn read_ignore(context: &Path, dockerfile: Option<&Path>) -> Result<Ignore> 
 /// The request without files and credentials.
 pub fn request(options: &BuildOptions, dockerfile: &Dockerfile) -> Result<BuildRequest> {
     for tag in &options.tags {
-        rkube_api::images::check_tag(tag).map_err(Error::msg)?;
+        rkube_api::extensions::images::check_tag(tag).map_err(Error::msg)?;
     }
     if options.push && options.tags.is_empty() {
         return Err(Error::msg("pushing an image requires a name: add --tag"));

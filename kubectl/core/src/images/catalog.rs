@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use http::Method;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
-use rkube_api::images::{
+use rkube_api::extensions::images::{
     CONFIG_MAP, Catalog, Entry, check_tag, config_map_path, copy_path, pod_reference, qualified,
 };
 use rkube_api::object::typed::is_node_ready;

@@ -43,7 +43,8 @@ struct Stored {
 pub async fn credentials(
     images: impl IntoIterator<Item = &str>,
 ) -> Result<BTreeMap<String, Credentials>> {
-    let registries = BTreeSet::from_iter(images.into_iter().map(rkube_api::images::registry));
+    let registries =
+        BTreeSet::from_iter(images.into_iter().map(rkube_api::extensions::images::registry));
     let mut found = BTreeMap::new();
     let Some(path) = config_path().filter(|_| !registries.is_empty()) else { return Ok(found) };
     let config = read(&path).map_err(|why| Error::msg(format!("{}: {why}", path.display())))?;
@@ -124,7 +125,7 @@ impl Stored {
     fn decode(self) -> Result<Credentials, String> {
         let Stored { auth, mut username, mut password, identitytoken: mut token } = self;
         if !auth.is_empty() {
-            (username, password) = rkube_api::images::decode_auth(&auth)
+            (username, password) = rkube_api::extensions::images::decode_auth(&auth)
                 .ok_or("auth is not a base64-encoded USER:PASSWORD")?;
         }
         if username == TOKEN_USER {

@@ -1,11 +1,11 @@
-//! Resolves, publishes and pushes images through a node's agent. [`rkube_api::images`] describes the routes.
+//! Resolves, publishes and pushes images through a node's agent. [`rkube_api::extensions::images`] describes the routes.
 
 mod catalog;
 mod credentials;
 
 pub use catalog::{publish, unpublish};
 pub use credentials::{credentials, pull_secret};
-pub use rkube_api::images::{Image, PullPolicy};
+pub use rkube_api::extensions::images::{Image, PullPolicy};
 
 use crate::client::{JSON, escape};
 use crate::context::Context;
@@ -13,7 +13,7 @@ use crate::error::{Error, Result, Status};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use rkube_api::images::{PushRequest, ResolveRequest, check_tag, is_valid};
+use rkube_api::extensions::images::{PushRequest, ResolveRequest, check_tag, is_valid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

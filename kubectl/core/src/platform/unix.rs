@@ -2,7 +2,7 @@
 
 use futures::Stream;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
-use rkube_api::file_sync::Identity;
+use rkube_api::extensions::file_sync::Identity;
 use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};

@@ -83,7 +83,7 @@ pub fn linux_owner(_: &Metadata) -> Option<(u32, u32)> {
 }
 
 /// No node runs on a Windows kernel.
-pub fn identity(_: &Path) -> Option<rkube_api::file_sync::Identity> {
+pub fn identity(_: &Path) -> Option<rkube_api::extensions::file_sync::Identity> {
     None
 }
 

@@ -2,8 +2,8 @@
 
 use super::call::perform;
 use rkube_api::claims::LOCAL_NODE;
+use rkube_api::extensions::standby::ROLES;
 use rkube_api::object::{list, text};
-use rkube_api::standby::ROLES;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource::Info;

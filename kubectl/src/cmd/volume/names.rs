@@ -1,6 +1,6 @@
 //! Finds the claim of a volume by the name that Compose prints.
 
-use rkube_api::compose::NAME;
+use rkube_api::extensions::compose::NAME;
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
 use rkube_kubectl_core::context::Context;

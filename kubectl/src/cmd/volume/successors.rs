@@ -1,6 +1,6 @@
 //! Waits for the pods that follow those which an operation on a volume replaces, so that the next command finds them.
 
-use rkube_api::kept::Rest;
+use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::POD;
 use rkube_api::object::{claims_of, is_finished, is_terminating, text, uid};
 use rkube_kubectl_core::context::Context;
@@ -100,7 +100,8 @@ mod tests {
             let (uid, state) = word.split_once(':').unwrap();
             let mut pod = json!({"metadata": {"uid": uid}, "status": {"phase": state}});
             if state == "Stopped" {
-                let condition = json!({"type": rkube_api::kept::key("db"), "reason": state});
+                let condition =
+                    json!({"type": rkube_api::extensions::kept::key("db"), "reason": state});
                 pod["status"] = json!({"phase": "Pending", "conditions": [condition]});
             }
             pod

@@ -24,7 +24,7 @@ use crate::table::Route;
 use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
 use hyper::body::Incoming;
-use rkube_api::acme::CHALLENGE_PATH;
+use rkube_api::extensions::acme::CHALLENGE_PATH;
 use rkube_api::ingress::nginx::{Options, Template, Variables};
 use rkube_api::ingress::{canonical, has_dot_segment};
 use transfer::Progress;

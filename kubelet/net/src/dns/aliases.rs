@@ -1,7 +1,7 @@
-//! The names on a pod's Docker networks ([`rkube_api::docker::NETWORKS`]). Pure.
+//! The names on a pod's Docker networks ([`rkube_api::extensions::docker::NETWORKS`]). Pure.
 
 use crate::services::{Aliases, Name, Service, Services};
-use rkube_api::docker::{NetworkScope, PodNetworks, ReplicaNames, is_host_name};
+use rkube_api::extensions::docker::{NetworkScope, PodNetworks, ReplicaNames, is_host_name};
 use rkube_api::family::Family;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -154,7 +154,7 @@ impl Client {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use rkube_api::docker::{NETWORK_ALIASES, REPLICA_NAMES};
+    use rkube_api::extensions::docker::{NETWORK_ALIASES, REPLICA_NAMES};
     use serde_json::{Value, json};
 
     /// Adds a headless Service that selects `app=NAME`, with endpoints that are not ready.

@@ -15,7 +15,7 @@ use super::server::{Responder, serve};
 use super::upstream::{PORT, Transport, exchange, is_failure};
 use crate::command::{NetError, run};
 use crate::netns;
-use rkube_api::docker::RESOLVER;
+use rkube_api::extensions::docker::RESOLVER;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

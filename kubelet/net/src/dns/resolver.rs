@@ -5,7 +5,7 @@ use super::names::{Data, Found, Record, look_up};
 use super::upstream::{Forwarding, MAX_MESSAGE, PORT, Transport, Upstreams};
 use crate::services::Services;
 use parking_lot::RwLock;
-use rkube_api::coredns::{Custom, Host, Route};
+use rkube_api::extensions::coredns::{Custom, Host, Route};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 

@@ -229,7 +229,7 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
     );
     let files = [("a.server".into(), servers.into()), ("b.override".into(), plugins)];
     let resolver = resolver(0);
-    resolver.customize(rkube_api::coredns::Custom::parse(&files.into()));
+    resolver.customize(rkube_api::extensions::coredns::Custom::parse(&files.into()));
     let lookup = async |name: &str, kind| {
         response_to(&resolver, &query(name, kind, None), Transport::Udp).await.unwrap()
     };

@@ -21,7 +21,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use object::{service, slice};
-use rkube_api::docker::{NetworkAliases, ReplicaNames};
+use rkube_api::extensions::docker::{NetworkAliases, ReplicaNames};
 use rkube_api::family::{Dual, Family};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -102,11 +102,11 @@ pub struct Service {
     pub aliases: Option<Box<Aliases>>,
 }
 
-/// The annotation [`rkube_api::docker::NETWORK_ALIASES`] of a Service.
+/// The annotation [`rkube_api::extensions::docker::NETWORK_ALIASES`] of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Aliases {
     pub by_network: NetworkAliases,
-    /// The annotation [`rkube_api::docker::REPLICA_NAMES`].
+    /// The annotation [`rkube_api::extensions::docker::REPLICA_NAMES`].
     pub replicas: Vec<ReplicaNames>,
     /// `spec.selector`, by which a pod is recognized before it is listed as an endpoint.
     pub selector: BTreeMap<String, String>,

@@ -76,7 +76,7 @@ pub fn forwards(services: &Services, here: &NodeInfo) -> Forwards {
 mod tests {
     use super::super::testing::{services, spec};
     use super::*;
-    use rkube_api::balancer::{CONDITION, OWN_ADDRESS};
+    use rkube_api::extensions::balancer::{CONDITION, OWN_ADDRESS};
     use serde_json::json;
 
     #[test]

@@ -4,8 +4,8 @@ use super::{Aliases, AppProtocol, Endpoint, EndpointPort, Port, Service, Slice, 
 use crate::nft::Protocol;
 use k8s_openapi::api::core::v1::{self as core, LoadBalancerIngress as Ingress};
 use k8s_openapi::api::discovery::v1 as discovery;
+use rkube_api::extensions::{balancer, docker};
 use rkube_api::family::{Dual, Family};
-use rkube_api::{balancer, docker};
 use std::str::FromStr;
 
 /// The label of Services that another proxy implements (KEP-2447).

@@ -3,8 +3,8 @@
 use crate::annotate::annotate;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
+use rkube_api::extensions::reachability::POD_NETWORK;
 use rkube_api::object::typed::is_node_ready;
-use rkube_api::reachability::POD_NETWORK;
 use rkube_net::Mode;
 use rkube_net::routes::WireguardEnd;
 

@@ -6,7 +6,7 @@ use crate::annotate::Annotation;
 use futures::FutureExt;
 use ipnet::IpNet;
 use kube::Client;
-use rkube_api::reachability::UNREACHABLE_NODES;
+use rkube_api::extensions::reachability::UNREACHABLE_NODES;
 use rkube_net::echo::Echo;
 use rkube_net::services::unreachable::Unreachable;
 use rkube_process::backoff::RECONNECT;

@@ -10,7 +10,8 @@ use k8s_openapi::api::core::v1::{
     LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,
 };
 use kube::ResourceExt;
-use rkube_api::{claims, standby};
+use rkube_api::claims;
+use rkube_api::extensions::standby;
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::PathBuf;

@@ -30,7 +30,8 @@ pub async fn run(
     image: &str,
     env: &Env,
 ) -> Result<()> {
-    let paths = rkube_api::docker::container_options(&pod.metadata, &container.name)?.populate;
+    let paths =
+        rkube_api::extensions::docker::container_options(&pod.metadata, &container.name)?.populate;
     let mounts = container.volume_mounts.iter().flatten();
     for mount in mounts.filter(|mount| paths.contains(&mount.mount_path)) {
         let path = &mount.mount_path;

@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::object::{last_seen, time};
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
-use rkube_api::balancer::{CONDITION, PORT_SERVED, PORT_TAKEN, SETTINGS};
+use rkube_api::extensions::balancer::{CONDITION, PORT_SERVED, PORT_TAKEN, SETTINGS};
 use rkube_api::object::{condition, list, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

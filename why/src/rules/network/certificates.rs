@@ -6,7 +6,7 @@ use crate::remedy::command;
 use crate::{Diagnosis, Finding, Remedy};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
-use rkube_api::acme::{self, Cause, Problem, Status};
+use rkube_api::extensions::acme::{self, Cause, Problem, Status};
 use rkube_api::kinds;
 use rkube_api::object::{list, namespace, text};
 use rkube_api::tls_secret::Leaf;

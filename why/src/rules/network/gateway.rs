@@ -8,9 +8,10 @@ use super::{certificates, service};
 use crate::cluster::{Cluster, Read};
 use crate::object::{condition_text, counted, event_text, joined, shown, time};
 use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::extensions::acme;
 use rkube_api::gateway::{GROUP, parent_gateway};
+use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, number, text};
-use rkube_api::{acme, kinds};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
@@ -28,7 +29,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, gateway: &'a Value) -> Diagnosis {
     }
     certificates::examine(cluster, gateway, &mut diagnosis);
     let awaits_certificate =
-        rkube_api::acme::automatic(gateway).values().any(|one| one.expires.is_none());
+        rkube_api::extensions::acme::automatic(gateway).values().any(|one| one.expires.is_none());
     for listener in list(&status["listeners"]) {
         let part = format!("listener {}", text(&listener["name"]));
         let routes = counted(number(&listener["attachedRoutes"]), "route");

@@ -10,13 +10,14 @@ use crate::object::{joined, last_seen, shown};
 use crate::rules::status;
 use crate::{Diagnosis, Finding, Remedy};
 use k8s_openapi::api::networking::v1::Ingress;
+use rkube_api::extensions::acme;
 use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
 use rkube_api::ingress::{
     Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
     name_of, rules,
 };
+use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, text};
-use rkube_api::{acme, kinds};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

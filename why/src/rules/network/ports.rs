@@ -198,7 +198,7 @@ fn closed(service: &Value, index: usize, target: i64, sample: &Sample<'_>) -> Fi
             Some(set_field(service, index, "protocol", socket.protocol.as_str().into()))
         }
         None => meant(service, port, sample).map(|socket| {
-            if service["metadata"]["labels"][rkube_api::compose::PROJECT].is_string() {
+            if service["metadata"]["labels"][rkube_api::extensions::compose::PROJECT].is_string() {
                 let is_routed = service["spec"]["type"] != "LoadBalancer";
                 return sample.workload.correct_compose_port(is_routed, socket.port);
             }

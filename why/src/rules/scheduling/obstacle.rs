@@ -10,8 +10,9 @@ use crate::rules::capacity::{
 use crate::rules::node;
 use crate::{Finding, Remedy, Severity};
 use rkube_api::claims::SELECTED_NODE;
+use rkube_api::extensions::compose;
+use rkube_api::kinds;
 use rkube_api::object::{claims_of, containers, is_finished, list, name, namespace, text};
-use rkube_api::{compose, kinds};
 use rkube_wire::diagnostics::{NodeGroup, Obstacle, Shortage};
 use serde_json::{Value, json};
 

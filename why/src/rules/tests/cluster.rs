@@ -81,8 +81,7 @@ fn volume_that_keeps_a_pod_on_a_lost_node_is_named() {
     let lost = node("n1", json!([{"type": "Ready", "status": "Unknown"}]));
     let mut waiting = pending(json!([group(1, "n1", taint("node.kubernetes.io/unreachable"))]));
     waiting["spec"]["volumes"] = json!([{"persistentVolumeClaim": {"claimName": "data"}}]);
-    let annotations =
-        json!({rkube_api::claims::SELECTED_NODE: "n1", rkube_api::compose::NAME: "redis:/data"});
+    let annotations = json!({rkube_api::claims::SELECTED_NODE: "n1", rkube_api::extensions::compose::NAME: "redis:/data"});
     let claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "data", "annotations": annotations},
         "status": {"phase": "Bound"}});
     let report = Fake::new([lost, waiting, claim]).explain("Pod", "p");

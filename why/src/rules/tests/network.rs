@@ -3,7 +3,7 @@
 use crate::fake::{Fake, ago};
 use crate::{Report, Severity};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use rkube_api::balancer::CONDITION;
+use rkube_api::extensions::balancer::CONDITION;
 use rkube_api::ingress::CONTROLLER;
 use rkube_api::patch::merge;
 use serde_json::{Value, json};
@@ -204,8 +204,7 @@ fn expiry_and_failed_renewal_are_reported_in_time() {
             ((now - days(90 - days_left)).into(), (now + days(days_left)).into());
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let data = json!({"tls.crt": STANDARD.encode(params.self_signed(&key).unwrap().pem()), "tls.key": "eA=="});
-        let metadata =
-            json!({"annotations": {rkube_api::acme::STATUS: json!({"tls": status}).to_string()}});
+        let metadata = json!({"annotations": {rkube_api::extensions::acme::STATUS: json!({"tls": status}).to_string()}});
         let site =
             site("i", 10, json!({"metadata": metadata, "spec": {"tls": [{"secretName": "tls"}]}}));
         cluster([site, json!({"kind": "Secret", "metadata": {"name": "tls"}, "data": data})])

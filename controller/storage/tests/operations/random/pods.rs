@@ -5,7 +5,7 @@ use crate::site::{Application, CLAIMS};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, SWITCHING, annotation};
-use rkube_api::standby::Roles;
+use rkube_api::extensions::standby::Roles;
 use rkube_testing::volumes::Contents;
 use std::collections::BTreeSet;
 

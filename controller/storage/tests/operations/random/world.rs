@@ -11,7 +11,7 @@ use kube::{Api, ResourceExt};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rkube_api::claims::{self, LOCAL_NODE, LOCAL_PROVISIONER, OPERATION, annotation};
-use rkube_api::standby::Roles;
+use rkube_api::extensions::standby::Roles;
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::ClaimMetrics;
 use rkube_testing::volumes::{

@@ -153,7 +153,7 @@ fn normalize(name: &str) -> String {
 }
 
 fn is_within(name: &str, zone: &str) -> bool {
-    zone.is_empty() || crate::acme::is_within(name, zone)
+    zone.is_empty() || crate::extensions::acme::is_within(name, zone)
 }
 
 fn reverse_name(ip: IpAddr) -> String {

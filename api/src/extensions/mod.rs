@@ -1,0 +1,13 @@
+//! What rkube adds to the Kubernetes API: the annotations, labels, ConfigMaps and node routes on which its components
+//! and clients must agree.
+
+pub mod acme;
+pub mod balancer;
+pub mod compose;
+pub mod coredns;
+pub mod docker;
+pub mod file_sync;
+pub mod images;
+pub mod kept;
+pub mod reachability;
+pub mod standby;
