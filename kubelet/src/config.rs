@@ -1,6 +1,6 @@
 //! Kubelet configuration: flags, `RKUBE_…` environment variables and keys of the configuration file.
 
-use crate::cgroup::names;
+use crate::host::cgroup::names;
 use rkube_api::family::Dual;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -280,7 +280,7 @@ impl KubeletConfig {
         self.data_dir.join("logs")
     }
 
-    /// Directory with a symbolic link to the log of each container; see [`crate::var_log`].
+    /// Directory with a symbolic link to the log of each container; see [`crate::logs::var_log`].
     pub fn log_links_dir(&self) -> PathBuf {
         self.data_dir.join("log-links")
     }

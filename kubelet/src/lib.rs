@@ -4,78 +4,51 @@
 //! its shutdown token is cancelled and leaves all containers running, unless the host is shutting down too
 //! ([`shutdown`]).
 
-mod addresses;
-mod allocations;
 mod build_node;
 mod builds;
 mod caller;
-mod calls;
-mod cgroup;
-mod cni_results;
 pub mod config;
 pub mod context;
-mod credentials;
-mod csi;
-mod ctr;
-mod deleted_logs;
-mod devices;
 mod diagnostics;
-mod dra;
 mod eviction;
-mod file_sync;
-mod files;
-mod gc;
-pub mod image_archives;
-mod images;
-mod inotify;
+pub mod host;
+pub mod images;
 mod keyed_locks;
-mod known;
 pub mod leftovers;
-pub mod local;
-mod log_files;
+pub mod logs;
 mod metrics;
-pub mod mounts;
 pub mod node;
-mod objects;
-pub mod oci_runtime;
-pub mod overlay;
-mod owners;
-mod pause;
 mod plugins;
 pub mod pod;
 mod pods;
-pub mod processes;
-mod push;
 mod recorder;
-mod rooted;
 pub mod server;
-mod sharing;
 pub mod shutdown;
-mod standby;
-mod starts;
-mod tails;
-mod transfers;
-mod tree;
+pub mod storage;
 mod usage;
 mod user_namespaces;
-pub mod var_log;
 
-pub use cgroup::Cgroups;
-pub use cgroup::names::as_slice;
 pub use config::KubeletConfig;
 pub use context::{NoPodNetwork, PodNetwork};
-pub use files::directory_id;
+pub use host::cgroup::Cgroups;
+pub use host::cgroup::names::as_slice;
+pub use host::files::directory_id;
 
 use context::Context;
 use futures::future::BoxFuture;
+use images::{gc, sharing};
 use kube::Client;
+use logs::deleted_logs;
 use node::machine::Machine;
-use objects::Objects;
+use plugins::{devices, dra, watcher};
 use pod::env::Placement;
+use pods::manager;
+use pods::objects::Objects;
 use rkube_cri::Runtime;
 use rkube_process::Tasks;
 use std::sync::Arc;
 use std::time::Duration;
+use storage::standby;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -175,7 +148,7 @@ async fn run_node(
     let watched = context.clone();
     let _drivers = context.csi.start(&tasks);
     let found = context.clone();
-    let _plugins = tasks.spawn("plugins", move || plugins::follow(found.clone()));
+    let _plugins = tasks.spawn("plugins", move || watcher::follow(found.clone()));
     let (offered, root) = (context.devices.clone(), context.config.kubelet_root_dir.clone());
     let _devices = tasks
         .spawn("device-plugins", move || devices::socket::serve(offered.clone(), root.clone()));
@@ -205,7 +178,7 @@ async fn run_node(
                     leftovers::run(compared.clone())
                 }),
             ];
-            let pods = pods::run(context.clone(), (changes, orders), shutdown.clone());
+            let pods = manager::run(context.clone(), (changes, orders), shutdown.clone());
             tokio::join!(pods, context.builds.recover());
         }
     }

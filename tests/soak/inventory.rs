@@ -4,7 +4,7 @@
 use crate::NODES;
 use crate::cluster::Cluster;
 use crate::run::run;
-use rkube_kubelet::processes::{self, Process};
+use rkube_kubelet::host::processes::{self, Process};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

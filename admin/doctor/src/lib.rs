@@ -55,7 +55,7 @@ async fn examine_for_containers(setup: &Setup) -> Vec<Finding> {
     }
     findings.extend(kernel::inotify());
     // The feature is optional, so its absence is no warning.
-    let standby = match rkube_kubelet::local::check_btrfs() {
+    let standby = match rkube_kubelet::storage::local::check_btrfs() {
         Ok(()) => "can store volumes of the class standby".into(),
         Err(error) => format!("cannot store volumes of the class standby: {error}"),
     };

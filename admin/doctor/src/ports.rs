@@ -1,7 +1,7 @@
 //! Checks that a TCP port is free, and names the process that uses it.
 
 use crate::finding::Finding;
-use rkube_kubelet::processes::{self, Process};
+use rkube_kubelet::host::processes::{self, Process};
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};

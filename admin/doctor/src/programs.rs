@@ -4,7 +4,7 @@ use crate::finding::Finding;
 use crate::setup::{Nodes, Setup};
 use anyhow::{Result, anyhow};
 use rkube_kubelet::Cgroups;
-use rkube_kubelet::oci_runtime::{self, Choice};
+use rkube_kubelet::host::oci_runtime::{self, Choice};
 use rkube_net::cni;
 use rkube_process::programs::{self, Version, parse_version};
 use std::path::{Path, PathBuf};

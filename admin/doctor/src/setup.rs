@@ -1,7 +1,7 @@
 //! What is going to run on this machine, which selects the checks.
 
 use nix::unistd::geteuid;
-use rkube_kubelet::oci_runtime::OciRuntime;
+use rkube_kubelet::host::oci_runtime::OciRuntime;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_admin::args::DATA_DIR;
 use rkube_admin::config_file;
-use rkube_kubelet::processes::{self, Process};
+use rkube_kubelet::host::processes::{self, Process};
 use rkube_node::clear_node;
 use rkube_up::LOCK_FILE;
 use std::os::unix::fs::MetadataExt;

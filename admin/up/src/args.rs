@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use rkube_admin::args::{BackupSchedule, ClusterNetwork, DataDir, HistoryLimits, SchedulerFile};
 use rkube_api::family::Dual;
-use rkube_kubelet::oci_runtime::OciRuntime;
+use rkube_kubelet::host::oci_runtime::OciRuntime;
 use std::ffi::OsString;
 use std::path::PathBuf;
 

@@ -4,7 +4,7 @@
 use crate::names::Names;
 use anyhow::Result;
 use rkube_api::family::Family;
-use rkube_kubelet::local::detach_below;
+use rkube_kubelet::storage::local::detach_below;
 use rkube_net::command::{ip_json, nft, run, tables};
 use rkube_net::family::FamilyKeywords;
 use rkube_net::firewall::{Allow, revoke};

@@ -5,7 +5,7 @@ use crate::names::{NODE_PREFIX, Names};
 use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use anyhow::{Context, Result, bail};
 use rkube_api::family::Dual;
-use rkube_kubelet::oci_runtime::OciRuntime;
+use rkube_kubelet::host::oci_runtime::OciRuntime;
 use rkube_transport::proxy::no_proxy_with;
 use std::net::IpAddr;
 use std::path::PathBuf;

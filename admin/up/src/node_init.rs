@@ -11,7 +11,7 @@ use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, sethostname};
 use rkube_kubelet::config::KUBELET_ROOT;
-use rkube_kubelet::var_log;
+use rkube_kubelet::logs::var_log;
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};

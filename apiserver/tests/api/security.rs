@@ -8,7 +8,7 @@
 //! | Archive path traversal (CVE-2018-1002100, 2019-11249) | kubectl/src/archive.rs | archive::destination_rejects_paths_outside_the_root, archive::unpack_skips_entries_that_escape_the_destination |
 //! | Symlinks in subpaths and logs (2017-1002101, 2021-25741) | kubelet/src/pod/volumes/subpath.rs, server/logs.rs | unit tests of subpath.rs, e2e sub_path_cannot_escape_its_volume |
 //! | Redirects and spoofed backends (2018-1002102, 2022-3172) | src/http/forward.rs `reject_redirect`, src/outbound/kubelets.rs `check_peer` | backend_redirects_are_blocked, proxy.rs a_kubelet_with_another_nodes_certificate_is_rejected |
-//! | A node that overwrites the standby copy of another node's volume | kubelet/src/standby/receive.rs `update` | e2e standby_volumes.sh is_not_accepted |
+//! | A node that overwrites the standby copy of another node's volume | kubelet/src/storage/standby/receive.rs `update` | e2e standby_volumes.sh is_not_accepted |
 //! | Endpoints with loopback or link-local addresses (2020-8555) | api/src/registry/endpoint*.rs | endpoints_with_local_addresses_are_rejected |
 //! | Request smuggling after an upgrade (2018-1002105) | src/proxy/kubelet.rs: only a 101 joins two connections | proxy.rs a_rejected_upgrade_is_returned_unchanged |
 //! | exec by GET | src/proxy/kubelet.rs `authorize_create` | get_permission_does_not_allow_exec |

@@ -5,7 +5,8 @@ use crate::external_runtime;
 use crate::files::NodeFiles;
 use anyhow::{Context, Result};
 use rkube_kubelet::leftovers::{Machine, Stopped};
-use rkube_kubelet::{KubeletConfig, as_slice, var_log};
+use rkube_kubelet::logs::var_log;
+use rkube_kubelet::{KubeletConfig, as_slice};
 use rkube_net::cni;
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! Restarts the process in place, for changes that only its startup handles.
 
-use rkube_kubelet::processes::DELETED_SUFFIX;
+use rkube_kubelet::host::processes::DELETED_SUFFIX;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 

@@ -3,9 +3,9 @@
 //! The registry is queried with the pod's pull credentials, so a suggestion reveals only what the pod may pull. The
 //! node's images and the shared images are not searched, because they may belong to other tenants.
 
-use crate::images::Images;
+use crate::images::pull::Images;
+use crate::images::push::Registry;
 use crate::keyed_locks::KeyedLocks;
-use crate::push::Registry;
 use k8s_openapi::api::core::v1::{ContainerStateWaiting, Pod};
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -66,7 +66,10 @@ impl Suggestions {
 }
 
 /// The nearest tags of the image's repository, or else of the nearest repository in the registry's catalog.
-async fn search(registry: &mut Registry, image: &str) -> crate::sharing::Result<Vec<String>> {
+async fn search(
+    registry: &mut Registry,
+    image: &str,
+) -> crate::images::sharing::Result<Vec<String>> {
     if digest_of(image).is_some() {
         return Ok(Vec::new());
     }

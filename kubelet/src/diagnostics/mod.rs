@@ -9,8 +9,8 @@ pub mod oom;
 mod samples;
 mod sockets;
 
-use crate::cgroup::{Cgroups, MemoryPeak, names};
-use crate::images::Images;
+use crate::host::cgroup::{Cgroups, MemoryPeak, names};
+use crate::images::pull::Images;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
 use crate::pod::probes::Kind;

@@ -3,7 +3,7 @@
 //! The runtime removes a container's cgroup soon after the kill. The agent reads it when the runtime reports the kill,
 //! and falls back to the pod's cgroup if that was too late or the agent has restarted since.
 
-use crate::cgroup::MemoryPeak;
+use crate::host::cgroup::MemoryPeak;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use rkube_api::quantity::Quantity;
 use rkube_wire::diagnostics::{OomCause, OomKill};

@@ -2,9 +2,9 @@
 //! the containers and volumes of terminated pods. The logs of terminated pods are kept.
 
 use crate::context::Context;
-use crate::deleted_logs::DeletedLogs;
-use crate::gc::uses_image;
-use crate::images::is_collectable;
+use crate::images::gc::uses_image;
+use crate::images::pull::is_collectable;
+use crate::logs::deleted_logs::DeletedLogs;
 use crate::pod::containers::specs;
 use crate::pod::labels::POD_UID;
 use crate::pod::status::already_terminal;

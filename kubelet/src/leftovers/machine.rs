@@ -2,14 +2,14 @@
 //! examined.
 
 use super::{HostResource, Inventory};
-use crate::cgroup::{self, Cgroups};
-use crate::cni_results;
 use crate::config::KubeletConfig;
-use crate::csi;
-use crate::files::names;
-use crate::mounts;
+use crate::host::cgroup::{self, Cgroups};
+use crate::host::cni_results;
+use crate::host::files::names;
+use crate::host::mounts;
+use crate::host::processes::{self, Process};
 use crate::pod::volumes;
-use crate::processes::{self, Process};
+use crate::storage::csi;
 use nix::fcntl::{Flock, FlockArg};
 use nix::mount::{MntFlags, umount2};
 use std::collections::BTreeSet;
@@ -136,7 +136,7 @@ impl Machine {
             target == dir || target.parent() == Some(dir) || target == self.containerd.join("root")
         };
         let mounts = mounts::unmount_except(dir, is_users)? + csi::unmount_all(&self.drivers)?;
-        crate::local::detach_below(dir)?;
+        crate::storage::local::detach_below(dir)?;
         for (_, sandbox) in self.addresses() {
             cni_results::remove(Path::new(cni_results::DIR), &sandbox)?;
         }

@@ -160,7 +160,7 @@ async fn refresh_view(context: &Context, view: &mut View) {
     view.start_stall = stall;
     view.free = Free::measure(&context.config.data_dir);
     let volumes = context.volumes.clone();
-    let measure = move || (volumes.free_bytes(), crate::local::check_btrfs().is_ok());
+    let measure = move || (volumes.free_bytes(), crate::storage::local::check_btrfs().is_ok());
     if let Ok(measured) = tokio::task::spawn_blocking(measure).await {
         (view.volume_free_bytes, view.has_btrfs) = measured;
     }

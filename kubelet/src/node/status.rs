@@ -2,8 +2,8 @@
 
 use super::machine::{Free, Machine};
 use crate::config::KubeletConfig;
-use crate::devices::{Count, is_extended};
 use crate::eviction::signal::Pressure;
+use crate::plugins::devices::{Count, is_extended};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, NodeAddress, NodeCondition, NodeDaemonEndpoints,

@@ -1,6 +1,6 @@
 //! Reads an image's `/etc/passwd` and `/etc/group`.
 
-use crate::rooted::{Handle, if_exists};
+use crate::host::rooted::{Handle, if_exists};
 use rkube_api::accounts::Accounts;
 use std::fs;
 use std::io;

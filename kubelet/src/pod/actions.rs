@@ -11,13 +11,13 @@ use super::security::{Seccomp, join_pid_namespace};
 use super::start::{self, ConfigInputs, container_config, log_path};
 use super::state::after;
 use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
-use crate::cgroup::Cgroups;
-use crate::cni_results;
 use crate::context::Context;
 use crate::diagnostics::inflow;
+use crate::host::cgroup::Cgroups;
+use crate::host::cni_results;
+use crate::host::oci_runtime::RUNC_HANDLER;
 use crate::metrics::time_cgroup;
 use crate::node::machine::max_tasks;
-use crate::oci_runtime::RUNC_HANDLER;
 use crate::pod::containers::{Role, find_any};
 use crate::user_namespaces;
 use anyhow::{Context as _, Result, anyhow};
@@ -44,7 +44,7 @@ const MAX_STOP_DELAY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub enum Outcome {
     Prepared(Result<()>),
-    Pulled { container: String, result: Result<String, crate::images::ImageError> },
+    Pulled { container: String, result: Result<String, crate::images::pull::ImageError> },
     SandboxRun(Result<Sandbox>),
     Started { container: String, result: Result<cri::Container, StartFailure> },
     Resized { done: Vec<(String, ResourceRequirements)>, result: Result<()> },
@@ -100,7 +100,7 @@ impl Job {
     pub async fn run(self, action: Action) -> Outcome {
         if matches!(action, Action::RunSandbox { .. } | Action::Start { .. }) {
             let uid = self.uid();
-            let allowed = crate::standby::fence::until_allowed(&self.context, &uid);
+            let allowed = crate::storage::standby::fence::until_allowed(&self.context, &uid);
             if self.terminating.run_until_cancelled(allowed).await.is_none() {
                 return Outcome::Nothing;
             }
@@ -448,7 +448,7 @@ impl Job {
             retry_until_response(|| context.runtime.remove_container(&id)).await;
             return Err(self.start_failed(spec, "CreateContainerError", format!("{why:#}")));
         }
-        crate::tails::hold(context, self.uid(), &id, self.log_of(&spec.name, attempt)).await;
+        crate::logs::tails::hold(context, self.uid(), &id, self.log_of(&spec.name, attempt)).await;
         if let Err(error) = self.start_created(&id, spec).await {
             let mut failure = self.start_failed(spec, "RunContainerError", error.message);
             failure.container = self.inspect(&id, spec).await.map(|mut container| {
@@ -460,7 +460,7 @@ impl Job {
             });
             return Err(failure);
         }
-        crate::var_log::link(&context.config, &id, &self.log_of(&spec.name, attempt));
+        crate::logs::var_log::link(&context.config, &id, &self.log_of(&spec.name, attempt));
         event("Started", format!("Container started: {}", spec.name));
         Ok(id)
     }
@@ -705,7 +705,7 @@ impl Job {
         let log = self.log_of(container, attempt);
         let message =
             start::message_file(&self.context.config.pod_dir(&self.uid()), container, attempt);
-        for file in crate::log_files::files(&log).into_iter().chain([message]) {
+        for file in crate::logs::log_files::files(&log).into_iter().chain([message]) {
             match fs::remove_file(&file) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                     tracing::warn!(%error, file = %file.display(), "failed to remove file");

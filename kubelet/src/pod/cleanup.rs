@@ -2,9 +2,9 @@
 
 use super::volumes;
 use crate::context::Context;
-use crate::deleted_logs::DeletedLogs;
+use crate::host::mounts::unmount_below;
+use crate::logs::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
-use crate::mounts::unmount_below;
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
 

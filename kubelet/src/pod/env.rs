@@ -1,6 +1,6 @@
 //! Builds a container's environment variables, and expands `$(NAME)` in commands, arguments and values.
 
-use crate::objects::{ObjectError, Objects};
+use crate::pods::objects::{ObjectError, Objects};
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, ObjectFieldSelector, Pod, Service};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;

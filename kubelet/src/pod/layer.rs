@@ -12,7 +12,7 @@ use super::runtime_queries::retry_until_response;
 use super::state::is_outdated;
 use super::volumes::source_path;
 use crate::context::Context;
-use crate::files::{read_versioned, remove_dir_if_exists};
+use crate::host::files::{read_versioned, remove_dir_if_exists};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, Volume};
 use rkube_cri as cri;
@@ -99,7 +99,7 @@ impl Job {
             for entry in own.iter().flat_map(fs::read_dir).flatten().flatten() {
                 fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()))?;
             }
-            crate::log_files::fold_earlier(log.parent().unwrap_or(&log), attempt, max_bytes)
+            crate::logs::log_files::fold_earlier(log.parent().unwrap_or(&log), attempt, max_bytes)
         };
         if let Err(error) =
             tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|e| Err(e.into()))

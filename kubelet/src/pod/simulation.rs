@@ -4,7 +4,7 @@ use super::plan::{Action, Plan, plan};
 use super::probes::Kind;
 use super::state::{Ending, ImageState, State, Volumes, after};
 use super::status::{Node, is_terminal};
-use crate::images::ImageError;
+use crate::images::pull::ImageError;
 use crate::pod::containers::{Role, find};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};

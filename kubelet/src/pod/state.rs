@@ -14,7 +14,7 @@ use super::mounted;
 use super::probes::{Count, Kind};
 use super::resize::{self, Amounts, Pending};
 use super::restarts;
-use crate::images::ImageError;
+use crate::images::pull::ImageError;
 use crate::pod::containers::{Role, find, specs};
 use crate::pod::labels::RESOURCES;
 use jiff::{SignedDuration, Timestamp};

@@ -6,7 +6,7 @@ use super::resize;
 use super::resources::qos_class;
 use super::restarts;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run, time};
-use crate::dra;
+use crate::plugins::dra;
 use crate::pod::containers::{Role, ephemeral, init_role, specs};
 use crate::pod::labels::MOUNTS;
 use jiff::Timestamp;

@@ -3,7 +3,7 @@
 //! After an interrupted `StartContainer`, containerd can report a container as exited although its task exists. It then
 //! rejects every removal of the container and its sandbox, and no CRI call deletes the task.
 
-use crate::ctr;
+use crate::images::ctr;
 use std::path::Path;
 use std::time::Duration;
 

@@ -209,7 +209,7 @@ impl Worker {
         self.restore_network().await;
         for instance in self.state.running() {
             let log = self.job().log_of(&instance.name, instance.attempt);
-            crate::tails::hold(&self.context, self.state.uid(), &instance.id, log).await;
+            crate::logs::tails::hold(&self.context, self.state.uid(), &instance.id, log).await;
         }
         loop {
             let recheck = self.step();
@@ -623,7 +623,7 @@ impl Worker {
     fn on_pulled(
         &mut self,
         container: &str,
-        result: Result<String, crate::images::ImageError>,
+        result: Result<String, crate::images::pull::ImageError>,
         now: Timestamp,
     ) {
         match result {

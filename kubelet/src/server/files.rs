@@ -2,12 +2,12 @@
 
 use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, running};
-use crate::file_sync::container::Files;
-use crate::file_sync::{receive, volume};
+use crate::host::rooted::Handle;
 use crate::node::machine::boot_id;
 use crate::pod::layer;
 use crate::pod::worker::PodEvent;
-use crate::rooted::Handle;
+use crate::storage::file_sync::container::Files;
+use crate::storage::file_sync::{receive, volume};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};

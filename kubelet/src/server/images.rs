@@ -1,8 +1,8 @@
 //! Lists, imports and removes the node's images, for `rkube image`.
 
 use super::handler::{Body, Query, Shared, json, text};
+use crate::images::{gc, image_archives, sharing};
 use crate::pod::volumes;
-use crate::{gc, image_archives, sharing};
 use futures::TryStreamExt;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;

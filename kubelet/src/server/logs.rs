@@ -4,9 +4,9 @@
 //! rotated file to its end and then the newer ones, and waits for changes in the directory with inotify.
 
 use super::handler::{Body, Query, Shared, streamed, text, with_type};
-use crate::deleted_logs::DeletedLogs;
-use crate::inotify::DirWatcher;
-use crate::log_files::{self, Line, Segment};
+use crate::host::inotify::DirWatcher;
+use crate::logs::deleted_logs::DeletedLogs;
+use crate::logs::log_files::{self, Line, Segment};
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::{Result, anyhow};
 use bytes::Bytes;

@@ -139,7 +139,7 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &Connect
 }
 
 fn is_for_standby(request: &Request<Incoming>) -> bool {
-    request.uri().path() == crate::standby::peer::PATH
+    request.uri().path() == crate::storage::standby::peer::PATH
 }
 
 async fn admit(
@@ -221,7 +221,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             text(StatusCode::BAD_REQUEST, "log queries are not supported; request a file\n")
         }
         ["logs", path @ ..] if is_get => {
-            match node_logs::read(crate::var_log::ROOT.as_ref(), &path.join("/")) {
+            match node_logs::read(crate::logs::var_log::ROOT.as_ref(), &path.join("/")) {
                 Ok(content) => {
                     with_type(StatusCode::OK, "text/plain; charset=utf-8", streamed(content))
                 }

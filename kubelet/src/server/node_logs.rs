@@ -1,7 +1,7 @@
 //! `/logs/`: the files and directories below the node's `/var/log`, as plain text.
 
+use crate::logs::var_log::ROOT;
 use crate::pod::volumes::open_beneath;
-use crate::var_log::ROOT;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use http::StatusCode;

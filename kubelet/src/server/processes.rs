@@ -8,7 +8,7 @@
 
 use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, is_spdy, running, runtime_error, streams, switching_to};
-use crate::cgroup::names;
+use crate::host::cgroup::names;
 use crate::pod::containers::find_any;
 use crate::pod::{accounts, security};
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -71,7 +71,7 @@ fn describe(pid: i32) -> Option<ContainerProcess> {
     let read = |name| fs::read(format!("/proc/{pid}/{name}")).ok();
     let read = |name| Some(String::from_utf8_lossy(&read(name)?).into_owned());
     let (stat, status) = (read("stat")?, read("status")?);
-    let field = |index| crate::processes::stat_field::<u64>(&stat, index);
+    let field = |index| crate::host::processes::stat_field::<u64>(&stat, index);
     let uids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     Some(ContainerProcess {
         uid: uids.split_whitespace().nth(1)?.parse().ok()?,

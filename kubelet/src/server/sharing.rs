@@ -1,9 +1,9 @@
 //! The routes below `/images/`, which [`rkube_api::extensions::images`] describes.
 
 use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
-use crate::images::Images;
-use crate::sharing::{Error, Result, SharedImage};
-use crate::{credentials, push};
+use crate::images::pull::Images;
+use crate::images::sharing::{Error, Result, SharedImage};
+use crate::images::{credentials, push};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;

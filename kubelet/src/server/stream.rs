@@ -2,13 +2,13 @@
 //!
 //! The runtime returns a single-use URL. The client's upgrade request is forwarded there with only the address changed,
 //! and once both sides have switched protocols, bytes are copied both ways. The exception is the output of an attached
-//! container, which gets its [tail](crate::tails).
+//! container, which gets its [tail](crate::logs::tails).
 
 use super::handler::{Body, Query, Shared, full, text};
+use crate::logs::tails::Output;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::runtime_queries::PollDelays;
-use crate::tails::Output;
 use anyhow::{Context as _, Result, anyhow};
 use futures::future::BoxFuture;
 use http::header::{CONNECTION, HOST, UPGRADE};

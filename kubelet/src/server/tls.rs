@@ -2,7 +2,7 @@
 
 use crate::KubeletError;
 use crate::config::KubeletConfig;
-use crate::inotify::DirWatcher;
+use crate::host::inotify::DirWatcher;
 use parking_lot::Mutex;
 use rkube_transport::tls::{self, Verifier};
 use rustls::pki_types::CertificateDer;

@@ -3,7 +3,7 @@
 //! `/standby`: receives heartbeats and snapshots from another node.
 
 use super::handler::{Body, Shared, json, text};
-use crate::local::{Volume, VolumeError, Volumes};
+use crate::storage::local::{Volume, VolumeError, Volumes};
 use anyhow::{Result, anyhow};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -80,14 +80,14 @@ fn provision(volumes: &Volumes, name: &str, wanted: &VolumeRequest) -> Result<Vo
 pub fn transfer(shared: Shared, request: Request<Incoming>) -> Response<Body> {
     upgrade(request, move |connection| async move {
         let link = rkube_streaming::link::open(connection);
-        crate::transfers::start(shared.context, link);
+        crate::storage::transfers::start(shared.context, link);
     })
 }
 
 pub fn standby(shared: Shared, primary: String, request: Request<Incoming>) -> Response<Body> {
     upgrade(request, move |connection| async move {
         // The primary reports a broken connection.
-        let _ = crate::standby::receive::serve(shared.context, primary, connection).await;
+        let _ = crate::storage::standby::receive::serve(shared.context, primary, connection).await;
     })
 }
 

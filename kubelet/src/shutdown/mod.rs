@@ -51,7 +51,7 @@ pub(crate) async fn handle_stop(
     if is_host_shutting_down(&context.config).await {
         announce(&context).await;
         terminate_pods(&context, &orders).await;
-        if timeout(COPY_TIMEOUT, crate::standby::upkeep::flush(&context)).await.is_err() {
+        if timeout(COPY_TIMEOUT, crate::storage::standby::upkeep::flush(&context)).await.is_err() {
             tracing::warn!("timed out updating the standby copies of volumes");
         }
     }

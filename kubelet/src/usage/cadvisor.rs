@@ -2,7 +2,7 @@
 
 use super::exposition::{Exposition, labels, number, seconds};
 use super::measure::{Measured, Traffic};
-use crate::cgroup::{Cgroups, DeviceIo, Limits, Statistics, Usage};
+use crate::host::cgroup::{Cgroups, DeviceIo, Limits, Statistics, Usage};
 use crate::node::machine::meminfo;
 use jiff::Timestamp;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 //! Samples come from cgroups, so the runtime is not involved. They are saved at an interval and when the agent stops.
 
 use super::measure::node_usage;
-use crate::cgroup::Usage;
 use crate::context::Context;
+use crate::host::cgroup::Usage;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 //!
 //! Container usage comes from the runtime. Pod usage comes from the pod's cgroup, which includes the sandbox.
 
-use crate::cgroup::{Usage, names};
 use crate::context::Context;
+use crate::host::cgroup::{Usage, names};
 use crate::node::machine::meminfo;
 use crate::pod::containers::find_any;
 use crate::pod::labels::{CONTAINER_NAME, POD_UID};

@@ -3,8 +3,8 @@
 use super::measure::{Container, Interface, Measured, Pod};
 use super::rates::Rates;
 use super::volumes::{Volume, summarized};
-use crate::cgroup::{Cgroups, Usage};
 use crate::config::KubeletConfig;
+use crate::host::cgroup::{Cgroups, Usage};
 use crate::node::machine::{meminfo, storage};
 use jiff::Timestamp;
 use serde_json::{Value, json};

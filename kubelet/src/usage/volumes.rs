@@ -2,7 +2,7 @@
 //! server may not respond.
 
 use crate::context::Context;
-use crate::mounts::kind_of;
+use crate::host::mounts::kind_of;
 use crate::pod::volumes::source_path;
 use futures::future::join_all;
 use jiff::Timestamp;

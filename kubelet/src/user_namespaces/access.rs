@@ -89,7 +89,7 @@ fn close_entries(dir: &Path, except: &str) -> io::Result<()> {
         }
         fs::set_permissions(entry.path(), Permissions::from_mode(mode & !OTHERS))
     };
-    fs::read_dir(dir)?.try_for_each(|entry| crate::rooted::if_exists(close(entry?)).map(drop))
+    fs::read_dir(dir)?.try_for_each(|entry| crate::host::rooted::if_exists(close(entry?)).map(drop))
 }
 
 /// The kernel's encoding of the mode 0700 with search permission for `users`; see `posix_acl_xattr.h`.

@@ -9,7 +9,7 @@ mod pool;
 pub use access::Grant;
 
 use crate::config::KubeletConfig;
-use crate::files::{read_versioned, remove_if_exists};
+use crate::host::files::{read_versioned, remove_if_exists};
 use access::Access;
 use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;

@@ -43,7 +43,7 @@ struct NodeDir(tempfile::TempDir);
 
 impl Drop for NodeDir {
     fn drop(&mut self) {
-        let _ = rkube_kubelet::mounts::unmount_below(self.0.path());
+        let _ = rkube_kubelet::host::mounts::unmount_below(self.0.path());
     }
 }
 

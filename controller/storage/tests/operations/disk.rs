@@ -1,4 +1,4 @@
-//! A fake node's volumes and standby roles. [`Replica`] has the rules, and this follows them like `kubelet/src/standby`.
+//! A fake node's volumes and standby roles. [`Replica`] has the rules, and this follows them like `kubelet/src/storage/standby`.
 
 use jiff::Timestamp;
 use rkube_standby::replica::Replica;

@@ -6,7 +6,7 @@ mod faults;
 mod nodes;
 mod random;
 mod replication;
-#[path = "../../../../kubelet/src/transfers/retention.rs"]
+#[path = "../../../../kubelet/src/storage/transfers/retention.rs"]
 mod retention;
 mod sets;
 mod site;

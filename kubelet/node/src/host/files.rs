@@ -3,7 +3,8 @@
 use super::Host;
 use anyhow::{Result, ensure};
 use nix::sys::statvfs::{FsFlags, statvfs};
-use rkube_kubelet::{directory_id, var_log};
+use rkube_kubelet::directory_id;
+use rkube_kubelet::logs::var_log;
 use rkube_net::cni;
 use std::path::Path;
 

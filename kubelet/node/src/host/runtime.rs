@@ -3,7 +3,8 @@
 use super::Host;
 use anyhow::{Result, bail, ensure};
 use rkube_api::family::Family;
-use rkube_kubelet::{Cgroups, overlay};
+use rkube_kubelet::Cgroups;
+use rkube_kubelet::host::overlay;
 use rkube_net::cni;
 use rkube_process::programs;
 

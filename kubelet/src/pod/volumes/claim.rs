@@ -4,7 +4,7 @@ use super::disk::Disk;
 use super::nfs::Export;
 use super::source::Source;
 use super::{Sources, in_background};
-use crate::objects::Objects;
+use crate::pods::objects::Objects;
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,

@@ -149,13 +149,13 @@ mod tests {
         fs::write(both[0].join("kept"), "1").unwrap();
         assert_eq!(fs::read_to_string(both[1].join("kept")).unwrap(), "1");
         for target in &both {
-            crate::mounts::unmount_below(target).unwrap();
+            crate::host::mounts::unmount_below(target).unwrap();
         }
 
         let error = disk.disk("xfs").mount(&both[0]).await.error_text();
         assert!(error.starts_with(&format!("device {}: ", disk.0)), "{error}");
         disk.disk("ext4").mount(&both[0]).await.unwrap();
         assert!(both[0].join("kept").exists(), "existing data is preserved");
-        crate::mounts::unmount_below(&both[0]).unwrap();
+        crate::host::mounts::unmount_below(&both[0]).unwrap();
     }
 }

@@ -3,7 +3,7 @@
 //! The pod that uses such a volume has the empty directory `<pod dir>/exclusive/<volume>`, which
 //! outlives the agent.
 
-use crate::files::remove_dir_if_exists;
+use crate::host::files::remove_dir_if_exists;
 use crate::pod::markers;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;

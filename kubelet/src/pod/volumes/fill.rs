@@ -3,8 +3,8 @@
 //! The files are copied into [`STAGING`] inside the volume and synced. Renaming that directory to [`COMPLETE`] commits
 //! them, and its entries then move up one level. After a crash, [`recover`] discards the former or finishes the latter.
 
-use crate::rooted::{Handle, if_exists};
-use crate::tree::{Attributes, Change, Entry, Mirror, Walker};
+use crate::host::rooted::{Handle, if_exists};
+use crate::storage::tree::{Attributes, Change, Entry, Mirror, Walker};
 use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFMT, S_IFSOCK};
 use std::fs::{self, File};
 use std::io;
@@ -116,7 +116,7 @@ fn restrict(Attributes { mode, extended, .. }: &mut Attributes, privileges: Priv
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::names;
+    use crate::host::files::names;
     use nix::sys::stat::{Mode, SFlag, makedev, mknod};
     use std::collections::BTreeSet;
     use std::os::unix::fs::{MetadataExt, symlink};

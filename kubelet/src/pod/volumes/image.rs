@@ -10,8 +10,8 @@
 
 use super::mounter::run;
 use super::source::{files_path, is_mounted_for_pod};
-use crate::files::{names, remove_dir_if_exists};
-use crate::mounts::unmount_below;
+use crate::host::files::{names, remove_dir_if_exists};
+use crate::host::mounts::unmount_below;
 use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};

@@ -22,11 +22,11 @@ mod writer;
 
 use super::env::Placement;
 use super::mounted;
-use crate::csi::{self, Csi, PublishRequest, Published};
-use crate::local::Volumes;
-use crate::mounts::{is_mount, unmount_below};
-use crate::objects::{Key, Objects};
-use crate::standby::state::Replicas;
+use crate::host::mounts::{is_mount, unmount_below};
+use crate::pods::objects::{Key, Objects};
+use crate::storage::csi::{self, Csi, PublishRequest, Published};
+use crate::storage::local::Volumes;
+use crate::storage::standby::state::Replicas;
 use anyhow::{Context as _, Result};
 use claim::Bound;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume};

@@ -4,7 +4,7 @@
 //! therefore leaves such accesses to processes that it can kill, and unmounts without contacting the server.
 
 use super::mounter::run;
-use crate::mounts::{is_network, kind_of};
+use crate::host::mounts::{is_network, kind_of};
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use std::ffi::{OsStr, OsString};

@@ -2,8 +2,8 @@
 
 use super::trust_bundles;
 use super::writer::{Payload, PayloadFile};
-use crate::objects::{Key, Objects};
 use crate::pod::env::{Placement, field_value, optional, resource_value};
+use crate::pods::objects::{Key, Objects};
 use anyhow::{Result, bail};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};

@@ -65,7 +65,7 @@ fn remove(parent: &OwnedFd, name: &CStr) -> nix::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mounts::with_own_mounts;
+    use crate::host::mounts::with_own_mounts;
     use nix::mount::{MsFlags, mount, umount};
     use std::os::unix::fs::symlink;
 

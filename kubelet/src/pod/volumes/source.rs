@@ -6,7 +6,7 @@
 use super::disk::Disk;
 use super::nfs::Export;
 use super::{Group, Sources, in_background};
-use crate::mounts::{mounts_below, unmount_below};
+use crate::host::mounts::{mounts_below, unmount_below};
 use anyhow::{Context as _, Result};
 use nix::mount::{MsFlags, mount};
 use std::fs;

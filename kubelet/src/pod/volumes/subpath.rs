@@ -7,7 +7,7 @@
 //! The entry may differ at each start: ConfigMap and Secret files are replaced as a whole, and the kernel cannot mount
 //! a deleted file. So a bind mount is reused only while it still refers to the path's target.
 
-use crate::mounts::mounts_below;
+use crate::host::mounts::mounts_below;
 use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
@@ -186,7 +186,7 @@ pub(super) fn fd_path(opened: &OwnedFd) -> PathBuf {
 mod tests {
     use super::super::{PayloadFile, write_atomically};
     use super::*;
-    use crate::mounts::with_own_mounts;
+    use crate::host::mounts::with_own_mounts;
     use std::os::unix::fs::symlink;
 
     #[test]

@@ -1,0 +1,12 @@
+//! Access to the machine: cgroups, mounts, processes, files and directory watches, the OCI runtime, and the runtime's
+//! cache of CNI results.
+
+pub(crate) mod cgroup;
+pub(crate) mod cni_results;
+pub(crate) mod files;
+pub(crate) mod inotify;
+pub mod mounts;
+pub mod oci_runtime;
+pub mod overlay;
+pub mod processes;
+pub(crate) mod rooted;

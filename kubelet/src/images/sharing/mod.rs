@@ -1,0 +1,200 @@
+//! Shares built and loaded images between nodes; see [`rkube_api::extensions::images`].
+//!
+//! A node's copy of a shared image is the name `rkube.local/shared@DIGEST` in containerd. That name protects the image
+//! from garbage collection, and permits other nodes to read its blobs. Tags are derived from the catalog.
+
+mod follower;
+mod transfer;
+pub mod upkeep;
+
+use crate::images::ctr;
+use crate::keyed_locks::KeyedLocks;
+use follower::Follower;
+use kube::Client;
+use rkube_api::extensions::images::{Entry, copy_name, is_shared_reference, qualified};
+use rkube_cri::oci::{Descriptor, Platform};
+use rkube_cri::store::{ImageRecord, PlatformImage};
+use rkube_cri::{CriError, Map, Runtime, Store};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{RwLock, Semaphore};
+use tokio::time::Instant;
+
+/// The prefix of the label with which containerd links a configuration to its unpacked layers.
+const SNAPSHOT_LABEL: &str = "containerd.io/gc.ref.snapshot.";
+/// How long the CRI may take to learn of a name, which it typically does within milliseconds.
+const CRI_TIMEOUT: Duration = Duration::from_secs(30);
+const CRI_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long moving a name waits for running imports.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How many blobs are downloaded at once. More could fill the flow-control window of the connection to the API server.
+const MAX_DOWNLOADS: usize = 2;
+
+/// Why an operation on an image failed, as a message for the user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(pub String);
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Self {
+        Self(format!("{error:#}"))
+    }
+}
+
+impl From<CriError> for Error {
+    fn from(error: CriError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// An image in the catalog.
+pub struct SharedImage {
+    pub digest: String,
+    pub entry: Entry,
+}
+
+/// The node's copies of shared images.
+pub struct Sharing {
+    catalog: Follower,
+    client: Client,
+    runtime: Arc<dyn Runtime>,
+    store: Store,
+    socket: PathBuf,
+    node: String,
+    /// By digest or by name.
+    locks: KeyedLocks,
+    downloads: Semaphore,
+    /// Read-locked during an import, whose new tags must not be reset to the catalog's before their digests are read.
+    pub imports: RwLock<()>,
+}
+
+impl Sharing {
+    pub fn new(
+        client: Client,
+        runtime: Arc<dyn Runtime>,
+        store: Store,
+        socket: PathBuf,
+        node: String,
+    ) -> Self {
+        let (catalog, downloads) = (Follower::new(client.clone()), Semaphore::new(MAX_DOWNLOADS));
+        Self {
+            catalog,
+            client,
+            runtime,
+            store,
+            socket,
+            node,
+            locks: KeyedLocks::default(),
+            downloads,
+            imports: RwLock::default(),
+        }
+    }
+
+    /// Looks up a pod's image in the catalog. For an ordinary image this sends no request.
+    pub async fn find(&self, image: &str) -> Result<Option<SharedImage>> {
+        match self.catalog.watched() {
+            Some(known) if known.find(image).is_none() && !is_shared_reference(image) => Ok(None),
+            _ => self.find_latest(image).await,
+        }
+    }
+
+    /// Looks up an image in the latest catalog. The watch may not have delivered a build that has just finished.
+    pub async fn find_latest(&self, image: &str) -> Result<Option<SharedImage>> {
+        let catalog = match self.catalog.read().await {
+            Ok(latest) => latest.unwrap_or_default(),
+            Err(error) => self.catalog.watched().ok_or(error)?,
+        };
+        match catalog.find(image) {
+            Some((digest, entry)) => {
+                Ok(Some(SharedImage { digest: digest.clone(), entry: entry.clone() }))
+            }
+            None if is_shared_reference(image) => Err(Error(
+                "the image is not among the cluster's shared images; build it again".into(),
+            )),
+            None => Ok(None),
+        }
+    }
+
+    /// The node's copy of an image.
+    pub async fn copy(&self, digest: &str) -> Result<Option<ImageRecord>> {
+        Ok(self.store.image(&copy_name(digest)).await?)
+    }
+
+    /// Makes an image of this node available to others.
+    pub async fn offer(&self, target: &Descriptor) -> Result<()> {
+        Ok(self.store.put_image(&copy_name(&target.digest), target, Map::new()).await?)
+    }
+
+    /// The catalog entry for a copy on this node.
+    pub fn entry(&self, target: &Descriptor) -> Entry {
+        Entry {
+            media_type: target.media_type.clone(),
+            size: target.size,
+            architecture: Platform::host().architecture,
+            nodes: [self.node.clone()].into(),
+            unused_since: None,
+        }
+    }
+
+    /// Ensures that the node has a copy of an image.
+    pub async fn hold(&self, image: &SharedImage) -> Result<Descriptor> {
+        let _guard = self.locks.acquire(&image.digest).await;
+        if let Some(copy) = self.copy(&image.digest).await? {
+            return Ok(copy.target);
+        }
+        let target =
+            Descriptor::new(&image.entry.media_type, image.digest.clone(), image.entry.size);
+        self.download(&target, &image.entry.nodes).await?;
+        Ok(target)
+    }
+
+    /// Ensures that containers can be created from a shared image, and that the runtime knows it as `name`.
+    pub async fn prepare(&self, name: &str, image: &SharedImage) -> Result<PlatformImage> {
+        let target = self.hold(image).await?;
+        let found = self.store.platform_image(&target).await?;
+        let id = &found.manifest.config.digest;
+        self.unpack(&target.digest, id).await?;
+        let name = qualified(name);
+        let _guard = self.locks.acquire(&name).await;
+        self.set_name(&name, &target).await?;
+        let deadline = Instant::now() + CRI_TIMEOUT;
+        while self.runtime.image_status(&name).await?.is_none_or(|known| known.id != *id) {
+            if Instant::now() > deadline {
+                return Err(Error(format!("the container runtime has not registered {name}")));
+            }
+            tokio::time::sleep(CRI_POLL_INTERVAL).await;
+        }
+        Ok(found)
+    }
+
+    async fn set_name(&self, name: &str, target: &Descriptor) -> Result<()> {
+        let busy = |_| Error(format!("failed to update {name}: an archive is being imported"));
+        let _no_import = match self.store.image(name).await? {
+            Some(known) if known.target.digest == target.digest => return Ok(()),
+            Some(_) => Some(
+                tokio::time::timeout(IMPORT_TIMEOUT, self.imports.write()).await.map_err(busy)?,
+            ),
+            None => None,
+        };
+        Ok(self.store.put_image(name, target, Map::new()).await?)
+    }
+
+    /// Unpacks the layers at the first use, so that a spare copy costs only its blobs.
+    async fn unpack(&self, digest: &str, id: &str) -> Result<()> {
+        let _guard = self.locks.acquire(digest).await;
+        let labels = self.store.blob(id).await?.map(|config| config.labels).unwrap_or_default();
+        if !labels.keys().any(|label| label.starts_with(SNAPSHOT_LABEL)) {
+            let snapshotter = ctr::snapshotter_flag(&self.socket).await;
+            // `ctr snapshots` accepts the flag too, but `unpack` then ignores it.
+            let args = Vec::from_iter(
+                ["unpack"].into_iter().chain(snapshotter.as_deref()).chain([digest]),
+            );
+            let unpacked = ctr::run(&self.socket, "snapshots", &args).await;
+            unpacked.map_err(|error| Error(format!("failed to unpack the image: {error}")))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,508 @@
+//! Local persistent volumes, which are limited in size unless their class is unlimited.
+//!
+//! Each volume has a directory in `<data dir>/volumes`, which contains:
+//!
+//! - `volume.json`: the size and how it is enforced
+//! - `image`: the volume's filesystem, if it has a dedicated one
+//! - `mount/data`: the directory that pods mount
+//! - `disk`: the backing file of a raw block volume
+//! - `uploads`: the state of uploads to the volume, if there were any
+//!
+//! The data directory is inside the mount, so an empty directory never replaces lost data. Volumes are created and
+//! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
+//! disk each time, so nothing is lost when the agent restarts.
+
+mod activation;
+mod btrfs;
+mod capacity;
+mod device;
+mod directory;
+mod image;
+mod loop_devices;
+mod quota;
+mod record;
+mod replace;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tools;
+mod users;
+
+use crate::config::KubeletConfig;
+use crate::eviction::thresholds::disk_reserve;
+use crate::host::files::names;
+use crate::node::machine::storage;
+use anyhow::{Context as _, Result, anyhow, bail};
+use capacity::Capacity;
+use device::Device;
+use directory::PlainDirectory;
+use image::Image;
+use parking_lot::Mutex;
+use quota::Quota;
+use record::{BackendKind, Record};
+use rkube_process::file::sync_directory;
+use serde::Serialize;
+use std::collections::HashSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use thiserror::Error;
+use tokio::sync::watch;
+
+pub use btrfs::{Reading, Subvolumes, check_btrfs};
+pub use device::detach_below;
+pub use replace::{Replacement, Scratch};
+
+/// Holds volumes that are being created, or whose creation was interrupted.
+const CREATING_DIR: &str = ".new";
+/// Holds volumes that are being removed.
+const REMOVING_DIR: &str = ".gone";
+/// The smallest size that holds a filesystem.
+const MIN_VOLUME_BYTES: u64 = 4 << 20;
+
+/// A volume as returned to the client that requested it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Volume {
+    /// The data directory, or the backing file of a block volume.
+    pub path: PathBuf,
+    /// The capacity.
+    pub bytes: u64,
+    /// Whether the capacity is enforced.
+    pub enforced: bool,
+}
+
+/// Why a volume could not be created, expanded or removed.
+#[derive(Debug, Error)]
+pub enum VolumeError {
+    /// The request is invalid.
+    #[error("{0}")]
+    Invalid(String),
+    /// The volume does not exist.
+    #[error("{0}")]
+    Missing(String),
+    /// There is not enough space.
+    #[error("{0}")]
+    NoSpace(String),
+    /// The volume is in use.
+    #[error("{0}")]
+    Busy(String),
+    /// An operation on the host failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl VolumeError {
+    fn failed(error: anyhow::Error) -> Self {
+        Self::Failed(format!("{error:#}"))
+    }
+}
+
+/// A way to store a volume and enforce its size. `home` is the volume's directory.
+trait Backend: Send + Sync {
+    /// Creates the empty volume.
+    fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError>;
+    /// Makes an existing volume accessible. Idempotent.
+    fn open(&self, home: &Path) -> Result<()>;
+    /// Expands an open volume.
+    fn grow(&self, home: &Path, bytes: u64) -> Result<()>;
+    /// The disk space that a full volume of this capacity needs.
+    fn size_for(&self, bytes: u64) -> u64 {
+        bytes
+    }
+    /// The disk space that the volume occupies.
+    fn used(&self, home: &Path) -> u64;
+    /// Removes the volume's state outside its directory.
+    fn forget(&self, home: &Path) -> Result<()>;
+}
+
+/// Why a backend could not create a volume.
+enum CreateError {
+    /// This host does not support the backend; another one may work.
+    Unsupported(String),
+    /// The backend is supported but failed.
+    Failed(String),
+}
+
+/// The local volumes of a node. All methods do disk I/O, so call them on a blocking thread.
+pub struct Volumes {
+    config: KubeletConfig,
+    dir: PathBuf,
+    quota: Quota,
+    image: Image,
+    directory: PlainDirectory,
+    device: Device,
+    /// Held during every change.
+    changing: Mutex<()>,
+    changed: watch::Sender<()>,
+    /// Replacements and scratch directories that are in use.
+    temporary: Mutex<HashSet<PathBuf>>,
+}
+
+impl Volumes {
+    pub fn new(config: &KubeletConfig) -> Self {
+        Self {
+            dir: config.data_dir.join("volumes"),
+            config: config.clone(),
+            quota: Quota,
+            image: Image,
+            directory: PlainDirectory::default(),
+            device: Device,
+            changing: Mutex::default(),
+            changed: watch::Sender::new(()),
+            temporary: Mutex::default(),
+        }
+    }
+
+    /// Signals whenever a volume is created, expanded or removed.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    /// Creates a filesystem volume, or expands an existing smaller one.
+    ///
+    /// # Errors
+    /// There is not enough space, or an operation on the host fails.
+    pub fn put(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        self.put_as(name, bytes, &[BackendKind::Quota, BackendKind::Image, BackendKind::Directory])
+    }
+
+    /// Creates the primary of a volume with a standby copy.
+    ///
+    /// # Errors
+    /// There is not enough space, or an operation on the host fails.
+    pub fn put_replicated(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        self.put_as(name, bytes, &[BackendKind::Btrfs])
+    }
+
+    /// Creates a block volume, or expands an existing smaller one.
+    ///
+    /// # Errors
+    /// There is not enough space, or an operation on the host fails.
+    pub fn put_device(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        self.put_as(name, bytes, &[BackendKind::Device])
+    }
+
+    /// Creates a plain directory that has no size limit and reserves no capacity. Like Docker's volumes, it is writable
+    /// only for root.
+    ///
+    /// # Errors
+    /// An operation on the host fails.
+    pub fn put_unlimited(&self, name: &str) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        let _changing = self.changing.lock();
+        let record = match Record::read(&self.dir.join(name)).map_err(VolumeError::failed)? {
+            Some(record) => record,
+            None => self.create_with(name, |temp_dir| {
+                let created = discard(temp_dir).and_then(|()| create_data_dir_as(temp_dir, 0o755));
+                created.with_context(|| temp_dir.display().to_string())?;
+                Ok(Record::unlimited())
+            })?,
+        };
+        self.describe(name, &record)
+    }
+
+    /// A new volume uses the first of `kinds` that this host supports.
+    fn put_as(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        if bytes == 0 {
+            return Err(VolumeError::Invalid("bytes: must be greater than 0".to_owned()));
+        }
+        let _changing = self.changing.lock();
+        let home = self.dir.join(name);
+        let bytes = bytes.max(MIN_VOLUME_BYTES);
+        let record = match Record::read(&home).map_err(VolumeError::failed)? {
+            None => self.create(name, bytes, kinds)?,
+            Some(record) if record.is_block() != kinds.contains(&BackendKind::Device) => {
+                let text = format!("volume {name} already exists with a different volumeMode");
+                return Err(VolumeError::Invalid(text));
+            }
+            Some(record) => self.grow(name, &record, bytes)?,
+        };
+        self.describe(name, &record)
+    }
+
+    /// Expands a volume of any kind, unless it already has this size.
+    ///
+    /// # Errors
+    /// The volume does not exist, there is not enough space, or an operation on the host fails.
+    pub fn expand(&self, name: &str, bytes: u64) -> Result<Volume, VolumeError> {
+        check_name(name)?;
+        let _changing = self.changing.lock();
+        let home = self.dir.join(name);
+        let record = Record::read(&home).map_err(VolumeError::failed)?;
+        let record = record.ok_or_else(|| missing(name, &home))?;
+        let record = self.grow(name, &record, bytes)?;
+        self.describe(name, &record)
+    }
+
+    fn describe(&self, name: &str, record: &Record) -> Result<Volume, VolumeError> {
+        let path = self.open_as(name, record).map_err(VolumeError::failed)?;
+        Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
+    }
+
+    /// A volume's data directory for a pod, mounted if necessary.
+    ///
+    /// # Errors
+    /// Names what is missing. An empty directory is never substituted for lost data.
+    pub fn open(&self, name: &str) -> Result<PathBuf> {
+        check_name(name)?;
+        self.complete_activation()?;
+        let _changing = self.changing.lock();
+        let home = self.dir.join(name);
+        let record = Record::read(&home)?.ok_or_else(|| missing(name, &home))?;
+        if let Some(wanted) = record.wanted {
+            // Whatever blocked the expansion may be over.
+            let grown = self.enlarge(name, &record, wanted);
+            grown.unwrap_or_else(|why| {
+                tracing::debug!(
+                    name,
+                    error = format!("{why:#}"),
+                    "failed to expand volume; it keeps its current size"
+                )
+            });
+        }
+        self.open_as(name, &record)
+    }
+
+    /// The directory for the state of uploads to a volume. No pod can access it.
+    ///
+    /// # Errors
+    /// The name is invalid.
+    pub fn uploads_dir(&self, name: &str) -> Result<PathBuf, VolumeError> {
+        check_name(name).map(|()| self.dir.join(name).join("uploads"))
+    }
+
+    /// Removes a volume with all its data. A missing volume is not an error.
+    ///
+    /// # Errors
+    /// The volume is in use, or I/O fails.
+    pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
+        check_name(name)?;
+        let changing = self.changing.lock();
+        let home = self.dir.join(name);
+        let failed = |error: io::Error| {
+            VolumeError::Failed(format!(
+                "failed to remove volume {name} in {}: {error}",
+                home.display()
+            ))
+        };
+        if !home.try_exists().map_err(failed)? {
+            return Ok(());
+        }
+        let busy = || VolumeError::Busy(format!("volume {name} is in use on the node"));
+        if device::attached(&home).is_some() && users::is_used(&home, &self.config.pods_dir(), &[])
+        {
+            return Err(busy());
+        }
+        tools::unmount(&home.join("mount")).map_err(|error| match error.kind() {
+            io::ErrorKind::ResourceBusy => busy(),
+            _ => failed(error),
+        })?;
+        // An unreadable record must not prevent the removal.
+        if let Ok(Some(record)) = Record::read(&home) {
+            self.backend(record.kept).forget(&home).map_err(VolumeError::failed)?;
+        }
+        let gone = self.dir.join(REMOVING_DIR);
+        fs::create_dir_all(&gone).map_err(failed)?;
+        discard(&gone.join(name)).map_err(failed)?;
+        fs::rename(&home, gone.join(name)).map_err(failed)?;
+        sync_directory(&self.dir).map_err(failed)?;
+        self.changed.send_replace(());
+        // Deleting a large file is slow.
+        drop(changing);
+        discard(&gone.join(name)).map_err(failed)
+    }
+
+    /// The size of the largest claim that still fits, with the metadata of its file system.
+    pub fn free_bytes(&self) -> u64 {
+        image::capacity_of(self.capacity().free())
+    }
+
+    /// Whether a volume is mounted for the pod with this UID and these processes.
+    pub fn is_used_by(&self, name: &str, uid: &str, processes: &[i32]) -> bool {
+        check_name(name).is_ok()
+            && users::is_used(&self.dir.join(name), &self.config.pod_dir(uid), processes)
+    }
+
+    /// Removes volumes whose creation or removal was interrupted by a crash.
+    pub fn sweep(&self) -> io::Result<()> {
+        let _changing = self.changing.lock();
+        for dir in [self.dir.join(CREATING_DIR), self.dir.join(REMOVING_DIR)] {
+            for left in names(&dir) {
+                discard(&dir.join(left))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn backend(&self, kind: BackendKind) -> &dyn Backend {
+        match kind {
+            BackendKind::Quota => &self.quota,
+            BackendKind::Image => &self.image,
+            BackendKind::Directory => &self.directory,
+            BackendKind::Device => &self.device,
+            BackendKind::Btrfs => &btrfs::Btrfs,
+        }
+    }
+
+    fn capacity(&self) -> Capacity {
+        let (size, free) = storage(&self.config.data_dir).unwrap_or_default();
+        let homes =
+            names(&self.dir).filter(|name| !name.starts_with('.') && !replace::is_previous(name));
+        let volumes = homes.filter_map(|name| {
+            let home = self.dir.join(name);
+            let record = Record::read(&home).ok()?.filter(|record| !record.is_unlimited())?;
+            let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
+            Some((record.bytes.max(image), self.backend(record.kept).used(&home)))
+        });
+        Capacity::of(free, disk_reserve(&self.config, size), volumes)
+    }
+
+    fn create(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Record, VolumeError> {
+        let sizes = kinds.iter().map(|kind| self.backend(*kind).size_for(bytes));
+        self.capacity().check(name, sizes.max().unwrap_or(bytes))?;
+        self.create_with(name, |temp_dir| self.create_in(temp_dir, bytes, kinds))
+    }
+
+    /// Lets `create` build a volume in a temporary directory, and gives the complete volume its name.
+    fn create_with(
+        &self,
+        name: &str,
+        create: impl FnOnce(&Path) -> Result<Record>,
+    ) -> Result<Record, VolumeError> {
+        let temp_dir = self.dir.join(CREATING_DIR).join(name);
+        let made = create(&temp_dir).and_then(|record| {
+            let whole = record.write(&temp_dir).and_then(|()| {
+                fs::rename(&temp_dir, self.dir.join(name))?;
+                sync_directory(&self.dir)
+            });
+            whole?;
+            Ok(record)
+        });
+        if made.is_err()
+            && let Err(error) = discard(&temp_dir)
+        {
+            tracing::warn!(%error, path = %temp_dir.display(), "failed to remove a partially created volume");
+        }
+        self.changed.send_replace(());
+        made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why:#}")))
+    }
+
+    fn create_in(&self, temp_dir: &Path, bytes: u64, kinds: &[BackendKind]) -> Result<Record> {
+        let mut reasons = Vec::new();
+        for &kept in kinds {
+            let begun = discard(temp_dir).and_then(|()| fs::create_dir_all(temp_dir));
+            begun.with_context(|| temp_dir.display().to_string())?;
+            match self.backend(kept).create(temp_dir, bytes) {
+                Ok(()) => {
+                    if kept == BackendKind::Directory {
+                        let why = reasons.join("; ");
+                        tracing::warn!(why, path = %temp_dir.display(), "cannot enforce the size limit; creating the volume as a plain directory");
+                    }
+                    return Ok(Record::new(bytes, kept));
+                }
+                Err(CreateError::Unsupported(why)) => reasons.push(why),
+                Err(CreateError::Failed(why)) => bail!(why),
+            }
+        }
+        bail!(reasons.join("; "))
+    }
+
+    /// A volume never shrinks.
+    fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
+        if record.bytes >= bytes || record.is_unlimited() {
+            return Ok(record.clone());
+        }
+        let size = |bytes| self.backend(record.kept).size_for(bytes);
+        self.capacity().check(name, size(bytes) - size(record.bytes))?;
+        let failed = |why: anyhow::Error| {
+            VolumeError::Failed(format!("failed to expand volume {name}: {why:#}"))
+        };
+        if let Err(why) = self.enlarge(name, record, bytes) {
+            let later = record.with_pending_size(bytes);
+            later.write(&self.dir.join(name)).map_err(|error| failed(error.into()))?;
+            return Err(failed(why));
+        }
+        self.changed.send_replace(());
+        Ok(Record::new(bytes, record.kept))
+    }
+
+    fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<()> {
+        let home = self.dir.join(name);
+        self.backend(record.kept).open(&home)?;
+        self.backend(record.kept).grow(&home, bytes)?;
+        Ok(Record::new(bytes, record.kept).write(&home)?)
+    }
+
+    fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf> {
+        let home = self.dir.join(name);
+        let opened = self.backend(record.kept).open(&home);
+        opened.with_context(|| format!("failed to open volume {name}"))?;
+        if record.is_block() {
+            return Ok(device::file(&home));
+        }
+        let data = data(&home);
+        match data.is_dir() {
+            true => Ok(data),
+            false => Err(anyhow!(
+                "the data of volume {name} is lost: {} no longer exists; restore it from a backup, or \
+                 delete and recreate the claim",
+                data.display()
+            )),
+        }
+    }
+}
+
+fn missing(name: &str, home: &Path) -> VolumeError {
+    VolumeError::Missing(format!(
+        "volume {name} is not on this node: directory {} does not exist; `rkubectl volume restore --lost` \
+         restores its last backup",
+        home.display()
+    ))
+}
+
+/// The error message for a volume's missing backing file.
+fn lost(file: &Path) -> anyhow::Error {
+    let advice = "its data is lost; restore it from a backup, or delete the claim";
+    anyhow!("{} no longer exists: {advice}", file.display())
+}
+
+/// The data directory that pods mount.
+pub(crate) fn data(home: &Path) -> PathBuf {
+    home.join("mount/data")
+}
+
+/// Creates the data directory, world-writable like an emptyDir.
+fn create_data_dir(home: &Path) -> io::Result<()> {
+    create_data_dir_as(home, 0o777)
+}
+
+fn create_data_dir_as(home: &Path, mode: u32) -> io::Result<()> {
+    let data = data(home);
+    fs::create_dir_all(&data)?;
+    fs::set_permissions(&data, fs::Permissions::from_mode(mode))
+}
+
+/// Unmounts and removes a volume's directory.
+fn discard(home: &Path) -> io::Result<()> {
+    tools::unmount(&home.join("mount"))?;
+    crate::host::files::remove_dir_if_exists(home)
+}
+
+/// Validates a name, which comes from a request and becomes a directory name.
+fn check_name(name: &str) -> Result<(), VolumeError> {
+    let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    let is_part = |part: &str| {
+        let bytes = part.as_bytes();
+        let (first, last) = (bytes.first(), bytes.last());
+        first.is_some_and(|byte| is_inner(*byte))
+            && last.is_some_and(|byte| is_inner(*byte))
+            && bytes.iter().all(|byte| is_inner(*byte) || *byte == b'-')
+    };
+    match name.len() <= 253 && name.split('.').all(is_part) {
+        true => Ok(()),
+        false => Err(VolumeError::Invalid(format!(
+            "invalid volume name {name:?}: use only lowercase letters, digits, '-' and '.'"
+        ))),
+    }
+}

@@ -1,0 +1,246 @@
+//! Replacements for the data of volumes, and the previous data, which stays for a day.
+//!
+//! A replacement is filled as the volume `NAME.incoming-TIME`. Replaced data is the volume `NAME.previous-TIME`. Nothing
+//! else is ever deleted without a request: a cluster that is restored from an older backup does not know all volumes.
+
+use super::record::{BackendKind, Record};
+use super::{Volumes, check_name, tools, users};
+use crate::eviction::thresholds::disk_reserve;
+use crate::host::files::{names, remove_dir_if_exists, try_names};
+use crate::host::rooted::Handle;
+use crate::node::machine::{disk_usage, storage};
+use anyhow::{Context as _, Result, ensure};
+use jiff::{SignedDuration, Timestamp};
+use rkube_process::file::sync_directory;
+use rkube_wire::volumes::tasks::{Inspection, SMALL_BLOCKS_BELOW_BYTES};
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+
+const INCOMING: &str = ".incoming-";
+const PREVIOUS: &str = ".previous-";
+const SCRATCH: &str = ".scratch-";
+const PREVIOUS_TTL: SignedDuration = SignedDuration::from_hours(24);
+
+/// A volume that can take the place of another. If it is new, dropping it removes it.
+pub struct Replacement<'a> {
+    volumes: &'a Volumes,
+    pub name: String,
+    /// The volume whose place it can take.
+    pub volume: String,
+}
+
+/// A directory on the disk of the volumes that is removed on drop.
+pub struct Scratch<'a> {
+    volumes: &'a Volumes,
+    pub path: PathBuf,
+}
+
+pub fn is_previous(name: &str) -> bool {
+    time_of(name, PREVIOUS).is_some()
+}
+
+pub(super) fn previous_name(volume: &str, time: Timestamp) -> String {
+    format!("{volume}{PREVIOUS}{}", time.as_nanosecond())
+}
+
+fn stamped(name: &str, infix: &str) -> String {
+    format!("{name}{infix}{}", Timestamp::now().as_nanosecond())
+}
+
+fn time_of(name: &str, infix: &str) -> Option<Timestamp> {
+    Timestamp::from_nanosecond(name.rsplit_once(infix)?.1.parse().ok()?).ok()
+}
+
+impl Volumes {
+    pub fn exists(&self, name: &str) -> Result<bool> {
+        check_name(name)?;
+        self.complete_activation()?;
+        Ok(self.dir.join(name).try_exists()?)
+    }
+
+    /// Fails if the volume's data is missing or cannot be opened.
+    pub fn inspect(&self, name: &str) -> Result<Inspection> {
+        let block_bytes = nix::sys::statvfs::statvfs(&self.open(name)?)?.fragment_size();
+        Ok(Inspection { has_small_blocks: block_bytes == super::image::SMALL_BLOCK_BYTES })
+    }
+
+    /// Whether any pod has the volume mounted.
+    pub fn is_used(&self, name: &str) -> bool {
+        users::is_used(&self.dir.join(name), &self.config.pods_dir(), &[])
+    }
+
+    /// The space that a volume's files occupy.
+    pub fn used_bytes(&self, name: &str) -> Option<u64> {
+        let data = self.open(name).ok()?;
+        match Record::read(&self.dir.join(name)).ok()??.kept {
+            BackendKind::Directory => Some(disk_usage(&data).bytes),
+            BackendKind::Image | BackendKind::Quota | BackendKind::Btrfs => {
+                storage(&data).map(|(size, free)| size - free)
+            }
+            BackendKind::Device => None,
+        }
+    }
+
+    /// What can be written to the disk without causing disk pressure.
+    pub fn spare_bytes(&self) -> u64 {
+        let (size, free) = storage(&self.dir).unwrap_or_default();
+        free.saturating_sub(disk_reserve(&self.config, size))
+    }
+
+    pub fn scratch(&self) -> Result<Scratch<'_>> {
+        let scratch = Scratch { volumes: self, path: self.dir.join(stamped("", SCRATCH)) };
+        self.temporary.lock().insert(scratch.path.clone());
+        fs::create_dir_all(&self.dir)?;
+        fs::DirBuilder::new().mode(0o700).create(&scratch.path)?;
+        Ok(scratch)
+    }
+
+    /// Creates an empty replacement, which is unlimited without `bytes`.
+    pub fn prepare(
+        &self,
+        volume: &str,
+        bytes: Option<u64>,
+        small_blocks: bool,
+    ) -> Result<Replacement<'_>> {
+        let replacement = self.hold(stamped(volume, INCOMING), volume);
+        let Some(bytes) = bytes else {
+            self.put_unlimited(&replacement.name)?;
+            return Ok(replacement);
+        };
+        if small_blocks {
+            // The replacement then has the same history as the volume: it is created small, and expanded.
+            self.put(&replacement.name, bytes.min(SMALL_BLOCKS_BELOW_BYTES - 1))?;
+        }
+        self.put(&replacement.name, bytes)?;
+        Ok(replacement)
+    }
+
+    pub fn prepare_replicated(&self, volume: &str, bytes: u64) -> Result<Replacement<'_>> {
+        let replacement = self.hold(stamped(volume, INCOMING), volume);
+        self.put_replicated(&replacement.name, bytes)?;
+        Ok(replacement)
+    }
+
+    /// When data of a volume was replaced or retired, the newest last.
+    pub fn previous(&self, volume: &str) -> Result<Vec<Timestamp>> {
+        self.complete_activation()?;
+        let time_of_own = |name: &String| {
+            time_of(name, PREVIOUS).filter(|time| *name == previous_name(volume, *time))
+        };
+        let mut times = Vec::from_iter(try_names(&self.dir)?.iter().filter_map(time_of_own));
+        times.sort();
+        Ok(times)
+    }
+
+    /// Takes a volume's previous data of that time, or else the newest, as its replacement.
+    pub fn recall(
+        &self,
+        volume: &str,
+        bytes: Option<u64>,
+        time: Option<Timestamp>,
+    ) -> Result<Replacement<'_>> {
+        let selected = self
+            .previous(volume)?
+            .into_iter()
+            .rfind(|other| time.is_none_or(|time| time == *other));
+        let time = selected.context(
+            "there is no previous data: it stays for a day after a restore, an import or a move",
+        )?;
+        let replacement = self.hold(previous_name(volume, time), volume);
+        // Both calls fail if the data has just expired.
+        replacement.open()?;
+        if let Some(bytes) = bytes {
+            self.expand(&replacement.name, bytes)?;
+        }
+        Ok(replacement)
+    }
+
+    /// Keeps [`Self::expire`] from removing a directory.
+    fn hold(&self, name: String, volume: &str) -> Replacement<'_> {
+        self.temporary.lock().insert(self.dir.join(&name));
+        Replacement { volumes: self, name, volume: volume.into() }
+    }
+
+    /// Turns a volume into previous data. A missing volume is not an error.
+    pub fn retire(&self, name: &str) -> Result<()> {
+        if self.exists(name)? {
+            let _changing = self.changing.lock();
+            fs::rename(self.close(name)?, self.dir.join(previous_name(name, Timestamp::now())))?;
+            sync_directory(&self.dir)?;
+            self.changed.send_replace(());
+        }
+        Ok(())
+    }
+
+    /// Unmounts a volume that no pod uses, and returns its directory.
+    pub(super) fn close(&self, name: &str) -> Result<PathBuf> {
+        check_name(name)?;
+        ensure!(!self.is_used(name), "a pod still uses volume {name}");
+        let home = self.dir.join(name);
+        tools::unmount(&home.join("mount"))
+            .with_context(|| format!("failed to unmount volume {name}"))?;
+        Ok(home)
+    }
+
+    /// Removes expired previous data, and what interrupted operations have left.
+    pub fn expire(&self, now: Timestamp) {
+        for name in names(&self.dir) {
+            if let Err(error) = self.remove_if_obsolete(&name, now) {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    name,
+                    "failed to remove obsolete volume data, will retry"
+                );
+            }
+        }
+    }
+
+    fn remove_if_obsolete(&self, name: &str, now: Timestamp) -> Result<()> {
+        let path = self.dir.join(name);
+        let is_held = self.temporary.lock().contains(&path);
+        if is_held {
+            return Ok(());
+        }
+        let is_abandoned = time_of(name, INCOMING).is_some();
+        let is_expired =
+            time_of(name, PREVIOUS).is_some_and(|time| now.duration_since(time) > PREVIOUS_TTL);
+        if is_abandoned || is_expired {
+            // A committed activation may still need it.
+            self.complete_activation()?;
+            self.remove(name)?;
+        } else if name.starts_with(SCRATCH) {
+            remove_dir_if_exists(&path)?;
+        }
+        Ok(())
+    }
+
+    fn release(&self, path: &PathBuf) {
+        self.temporary.lock().remove(path);
+        self.expire(Timestamp::now());
+    }
+}
+
+impl Replacement<'_> {
+    pub fn open(&self) -> Result<PathBuf> {
+        self.volumes.open(&self.name)
+    }
+
+    /// Makes its data durable, which can take seconds.
+    pub fn sync(&self) -> Result<()> {
+        Handle::open(&self.open()?)?.sync_file_system()?;
+        Ok(Handle::open(&self.volumes.dir)?.sync_file_system()?)
+    }
+}
+
+impl Drop for Replacement<'_> {
+    fn drop(&mut self) {
+        self.volumes.release(&self.volumes.dir.join(&self.name));
+    }
+}
+
+impl Drop for Scratch<'_> {
+    fn drop(&mut self) {
+        self.volumes.release(&self.path);
+    }
+}
