@@ -1,7 +1,7 @@
 //! Connects a build to the node's images and sandboxes.
 
 use crate::context::Context;
-use crate::pod::build_sandbox;
+use crate::pod::execution::build_sandbox;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::Pod;

@@ -41,7 +41,7 @@ use kube::Client;
 use logs::deleted_logs;
 use node::machine::Machine;
 use plugins::{devices, dra, watcher};
-use pod::env::Placement;
+use pod::spec::env::Placement;
 use pods::manager;
 use pods::objects::Objects;
 use rkube_cri::Runtime;

@@ -1,6 +1,6 @@
 //! Records Kubernetes events about this node and its pods.
 
-use crate::pod::containers::{Role, find_any};
+use crate::pod::spec::containers::{Role, find_any};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use kube::Client;
 use rkube_runtime::EventType;

@@ -51,7 +51,7 @@
 //! | Secrets of a plan in the audit log | src/server/filters.rs: the path is parsed without the prefix | plans/side_effects.rs only_the_users_requests_are_audited_and_secrets_stay_out |
 //! | Plans that exhaust memory, CPU or all slots | src/plans/limits.rs, src/plans/runtime.rs, store/src/fork.rs | plans/limits.rs, queued_plans_of_one_tenant_do_not_starve_another |
 //! | Ephemeral containers that bypass Pod Security (2023-2727) | src/admission/pod_security | policies.rs |
-//! | Annotations that bypass Pod Security, also when added by a status update or a Binding | src/admission/pod_security, api/src/extensions/docker.rs `validate_pod_update`, kubelet/src/pod/options.rs | their unit tests, e2e annotations_cannot_bypass_admission |
+//! | Annotations that bypass Pod Security, also when added by a status update or a Binding | src/admission/pod_security, api/src/extensions/docker.rs `validate_pod_update`, kubelet/src/pod/execution/options.rs | their unit tests, e2e annotations_cannot_bypass_admission |
 //! | Secrets in logs (2019-11250, 2020-8563) | nothing logs bodies or headers | scenario secrets |
 //! | Credentials in the audit log | src/audit/policy.rs `is_confidential` | audit.rs credentials_are_never_logged_under_any_policy |
 //! | Secrets on disk | store: sealed envelopes; files 0600 | store tests, pki.rs |

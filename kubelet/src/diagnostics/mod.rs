@@ -11,9 +11,9 @@ mod sockets;
 
 use crate::host::cgroup::{Cgroups, MemoryPeak, names};
 use crate::images::pull::Images;
-use crate::pod::containers::specs;
-use crate::pod::labels::POD_UID;
 use crate::pod::probes::Kind;
+use crate::pod::spec::containers::specs;
+use crate::pod::spec::labels::POD_UID;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use kube::ResourceExt;

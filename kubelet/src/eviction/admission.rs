@@ -1,8 +1,8 @@
 //! Decides which new pods a node under pressure still admits. Pure.
 
 use super::signal::Pressure;
-use crate::pod::admission::Rejection;
-use crate::pod::resources::{CRITICAL_PRIORITY, qos_class};
+use crate::pod::rules::admission::Rejection;
+use crate::pod::spec::resources::{CRITICAL_PRIORITY, qos_class};
 use k8s_openapi::api::core::v1::{Pod, Taint};
 use rkube_api::toleration::tolerates;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 use super::rank::format_quantity;
 use crate::config::KubeletConfig;
 use crate::node::machine::{DiskUsage, disk_usage};
-use crate::pod::containers::{Role, specs};
-use crate::pod::resources::whole;
+use crate::pod::spec::containers::{Role, specs};
+use crate::pod::spec::resources::whole;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use kube::ResourceExt;
 use std::collections::BTreeMap;

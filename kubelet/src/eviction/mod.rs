@@ -14,10 +14,10 @@ pub mod thresholds;
 
 use crate::context::Context;
 use crate::node::machine::Free;
-use crate::pod::containers::specs;
 use crate::pod::evicted::Eviction;
-use crate::pod::labels::{CONTAINER_NAME, POD_UID};
-use crate::pod::resources::{pod_requests, requests};
+use crate::pod::spec::containers::specs;
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::spec::resources::{pod_requests, requests};
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{PodEvent, WorkerMessage};
 use crate::usage::measure;

@@ -3,7 +3,7 @@
 use super::evaluator::Observation;
 use super::signal::Signal;
 use super::thresholds::Threshold;
-use crate::pod::resources::CRITICAL_PRIORITY;
+use crate::pod::spec::resources::CRITICAL_PRIORITY;
 use rkube_api::quantity::{Format, Quantity};
 use std::cmp::Reverse;
 

@@ -2,7 +2,7 @@
 
 use super::signal::Signal;
 use crate::config::KubeletConfig;
-use crate::pod::resources::whole;
+use crate::pod::spec::resources::whole;
 use std::time::Duration;
 
 /// An absolute amount, or a percentage of the capacity.

@@ -16,8 +16,8 @@ pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, MemoryPeak, Usage};
 
 use crate::host::processes;
-use crate::pod::resize;
-use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
+use crate::pod::rules::resize;
+use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits};
 use anyhow::{Result, bail};
 use std::collections::BTreeSet;
 use std::fs;

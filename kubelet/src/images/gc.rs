@@ -5,7 +5,7 @@ use crate::host::files;
 use crate::images::pull::is_collectable;
 use crate::logs::{log_files, var_log};
 use crate::node::machine::storage;
-use crate::pod::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::volumes::image;
 use jiff::Timestamp;
 use rkube_cri::{Container, ContainerState, Image};

@@ -8,7 +8,7 @@ use crate::images::push::{Registry, hosts};
 use crate::images::sharing::{self, SharedImage, Sharing};
 use crate::keyed_locks::KeyedLocks;
 use crate::node::images::reported;
-use crate::pod::mounted;
+use crate::pod::spec::mounted;
 use crate::pods::objects::Objects;
 use crate::recorder::Recorder;
 use anyhow::{Context as _, Result};

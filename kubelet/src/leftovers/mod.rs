@@ -11,7 +11,7 @@ mod machine;
 pub use machine::{Machine, Stopped};
 
 use crate::context::Context;
-use crate::pod::labels::POD_UID;
+use crate::pod::spec::labels::POD_UID;
 use anyhow::Result;
 use futures::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! The host's capacity, identity and free resources.
 
 use crate::config::KubeletConfig;
-use crate::pod::resources::{milli, whole};
+use crate::pod::spec::resources::{milli, whole};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -30,7 +30,7 @@ pub fn status_patch(
         };
         let (had, has) = (before.map(types).unwrap_or_default(), types(status));
         let is_optional = |c: &str| {
-            super::resize::CONDITIONS.contains(&c)
+            super::rules::resize::CONDITIONS.contains(&c)
                 || c.starts_with(rkube_api::extensions::kept::PREFIX)
         };
         let over = had.iter().filter(|c| is_optional(c) && !has.contains(c));

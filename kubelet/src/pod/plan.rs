@@ -4,12 +4,13 @@
 //! it is safe to plan after every event.
 
 use super::probes::Kind;
-use super::resources::{PodLimits, pod_limits};
+use super::rules::resize;
+use super::spec::resources::{PodLimits, pod_limits};
 use super::state::{Ending, ImageState, State, Volumes, after, is_outdated, may_run};
 use super::status::{self, status};
-use super::{resize, volumes};
+use super::volumes;
 use crate::plugins::{devices, dra};
-use crate::pod::containers::{Role, ephemeral, find, specs};
+use crate::pod::spec::containers::{Role, ephemeral, find, specs};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, PodStatus};
 use rkube_cri::{self as cri, ContainerState};

@@ -5,7 +5,7 @@ use super::probes::Kind;
 use super::state::{Ending, ImageState, State, Volumes, after};
 use super::status::{Node, is_terminal};
 use crate::images::pull::ImageError;
-use crate::pod::containers::{Role, find};
+use crate::pod::spec::containers::{Role, find};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use proptest::prelude::*;
@@ -312,7 +312,7 @@ fn running_container_is_resized_once_resources_are_allocated() {
     state.volumes = Volumes::Ready;
     state.on_sandbox(sandbox(0));
     let made_with = json!({"requests": {"cpu": "1"}}).to_string();
-    let annotations = [(super::labels::RESOURCES.to_owned(), made_with)].into();
+    let annotations = [(super::spec::labels::RESOURCES.to_owned(), made_with)].into();
     let app = container("app", 0, ContainerState::Running);
     state.on_container(Container { annotations, ..app }, at(0));
     let conditions = |state: &State| {
@@ -324,7 +324,7 @@ fn running_container_is_resized_once_resources_are_allocated() {
     state.on_pod(requesting_cpu("2"), at(0));
     assert_eq!(keys(&state, 0), Vec::<String>::new(), "nothing is allocated yet");
     let message = String::new();
-    state.resize_pending = Some(super::resize::Pending { reason: "Deferred", message });
+    state.resize_pending = Some(super::rules::resize::Pending { reason: "Deferred", message });
     assert_eq!(conditions(&state), [("PodResizePending".into(), Some("Deferred".into()))]);
     state.allocate();
     assert_eq!(keys(&state, 0), ["resize"]);

@@ -6,17 +6,17 @@
 //! - a dispatched action stays in `in_flight` until its outcome is applied;
 //! - `ending` never goes back to `None`.
 
-use super::admission::Rejection;
-use super::backoff::{BackOff, Limits, delay};
 use super::evicted::Eviction;
-use super::kept::Kept;
-use super::mounted;
 use super::probes::{Count, Kind};
-use super::resize::{self, Amounts, Pending};
-use super::restarts;
+use super::rules::admission::Rejection;
+use super::rules::backoff::{BackOff, Limits, delay};
+use super::rules::kept::Kept;
+use super::rules::resize::{self, Amounts, Pending};
+use super::rules::restarts;
+use super::spec::mounted;
 use crate::images::pull::ImageError;
-use crate::pod::containers::{Role, find, specs};
-use crate::pod::labels::RESOURCES;
+use crate::pod::spec::containers::{Role, find, specs};
+use crate::pod::spec::labels::RESOURCES;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
@@ -661,8 +661,8 @@ fn merge(known: &mut cri::Container, found: cri::Container) -> bool {
 
 /// Whether an instance was created from a definition that differs from `spec`, for example in its image.
 pub fn is_outdated(instance: &cri::Container, spec: &Container) -> bool {
-    let hash = instance.annotations.get(super::labels::HASH);
-    hash.is_some_and(|hash| *hash != super::start::hash(spec))
+    let hash = instance.annotations.get(super::spec::labels::HASH);
+    hash.is_some_and(|hash| *hash != super::spec::start::hash(spec))
 }
 
 /// Whether a process of the container may be alive.

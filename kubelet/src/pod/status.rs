@@ -1,14 +1,14 @@
 //! Computes the pod status to report, as a pure function of the pod's [`State`].
 
-use super::admission::Rejection;
-use super::mounted::mount_statuses;
-use super::resize;
-use super::resources::qos_class;
-use super::restarts;
+use super::rules::admission::Rejection;
+use super::rules::resize;
+use super::rules::restarts;
+use super::spec::mounted::mount_statuses;
+use super::spec::resources::qos_class;
 use super::state::{Ending, ImageState, State, Volumes, after, may_run, time};
 use crate::plugins::dra;
-use crate::pod::containers::{Role, ephemeral, init_role, specs};
-use crate::pod::labels::MOUNTS;
+use crate::pod::spec::containers::{Role, ephemeral, init_role, specs};
+use crate::pod::spec::labels::MOUNTS;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,

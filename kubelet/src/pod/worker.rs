@@ -5,18 +5,19 @@
 
 mod probing;
 
-use super::actions::{Job, Outcome, ReportError};
-use super::admission::Rejection;
-use super::backoff::BackOff;
 use super::evicted::Eviction;
+use super::execution::actions::{Job, Outcome, ReportError};
 use super::plan::{Action, plan};
 use super::probes::{Failure, Kind, Success};
-use super::resources::{Amount, pod_requests};
+use super::rules::admission::Rejection;
+use super::rules::backoff::BackOff;
+use super::rules::resize;
+use super::spec::resources::{Amount, pod_requests};
 use super::state::{Ending, ImageState, State, after, may_run};
 use super::status::{self, Node};
-use super::{resize, volumes};
+use super::volumes;
 use crate::context::Context;
-use crate::pod::containers::{find, find_any, specs};
+use crate::pod::spec::containers::{find, find_any, specs};
 use anyhow::Result;
 use futures::FutureExt;
 use jiff::Timestamp;
@@ -666,7 +667,7 @@ impl Worker {
     fn on_started(
         &mut self,
         name: &str,
-        result: Result<cri::Container, super::actions::StartFailure>,
+        result: Result<cri::Container, super::execution::actions::StartFailure>,
         now: Timestamp,
     ) {
         match result {

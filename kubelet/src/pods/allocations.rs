@@ -1,7 +1,7 @@
 //! Tracks the CPU and memory allocated to the node's pods, and the deferred resizes.
 
-use crate::pod::resize::{Pending, admit};
-use crate::pod::resources::{Amount, pod_requests, qos_class};
+use crate::pod::rules::resize::{Pending, admit};
+use crate::pod::spec::resources::{Amount, pod_requests, qos_class};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use parking_lot::Mutex;

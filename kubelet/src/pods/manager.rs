@@ -7,9 +7,9 @@
 
 use crate::context::{Context, ShutdownState};
 use crate::eviction;
-use crate::pod::admission::{self, NodeCapacity, Rejection};
-use crate::pod::labels::{CLUSTER, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
-use crate::pod::resources::Amount;
+use crate::pod::rules::admission::{self, NodeCapacity, Rejection};
+use crate::pod::spec::labels::{CLUSTER, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::spec::resources::Amount;
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{self, Handle, PodEvent, WorkerExit, WorkerInit, WorkerMessage};
 use crate::pods::objects::Key;

@@ -4,7 +4,7 @@ use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, running};
 use crate::host::rooted::Handle;
 use crate::node::machine::boot_id;
-use crate::pod::layer;
+use crate::pod::execution::layer;
 use crate::pod::worker::PodEvent;
 use crate::storage::file_sync::container::Files;
 use crate::storage::file_sync::{receive, volume};

@@ -7,7 +7,7 @@ use super::handler::{Body, Query, Shared, streamed, text, with_type};
 use crate::host::inotify::DirWatcher;
 use crate::logs::deleted_logs::DeletedLogs;
 use crate::logs::log_files::{self, Line, Segment};
-use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -83,7 +83,7 @@ pub async fn serve(
     let Some(found) = shared.context.known.find(namespace, pod) else {
         return text(StatusCode::NOT_FOUND, format!("pod \"{pod}\" not found\n"));
     };
-    if crate::pod::containers::find_any(&found, container).is_none() {
+    if crate::pod::spec::containers::find_any(&found, container).is_none() {
         let message = format!("container {container} is not valid for pod {pod}");
         return text(StatusCode::BAD_REQUEST, message);
     }

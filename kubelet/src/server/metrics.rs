@@ -1,7 +1,7 @@
 //! The monitoring endpoints: the agent's metrics, the pod lists and resource usage.
 
 use super::handler::{Body, Query, Shared, full, json, text, with_type};
-use crate::pod::labels::{POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::spec::labels::{POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::usage::{self, measure};
 use http::{Response, StatusCode};
 use prometheus_client::encoding::text::encode;

@@ -9,8 +9,8 @@
 use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, is_spdy, running, runtime_error, streams, switching_to};
 use crate::host::cgroup::names;
-use crate::pod::containers::find_any;
-use crate::pod::{accounts, security};
+use crate::pod::spec::containers::find_any;
+use crate::pod::spec::{accounts, security};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;

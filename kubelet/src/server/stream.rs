@@ -6,9 +6,9 @@
 
 use super::handler::{Body, Query, Shared, full, text};
 use crate::logs::tails::Output;
-use crate::pod::containers::find_any;
-use crate::pod::labels::{CONTAINER_NAME, POD_UID};
-use crate::pod::runtime_queries::PollDelays;
+use crate::pod::execution::runtime_queries::PollDelays;
+use crate::pod::spec::containers::find_any;
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::{Context as _, Result, anyhow};
 use futures::future::BoxFuture;
 use http::header::{CONNECTION, HOST, UPGRADE};

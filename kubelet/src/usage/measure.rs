@@ -5,8 +5,8 @@
 use crate::context::Context;
 use crate::host::cgroup::{Usage, names};
 use crate::node::machine::meminfo;
-use crate::pod::containers::find_any;
-use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::spec::containers::find_any;
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::Result;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod as ApiPod;

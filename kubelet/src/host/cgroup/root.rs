@@ -4,7 +4,7 @@
 //! controllers for its children only while it contains no process itself.
 
 use super::{Cgroups, below, names};
-use crate::pod::resources::PodLimits;
+use crate::pod::spec::resources::PodLimits;
 use anyhow::{Result, anyhow};
 use std::fs;
 use std::io;

@@ -1,7 +1,7 @@
 //! Cgroups that are systemd slices. Limits must be set through systemd, which reverts direct writes to cgroupfs at its
 //! next reload.
 
-use crate::pod::resources::{CFS_PERIOD_MICROS, PodLimits};
+use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits};
 use crate::storage::local::tools;
 use std::io;
 

@@ -3,8 +3,8 @@
 //! An init container has exited when the next container starts, so its devices are reused first. A pod therefore takes
 //! no more than the scheduler counted for it.
 
-use crate::pod::containers::{Role, specs};
-use crate::pod::resources::whole;
+use crate::pod::spec::containers::{Role, specs};
+use crate::pod::spec::resources::whole;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::selector::qualified_name_error;

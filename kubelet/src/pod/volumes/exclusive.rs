@@ -4,7 +4,7 @@
 //! outlives the agent.
 
 use crate::host::files::remove_dir_if_exists;
-use crate::pod::markers;
+use crate::pod::execution::markers;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt;
 use parking_lot::Mutex;

@@ -20,8 +20,8 @@ mod subpath;
 mod trust_bundles;
 mod writer;
 
-use super::env::Placement;
-use super::mounted;
+use super::spec::env::Placement;
+use super::spec::mounted;
 use crate::host::mounts::{is_mount, unmount_below};
 use crate::pods::objects::{Key, Objects};
 use crate::storage::csi::{self, Csi, PublishRequest, Published};
@@ -237,7 +237,7 @@ fn empty_dir(path: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> 
     let is_new = !path.exists();
     fs::create_dir_all(path)?;
     if medium == "Memory" && !is_mount(path)? {
-        let limit = source.size_limit.as_ref().and_then(|q| super::resources::whole(&q.0));
+        let limit = source.size_limit.as_ref().and_then(|q| super::spec::resources::whole(&q.0));
         mount_tmpfs(path, limit.filter(|bytes| *bytes > 0))?;
     } else if !is_new {
         return Ok(());

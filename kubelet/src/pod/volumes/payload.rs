@@ -2,7 +2,7 @@
 
 use super::trust_bundles;
 use super::writer::{Payload, PayloadFile};
-use crate::pod::env::{Placement, field_value, optional, resource_value};
+use crate::pod::spec::env::{Placement, field_value, optional, resource_value};
 use crate::pods::objects::{Key, Objects};
 use anyhow::{Result, bail};
 use k8s_openapi::ByteString;
@@ -37,7 +37,7 @@ pub fn objects_of(volume: &Volume, namespace: &str) -> Vec<Key> {
 /// The shortest token lifetime among a pod's volumes; `None` without tokens.
 pub fn token_seconds(pod: &Pod) -> Option<i64> {
     let projected =
-        crate::pod::mounted::volumes(pod).filter_map(|volume| volume.projected.as_ref());
+        crate::pod::spec::mounted::volumes(pod).filter_map(|volume| volume.projected.as_ref());
     let sources = projected.flat_map(|projected| projected.sources.iter().flatten());
     let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
     tokens.map(|token| token.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS)).min()

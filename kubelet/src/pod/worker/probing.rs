@@ -1,8 +1,8 @@
 //! The tasks that probe a pod's containers and report each result to its worker.
 
 use super::{PodEvent, Probing, Worker};
-use crate::pod::containers::{find, specs};
 use crate::pod::probes::{self, Failure, Kind, Timing};
+use crate::pod::spec::containers::{find, specs};
 use crate::pod::state::Ending;
 use k8s_openapi::api::core::v1::Pod;
 use rkube_cri::ContainerState;

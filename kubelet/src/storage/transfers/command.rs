@@ -1,7 +1,7 @@
 //! Runs a claim's backup command in one of its containers.
 
 use super::session::Session;
-use crate::pod::containers::specs;
+use crate::pod::spec::containers::specs;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::claims::claim_name;

@@ -7,12 +7,13 @@
 //! the empty directory `<pod dir>/writes/<hash of those three>`, which outlives the Pod object and the agent.
 
 use super::actions::Job;
-use super::containers::specs;
-use super::labels::{POD_NAME, POD_UID};
+use super::markers;
 use super::runtime_queries::PollDelays;
-use super::state::may_run;
-use super::status::already_terminal;
-use super::{markers, mounted};
+use crate::pod::spec::containers::specs;
+use crate::pod::spec::labels::{POD_NAME, POD_UID};
+use crate::pod::spec::mounted;
+use crate::pod::state::may_run;
+use crate::pod::status::already_terminal;
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::ResourceExt;
@@ -26,7 +27,7 @@ const DIRECTORY: &str = "writes";
 
 impl Job {
     /// Waits until no volume has a predecessor, and marks the pod as a writer.
-    pub(super) async fn wait_for_predecessors(&self) -> Result<()> {
+    pub(crate) async fn wait_for_predecessors(&self) -> Result<()> {
         let dir = self.context.config.pod_dir(&self.uid());
         let markers = mounted::volumes(&self.pod).filter_map(|v| Some((v, marker(&self.pod, v)?)));
         let missing = Vec::from_iter(markers.filter(|(_, marker)| !dir.join(marker).exists()));

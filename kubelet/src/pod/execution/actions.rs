@@ -1,24 +1,25 @@
 //! Executes a plan's actions. Each is a separate future that yields an [`Outcome`]; none touches the worker's state.
 
 use super::cleanup::{clean, release};
-use super::env::{Placement, environment};
-use super::patch::status_patch;
-use super::plan::Action;
-use super::resources::{self, PodLimits};
 use super::runtime_queries::{PollDelays, retry_until_response};
-use super::sandbox::sandbox_config;
-use super::security::{Seccomp, join_pid_namespace};
-use super::start::{self, ConfigInputs, container_config, log_path};
-use super::state::after;
-use super::{demands, lifecycle, mounted, resize, stray_task, views, volumes};
+use super::{lifecycle, stray_task, views};
 use crate::context::Context;
 use crate::diagnostics::inflow;
-use crate::host::cgroup::Cgroups;
-use crate::host::cni_results;
-use crate::host::oci_runtime::RUNC_HANDLER;
+use crate::host::{cgroup::Cgroups, cni_results, oci_runtime::RUNC_HANDLER};
 use crate::metrics::time_cgroup;
 use crate::node::machine::max_tasks;
-use crate::pod::containers::{Role, find_any};
+use crate::pod::patch::status_patch;
+use crate::pod::plan::Action;
+use crate::pod::rules::{demands, resize};
+use crate::pod::spec::containers::{Role, find_any};
+use crate::pod::spec::env::{Placement, environment};
+use crate::pod::spec::resources::{self, PodLimits};
+use crate::pod::spec::sandbox::sandbox_config;
+use crate::pod::spec::security::{Seccomp, join_pid_namespace};
+use crate::pod::spec::start::{self, ConfigInputs, container_config, log_path};
+use crate::pod::spec::{labels, mounted};
+use crate::pod::state::after;
+use crate::pod::volumes;
 use crate::user_namespaces;
 use anyhow::{Context as _, Result, anyhow};
 use jiff::Timestamp;
@@ -85,9 +86,9 @@ pub struct Job {
     pub context: Arc<Context>,
     pub pod: Arc<Pod>,
     pub sandbox: Option<Sandbox>,
-    /// See [`super::restarts::round`].
+    /// See [`crate::pod::rules::restarts::round`].
     pub round: u32,
-    /// See [`State::holders`](super::state::State::holders).
+    /// See [`State::holders`](crate::pod::state::State::holders).
     pub holders: Vec<cri::Container>,
     /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
     pub terminating: CancellationToken,
@@ -192,7 +193,7 @@ impl Job {
             .inspect_err(|error| self.warn("FailedPrepareDynamicResources", format!("{error:#}")))
     }
 
-    pub(super) fn warn(&self, reason: &str, message: impl AsRef<str>) {
+    pub(crate) fn warn(&self, reason: &str, message: impl AsRef<str>) {
         self.context.recorder.pod(&self.pod, None, EventType::Warning, reason, message);
     }
 
@@ -257,7 +258,7 @@ impl Job {
     }
 
     /// Creates the pod's cgroup and its sandbox, and returns the id of the sandbox.
-    pub(super) async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String> {
+    pub(crate) async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String> {
         let (context, uid) = (&self.context, self.uid());
         let limits = resources::pod_limits(&self.pod);
         self.change_cgroup(move |cgroups, pod| {
@@ -301,7 +302,7 @@ impl Job {
         set.with_context(|| format!("failed to set cgroup limits of pod {}", self.uid()))
     }
 
-    pub(super) async fn share(&self) -> Result<()> {
+    pub(crate) async fn share(&self) -> Result<()> {
         let shares = resources::pod_limits(&self.pod).shares;
         let set = self.change_cgroup(move |cgroups, pod| cgroups.share(pod, shares)).await;
         set.with_context(|| format!("failed to set CPU shares of pod {}", self.uid()))
@@ -351,7 +352,7 @@ impl Job {
         Outcome::Started { container, result }
     }
 
-    pub(super) fn container_event(
+    pub(crate) fn container_event(
         &self,
         spec: &Container,
         level: EventType,
@@ -538,7 +539,7 @@ impl Job {
         });
         self.apply_options(spec, image, &mut config).await?;
         if self.round > 0 {
-            config.annotations.insert(super::labels::ROUND.into(), self.round.to_string());
+            config.annotations.insert(labels::ROUND.into(), self.round.to_string());
         }
         let runtime = context.runtime.as_ref();
         context.devices.configure_container(&self.uid(), &spec.name, runtime, &mut config).await?;

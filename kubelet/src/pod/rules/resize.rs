@@ -4,8 +4,8 @@
 //! instance). A pod runs with the allocated resources. Desired resources are allocated once they fit on the node, and
 //! are then applied in place or by a restart, according to `resizePolicy`.
 
-use super::resources::Amount;
-use crate::pod::containers::specs;
+use crate::pod::spec::containers::specs;
+use crate::pod::spec::resources::Amount;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use std::collections::BTreeMap;
@@ -131,9 +131,9 @@ pub fn needs_restart(
 
 #[cfg(test)]
 mod tests {
-    use super::super::resources::requests;
     use super::*;
-    use crate::pod::resources::pod_requests;
+    use crate::pod::spec::resources::pod_requests;
+    use crate::pod::spec::resources::requests;
     use serde_json::json;
 
     fn pod(cpu: &str, status: serde_json::Value) -> Arc<Pod> {

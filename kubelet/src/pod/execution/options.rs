@@ -2,10 +2,10 @@
 //!
 //! The checks repeat those of the API server, because a pod may be older than they are.
 
-use super::accounts;
 use super::actions::Job;
-use super::security::{must_be_non_root, verify_non_root, with_image_user};
-use super::volumes::image::with_files;
+use crate::pod::spec::accounts;
+use crate::pod::spec::security::{must_be_non_root, verify_non_root, with_image_user};
+use crate::pod::volumes::image::with_files;
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rkube_api::accounts::Accounts;
@@ -15,7 +15,7 @@ use rkube_cri::config::{
 };
 
 impl Job {
-    pub(super) async fn apply_options(
+    pub(crate) async fn apply_options(
         &self,
         spec: &Container,
         image: &str,
@@ -48,7 +48,7 @@ impl Job {
     }
 
     /// A container's resource limits, lowered to what the node can grant, because it would not start otherwise.
-    pub(super) fn rlimits(&self, spec: &Container) -> Vec<(String, u64, u64)> {
+    pub(crate) fn rlimits(&self, spec: &Container) -> Vec<(String, u64, u64)> {
         let options = docker::container_options(&self.pod.metadata, &spec.name).unwrap_or_default();
         let lowered = |(name, limit): (String, docker::Ulimit)| {
             let ((soft, hard), most) = (limit.values(), max_limit(&name).unwrap_or(u64::MAX));

@@ -1,12 +1,12 @@
 //! The rules of [kept containers](rkube_api::extensions::kept), as pure functions of a pod's [`State`].
 //!
-//! Each start is a new instance in the runtime, which takes over the [writable layer](super::layer) and the log of the
+//! Each start is a new instance in the runtime, which takes over the [writable layer](crate::pod::execution::layer) and the log of the
 //! one before. While all containers are at rest, the pod's sandbox is stopped.
 
 use super::backoff::BackOff;
-use super::containers::{Role, find, specs};
-use super::probes::{Kind, Timing};
-use super::state::{State, after, may_run, time};
+use crate::pod::probes::{Kind, Timing};
+use crate::pod::spec::containers::{Role, find, specs};
+use crate::pod::state::{State, after, may_run, time};
 use jiff::Timestamp;
 use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_cri::{self as cri, ContainerState};
@@ -44,7 +44,7 @@ impl State {
 
     /// Reads the pod's controls. A start that they request is not delayed by earlier failures, and reads the pod's
     /// ConfigMaps and Secrets again.
-    pub(super) fn read_controls(&mut self, now: Timestamp) {
+    pub(crate) fn read_controls(&mut self, now: Timestamp) {
         let mut controls = kept::controls(&self.pod.metadata);
         if !controls.is_empty() {
             let mains = specs(&self.pod).filter(|(_, role)| *role == Role::Main);
@@ -66,7 +66,7 @@ impl State {
     }
 
     /// A shorter grace period ends a stop sooner. A longer one does not extend it.
-    pub(super) fn set_stop_deadlines(&mut self, now: Timestamp) {
+    pub(crate) fn set_stop_deadlines(&mut self, now: Timestamp) {
         let deadline = |instance: &cri::Container| {
             let control = self.control(&instance.name)?;
             let until = after(now, control.grace_seconds.map_or(self.grace_seconds(), i64::from));
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Whether a control restarts an exited instance. `None` leaves that to the restart policy.
-    pub(super) fn control_restarts(&self, ended: &cri::Container) -> Option<bool> {
+    pub(crate) fn control_restarts(&self, ended: &cri::Container) -> Option<bool> {
         let control = self.control(&ended.name)?;
         let is_retried =
             ended.exit_code != 0 && ended.attempt.saturating_sub(control.from) < control.retries;

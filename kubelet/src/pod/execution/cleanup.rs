@@ -1,10 +1,10 @@
 //! Releases and removes what a pod without processes has on its node.
 
-use super::volumes;
 use crate::context::Context;
 use crate::host::mounts::unmount_below;
 use crate::logs::deleted_logs::DeletedLogs;
 use crate::metrics::time_cgroup;
+use crate::pod::volumes;
 use anyhow::{Context as _, Result};
 use std::sync::Arc;
 

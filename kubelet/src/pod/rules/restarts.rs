@@ -3,8 +3,8 @@
 //! A `RestartAllContainers` rule begins a new round, in which the pod starts again from its first init container. Each
 //! instance records its round in an annotation, so the round survives an agent restart.
 
-use crate::pod::containers::{Role, find, specs};
-use crate::pod::labels::ROUND;
+use crate::pod::spec::containers::{Role, find, specs};
+use crate::pod::spec::labels::ROUND;
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
 use rkube_cri as cri;
 

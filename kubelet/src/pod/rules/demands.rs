@@ -7,8 +7,8 @@
 //! SELinux labels are not required on a host without SELinux: manifests set them for hosts that have it and are
 //! expected to run elsewhere too. There an event reports that they have no effect.
 
-use super::lifecycle;
-use super::security::{APPARMOR_ANNOTATION, annotated_apparmor};
+use crate::pod::execution::lifecycle;
+use crate::pod::spec::security::{APPARMOR_ANNOTATION, annotated_apparmor};
 use crate::user_namespaces::{self, IDS_PER_POD};
 use anyhow::{Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, VolumeMount};

@@ -4,8 +4,8 @@
 //! runs. A container counts as gone only when the runtime responds with NotFound.
 
 use super::actions::Job;
-use super::start;
-use crate::pod::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
+use crate::pod::spec::start;
 use k8s_openapi::api::core::v1::Container;
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use std::time::Duration;
@@ -32,7 +32,7 @@ impl PollDelays {
 }
 
 /// Retries until the runtime responds. Returns `None` for NotFound.
-pub(super) async fn retry_until_response<T, F>(mut query: impl FnMut() -> F) -> Option<T>
+pub(crate) async fn retry_until_response<T, F>(mut query: impl FnMut() -> F) -> Option<T>
 where
     F: Future<Output = cri::Result<T>>,
 {

@@ -5,7 +5,7 @@ use super::resources::linux_resources;
 use super::sandbox::pod_labels;
 use super::security::{Seccomp, of_container};
 use crate::logs::log_files;
-use crate::pod::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES};
+use crate::pod::spec::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMountStatus};
 use rkube_cri::Map;
 use rkube_cri::config::{

@@ -3,11 +3,11 @@
 //! While a sandbox is in use, the pod manager ignores it. After a crash it is an orphan, and is removed like any other.
 
 use super::actions::Job;
-use super::clean;
-use super::resources::linux_resources;
-use super::sandbox::sandbox_config;
-use super::security::{Seccomp, of_container};
 use crate::context::Context;
+use crate::pod::clean;
+use crate::pod::spec::resources::linux_resources;
+use crate::pod::spec::sandbox::sandbox_config;
+use crate::pod::spec::security::{Seccomp, of_container};
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, HostAlias, Pod, PodSpec};
 use kube::api::ObjectMeta;

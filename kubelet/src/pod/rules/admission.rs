@@ -3,7 +3,7 @@
 //! The scheduler ensures that a pod fits. A pod that bypassed it by setting `nodeName` may not fit; it fails at once,
 //! so that its controller can create another.
 
-use super::resources::{Amount, pod_requests};
+use crate::pod::spec::resources::{Amount, pod_requests};
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::host_port::HostPort;
 use rkube_api::sysctl;

@@ -9,7 +9,7 @@ use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 const REJECTION: &str = "spec.hostUsers cannot be applied";
 
 impl Job {
-    pub(super) async fn allocate_ids(&self) -> Result<()> {
+    pub(crate) async fn allocate_ids(&self) -> Result<()> {
         if !is_requested(&self.pod) {
             return Ok(());
         }
@@ -22,7 +22,7 @@ impl Job {
         self.context.user_namespaces.range_of(&self.pod).context(REJECTION)
     }
 
-    pub(super) fn map_sandbox(&self, config: &mut PodSandboxConfig) -> Result<()> {
+    pub(crate) fn map_sandbox(&self, config: &mut PodSandboxConfig) -> Result<()> {
         if let Some(range) = self.id_range()? {
             range.apply_to_sandbox(config);
         }
@@ -30,7 +30,7 @@ impl Job {
     }
 
     /// Must follow all changes to the container's mounts.
-    pub(super) fn map_container(
+    pub(crate) fn map_container(
         &self,
         spec: &Container,
         config: &mut ContainerConfig,
@@ -38,7 +38,7 @@ impl Job {
         let Some(range) = self.id_range()? else { return Ok(()) };
         range.apply_to_container(config);
         // The kernel cannot ID-map an overlay.
-        let images = super::mounted::image_paths(&self.pod, spec);
+        let images = crate::pod::spec::mounted::image_paths(&self.pod, spec);
         for mount in config.mounts.iter_mut().filter(|m| !images.contains(&&*m.container_path)) {
             range.apply_to_mount(mount);
         }
@@ -46,7 +46,7 @@ impl Job {
     }
 
     /// The result must be held while the runtime starts the sandbox or a container.
-    pub(super) fn grant_access(&self) -> Result<Option<Grant<'_>>> {
+    pub(crate) fn grant_access(&self) -> Result<Option<Grant<'_>>> {
         let Some(range) = self.id_range()? else { return Ok(None) };
         self.context.user_namespaces.grant_access(range).context(REJECTION)
     }

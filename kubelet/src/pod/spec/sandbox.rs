@@ -2,7 +2,7 @@
 
 use super::security::of_sandbox;
 use crate::config::KubeletConfig;
-use crate::pod::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::spec::labels::{CLUSTER, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::user_namespaces::{self, IDS_PER_POD};
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};

@@ -1,4 +1,4 @@
-//! Keeps a container's writable layer across restarts, as Docker does: always that of a [kept](super::kept) container,
+//! Keeps a container's writable layer across restarts, as Docker does: always that of a [kept](crate::pod::rules::kept) container,
 //! and that of any other once files were synced into it.
 //!
 //! For the latter, `containers/NAME/layer.json` in the pod's directory names the instance that has the layer. After the
@@ -9,10 +9,10 @@
 
 use super::actions::Job;
 use super::runtime_queries::retry_until_response;
-use super::state::is_outdated;
-use super::volumes::source_path;
 use crate::context::Context;
 use crate::host::files::{read_versioned, remove_dir_if_exists};
+use crate::pod::state::is_outdated;
+use crate::pod::volumes::source_path;
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, Volume};
 use rkube_cri as cri;
@@ -73,13 +73,13 @@ impl Job {
     }
 
     /// The image below a kept container's files, although its name may mean another one by now.
-    pub(super) async fn kept_image(&self, spec: &Container) -> Option<String> {
+    pub(crate) async fn kept_image(&self, spec: &Container) -> Option<String> {
         let holder = self.holder(&spec.name).filter(|holder| !is_outdated(holder, spec))?;
         image_id(&self.context, &holder.image_ref).await
     }
 
     /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that are its own.
-    pub(super) async fn prepare_restart(&self, spec: &Container) {
+    pub(crate) async fn prepare_restart(&self, spec: &Container) {
         let (Some(holder), Some(pod)) = (self.holder(&spec.name), &self.pod.spec) else { return };
         let (config, attempt) = (&self.context.config, holder.attempt);
         let is_own = |volume: &&Volume| {
@@ -115,7 +115,7 @@ impl Job {
     ///
     /// # Errors
     /// The predecessor still has the layer, so the instance must not start.
-    pub(super) async fn carry_over(&self, spec: &Container, id: &str) -> Result<()> {
+    pub(crate) async fn carry_over(&self, spec: &Container, id: &str) -> Result<()> {
         const FAILED: &str = "failed to keep the files of the previous container";
         let context = &self.context;
         let uid = self.uid();
@@ -152,7 +152,7 @@ impl Job {
     ///
     /// # Errors
     /// The instance may still have the layer, so it must not be removed.
-    pub(super) async fn hand_back(
+    pub(crate) async fn hand_back(
         &self,
         container: &str,
         id: &str,

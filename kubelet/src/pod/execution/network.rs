@@ -1,7 +1,7 @@
 //! The steps of a [`Job`] that connect a sandbox to the node's network: its hosts file, host ports and DNS server.
 
 use super::actions::Job;
-use super::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
+use crate::pod::spec::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
 use anyhow::{Context as _, Result, anyhow};
 use rkube_cri::Sandbox;
 use std::fs;
@@ -13,7 +13,7 @@ fn ips(sandbox: &Sandbox) -> Vec<IpAddr> {
 }
 
 impl Job {
-    pub(super) fn write_hosts(&self, sandbox: &Sandbox) -> io::Result<()> {
+    pub(crate) fn write_hosts(&self, sandbox: &Sandbox) -> io::Result<()> {
         let config = &self.context.config;
         let dir = config.pod_dir(&self.uid());
         fs::create_dir_all(&dir)?;
@@ -23,12 +23,12 @@ impl Job {
         fs::write(dir.join("etc-hosts"), text + &gateway.map_err(io::Error::other)?)
     }
 
-    pub(super) fn has_own_network(&self) -> bool {
+    pub(crate) fn has_own_network(&self) -> bool {
         self.pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true))
     }
 
     /// Registers the pod's IPs with the node's network and maps its host ports.
-    pub(super) async fn set_network(&self, sandbox: &Sandbox) {
+    pub(crate) async fn set_network(&self, sandbox: &Sandbox) {
         if !self.has_own_network() {
             return;
         }
@@ -49,7 +49,7 @@ impl Job {
     }
 
     /// Another pod may have taken the host ports of kept containers while they were at rest.
-    pub(super) async fn check_host_ports(&self) -> Result<()> {
+    pub(crate) async fn check_host_ports(&self) -> Result<()> {
         let is_kept = !rkube_api::extensions::kept::controls(&self.pod.metadata).is_empty();
         let ports = if is_kept { host_ports(&self.pod) } else { Vec::new() };
         if self.context.network.taken_port(&ports).is_some() {
@@ -63,7 +63,7 @@ impl Job {
     }
 
     /// Ensures that a pod with Docker networks has its DNS server. No container starts without it.
-    pub(super) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<()> {
+    pub(crate) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<()> {
         let context = &self.context;
         let host = || fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         let Some(mut settings) = embedded_dns(&self.pod, &context.config, host)? else {
@@ -79,7 +79,7 @@ impl Job {
     }
 
     /// Restores the state that a restart of the agent loses.
-    pub(super) async fn restore_network(&self, sandbox: &Sandbox) {
+    pub(crate) async fn restore_network(&self, sandbox: &Sandbox) {
         self.set_network(sandbox).await;
         if let Err(error) = self.serve_dns(sandbox).await {
             self.warn("FailedDNSServer", format!("{error:#}"));
@@ -87,7 +87,7 @@ impl Job {
     }
 
     /// Disconnects the pod before the sandbox `id` is stopped, unless another sandbox has replaced that one.
-    pub(super) async fn clear_network(&self, id: &str) {
+    pub(crate) async fn clear_network(&self, id: &str) {
         if self.sandbox.as_ref().is_some_and(|current| current.id != id) {
             return;
         }

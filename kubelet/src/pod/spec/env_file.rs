@@ -3,7 +3,7 @@
 //! The format is a subset of shell syntax: `NAME='value'`, blank lines and `#` comments. A value is
 //! literal and may span lines.
 
-use super::volumes::{files_path, open_beneath};
+use crate::pod::volumes::{files_path, open_beneath};
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::FileKeySelector;
 use std::io::{self, Read};

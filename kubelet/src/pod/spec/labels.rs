@@ -18,5 +18,5 @@ pub const HASH: &str = "io.kubernetes.container.hash";
 pub const RESOURCES: &str = "rkube.io/resources";
 /// Annotation of a container: its volume mounts as reported in its status, as JSON.
 pub const MOUNTS: &str = "rkube.io/volume-mounts";
-/// Container annotation: see [`super::restarts::round`].
+/// Container annotation: see [`crate::pod::rules::restarts::round`].
 pub const ROUND: &str = "rkube.dev/restart-round";

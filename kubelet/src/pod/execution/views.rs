@@ -1,8 +1,8 @@
 //! Builds a container's mounts and block devices from its volumes and the pod's own files.
 
-use super::env::{Env, expand};
-use super::start::{TERMINATION_LOG, message_file};
-use super::volumes::{device_path, mount_sub_path, source_path};
+use crate::pod::spec::env::{Env, expand};
+use crate::pod::spec::start::{TERMINATION_LOG, message_file};
+use crate::pod::volumes::{device_path, mount_sub_path, source_path};
 use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice, VolumeMount};
 use rkube_cri::config::{Device, Mount, MountPropagation};
