@@ -4,19 +4,19 @@
 //! Both create a new cluster. It has a new id, so members of the old one are rejected, and its revisions continue far
 //! above the old ones, so that none is used twice and every watch has to start over.
 
-use crate::cipher::{KeySource, random_bytes};
 use crate::codec::{ENTRY_VERSION, Interner, Item, Reader, read_entry};
 use crate::core::CoreConfig;
 use crate::disk::{Disk, RealDisk, sync_dir};
+use crate::encryption::cipher::{KeySource, random_bytes};
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::lock::DirLock;
 use crate::member::{Identity, Member, MemberChange, MemberInfo};
+use crate::memory::view::View;
 use crate::object::{Key, NewObject, Object, Scope};
 use crate::snapshot::{self, Snapshot, stream};
 use crate::splitmix;
 use crate::state::{Remembered, State};
-use crate::view::View;
 use raft::eraftpb::{ConfState, Entry, EntryType};
 pub use rkube_api::generation::REVISIONS_SKIPPED;
 use std::path::{Path, PathBuf};

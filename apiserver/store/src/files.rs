@@ -4,13 +4,13 @@
 //! new log, a log file of the current version, or one that continues after a snapshot that had just been received when
 //! the last process died.
 
-use crate::cipher::{Cipher, KeySource};
 use crate::codec::Interner;
 use crate::core::CoreConfig;
 use crate::disk::{Disk, sync_dir};
+use crate::encryption::cipher::{Cipher, KeySource};
+use crate::encryption::rekey;
 use crate::error::StoreError;
 use crate::member::Identity;
-use crate::rekey;
 use crate::snapshot::{self, Snapshot};
 use crate::splitmix;
 use crate::state::State;

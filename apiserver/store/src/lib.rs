@@ -6,13 +6,13 @@
 //! the threads.
 
 mod admin;
-mod cipher;
 mod codec;
 pub mod command;
 pub mod config;
 mod core;
 mod disk;
 mod driver;
+mod encryption;
 pub mod error;
 pub mod event;
 mod files;
@@ -22,11 +22,10 @@ mod journal;
 mod lock;
 pub mod member;
 mod memlog;
+mod memory;
 pub mod metrics;
 pub mod object;
-mod rekey;
 mod replica;
-mod root;
 mod roster;
 #[cfg(any(test, feature = "sim"))]
 pub mod sim;
@@ -38,11 +37,8 @@ mod status;
 mod store;
 #[cfg(test)]
 mod tests;
-mod text;
 mod transfer;
 mod upkeep;
-mod view;
-mod view_cache;
 mod wal;
 mod watch;
 
@@ -66,11 +62,11 @@ pub use member::{
     ELECTION_TIMEOUTS, Identity, Leadership, MAX_LEADER_SILENCE, Member, MemberChange, MemberInfo,
     Role, TICK, Transport,
 };
+pub use memory::view::{Mark, View};
 pub use metrics::Metrics;
 pub use object::{ENCODINGS, EncodeError, Header, Key, NewObject, Object, Scope};
 pub use stamp::{Author, Micros, Stamp};
 pub use status::{Progress, Status};
 pub use store::Store;
-pub use view::{Mark, View};
 pub use watch::Watch;
 pub use watch::interest::Interest;

@@ -1,7 +1,7 @@
 //! An object in the store: the JSON that is served, and a small header.
 
 use crate::journal::is_confidential;
-use crate::text::Text;
+use crate::memory::text::Text;
 use bytes::Bytes;
 use rkube_api::patch::managed;
 use serde::{Deserialize, Serialize};

@@ -7,9 +7,9 @@
 
 pub(crate) mod stream;
 
-use crate::cipher::{self, Cipher};
 use crate::codec::{Interner, Reader, put_bytes, put_u64, write_object, write_remembered};
 use crate::disk::{Disk, DiskFile, sync_dir};
+use crate::encryption::cipher::{self, Cipher};
 use crate::error::StoreError;
 use crate::member::Identity;
 use crate::object::Object;

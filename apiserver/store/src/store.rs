@@ -1,7 +1,6 @@
 //! The store's handle.
 
 use crate::admin::{self, SnapshotInfo, SnapshotStream};
-use crate::cipher::{KeySource, random_bytes};
 use crate::codec::write_command;
 use crate::command::{Command, Outcome};
 use crate::config::StoreConfig;
@@ -12,12 +11,15 @@ use crate::driver::input::{Caller, Input, Proposer};
 use crate::driver::log_thread::LogThread;
 use crate::driver::receive_thread::{Destination, ReceiveThread};
 use crate::driver::shared::Shared;
+use crate::encryption::cipher::{KeySource, random_bytes};
 use crate::error::{StoreError, ViewError, WatchError, catch_panic};
 use crate::files::{self, Dirs, OpenConfig, Opened};
 use crate::fork::{Fork, ForkLimits, Observer};
 use crate::journal::{self, GapReason, Journal, JournalError, JournalHandle, JournalReader, Queue};
 use crate::lock::DirLock;
 use crate::member::{Identity, Leadership, Member, MemberChange, Transport};
+use crate::memory::view::View;
+use crate::memory::view_cache::ViewCache;
 use crate::metrics::{Metrics, add};
 use crate::replica::{Effect, Replica, ReplicaConfig};
 use crate::snapshot::Snapshot;
@@ -25,8 +27,6 @@ use crate::snapshot::stream::Chunks;
 use crate::stamp;
 use crate::status::{Progress, Status};
 use crate::upkeep::{LogBytes, written_bytes};
-use crate::view::View;
-use crate::view_cache::ViewCache;
 use crate::wal::Wal;
 use crate::watch::Watch;
 use crate::watch::history::History;

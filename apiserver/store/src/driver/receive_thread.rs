@@ -1,8 +1,8 @@
 //! The thread that writes a received snapshot, so that the driver does not wait for its sync.
 
-use crate::cipher::Cipher;
 use crate::disk::Disk;
 use crate::driver::input::Input;
+use crate::encryption::cipher::Cipher;
 use crate::error::{StoreError, catch_panic};
 use crate::member::Identity;
 use crate::snapshot::stream::Receiver;

@@ -2,9 +2,9 @@
 
 use crate::error::StoreError;
 use crate::member::{Leadership, Member};
+use crate::memory::view::View;
 use crate::metrics::Metrics;
 use crate::status::{Progress, Status};
-use crate::view::View;
 use crate::watch::history::History;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeSet;

@@ -13,7 +13,7 @@
 //! associated data, and split into chunks.
 
 use super::types::{Gap, JournalError, Result, Start};
-use crate::cipher::Cipher;
+use crate::encryption::cipher::Cipher;
 use crate::stamp::Micros;
 use lz4_flex::block;
 use serde::{Deserialize, Serialize};

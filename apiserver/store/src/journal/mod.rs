@@ -31,13 +31,13 @@ pub use types::{
 };
 pub use writer::Retention;
 
-use crate::cipher::Cipher;
 use crate::config::StoreConfig;
 use crate::driver::shared::Shared;
+use crate::encryption::cipher::Cipher;
 use crate::error::StoreError;
 use crate::event::Event;
+use crate::memory::view::View;
 use crate::stamp;
-use crate::view::View;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};

@@ -2,7 +2,7 @@
 //!
 //! The *heads* have each change's time, author and key, so that a query selects changes without reading objects. The
 //! *bodies* have the object before and after each change, so a change stays readable when its neighbors are missing.
-//! An object is copied as it is in memory, as its difference from a base ([`crate::text`]), and each base is stored
+//! An object is copied as it is in memory, as its difference from a base ([`crate::memory::text`]), and each base is stored
 //! once per record. Most writes therefore cost the journal a few hundred bytes and no decompression.
 
 use super::resources::SECRETS;

@@ -9,9 +9,9 @@ use crate::codec::{ITEM_HEADER_BYTES, write_command};
 use crate::command::{Command, Outcome, Precondition, Write};
 use crate::error::StoreError;
 use crate::member::MemberChange;
+use crate::memory::view::View;
 use crate::object::{Header, Key, NewObject, Object, Scope};
 use crate::replica::WriteOutcome;
-use crate::view::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -2,13 +2,13 @@
 //! the simulation's file access is here.
 
 use super::plan::{Plan, TICK};
-use crate::cipher::{Cipher, KeySource};
 use crate::codec::{ENTRY_VERSION, OLDEST_ENTRY_VERSION};
 use crate::core::{Core, ExportedState};
 use crate::disk::Disk as _;
 use crate::disk::sim::{Fault, SimDisk};
 use crate::driver::log_thread::LogTask;
 use crate::driver::receive_thread::{Destination, Receiving};
+use crate::encryption::cipher::{Cipher, KeySource};
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::member::{Identity, MemberInfo};

@@ -5,9 +5,9 @@
 use super::{
     CHUNK_BYTES, Decoder, KIND_HEAD, Records, Snapshot, cipher_for, damaged, publish, snapshot_path,
 };
-use crate::cipher::Cipher;
 use crate::codec::Interner;
 use crate::disk::{Disk, DiskFile};
+use crate::encryption::cipher::Cipher;
 use crate::error::StoreError;
 use crate::member::Identity;
 use crate::wal::record::{

@@ -5,12 +5,12 @@
 //! changes) is tried, or a seeded sample of the subsets if there are too many. Every image must open, with what was
 //! acknowledged and possibly a prefix of the write in progress.
 
-use crate::cipher::tests::source;
 use crate::codec::tests::entry_data;
 use crate::codec::{ENTRY_VERSION, Interner, Item, read_entry};
 use crate::command::{Command, Write};
 use crate::disk::Disk;
 use crate::disk::sim::{Fault, SimDisk};
+use crate::encryption::cipher::tests::source;
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::object::{Header, Key, NewObject};

@@ -1,10 +1,10 @@
 //! Full disks, corrupted and misdirected writes, read errors, and long-term disk usage.
 
-use crate::cipher::tests::source;
 use crate::codec::tests::entry_data;
 use crate::command::{Command, Write};
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
+use crate::encryption::cipher::tests::source;
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::object::{Header, Key, NewObject};

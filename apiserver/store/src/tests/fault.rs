@@ -1,18 +1,18 @@
 //! The whole store, including its threads, on a disk that fails.
 
-use crate::cipher::tests::source;
 use crate::command::{Command, Outcome, Write};
 use crate::config::StoreConfig;
 use crate::disk::sim::{Fault, SimDisk};
 use crate::driver::input::Input;
 use crate::driver::log_thread::{LogTask, LogThread};
 use crate::driver::shared::Shared;
+use crate::encryption::cipher::tests::source;
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, OpenConfig};
+use crate::memory::view::View;
 use crate::object::{Header, Key, NewObject};
 use crate::status::Status;
 use crate::store::Store;
-use crate::view::View;
 use crate::wal::LogWrite;
 use crate::watch::history::History;
 use raft::eraftpb::Entry;

@@ -1,12 +1,12 @@
 //! The on-disk format: opening version 1, member identity, encryption, and how the log combines with snapshots from
 //! other members.
 
-use crate::cipher::tests::source;
-use crate::cipher::{Cipher, KeySource};
 use crate::codec::tests::entry_data;
 use crate::command::{Command, Write};
 use crate::disk::sim::{Fault, SimDisk};
 use crate::disk::{Disk, RealDisk};
+use crate::encryption::cipher::tests::source;
+use crate::encryption::cipher::{Cipher, KeySource};
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::member::Identity;

@@ -3,13 +3,13 @@
 //! The reference is the state machine itself, given the same commands in the same order. A restarted member's state
 //! must equal the reference after some complete batch that is not older than the last acknowledged one.
 
-use crate::cipher::Cipher;
-use crate::cipher::tests::source;
 use crate::codec::{ENTRY_VERSION, write_command};
 use crate::command::{Command, Precondition, Write};
 use crate::core::{Core, ExportedState};
 use crate::disk::Disk;
 use crate::disk::sim::{Fault, SimDisk};
+use crate::encryption::cipher::Cipher;
+use crate::encryption::cipher::tests::source;
 use crate::error::StoreError;
 use crate::files::{self, Bootstrap, Dirs, OpenConfig, Opened};
 use crate::member::{MemberChange, MemberInfo};

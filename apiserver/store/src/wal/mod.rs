@@ -12,9 +12,9 @@ mod recover;
 
 pub(crate) use recover::{LogConfig, Recovered, identity, is_same_member, scan};
 
-use crate::cipher::{Cipher, SEAL_BYTES};
 use crate::codec::{put_bytes, put_u64};
 use crate::disk::{Disk, DiskFile, is_short_of_descriptors, sync_dir};
+use crate::encryption::cipher::{Cipher, SEAL_BYTES};
 use crate::error::StoreError;
 use crate::member::Identity;
 use protobuf::Message;

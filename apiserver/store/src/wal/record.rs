@@ -15,8 +15,8 @@
 //! `durable` distinguishes a torn write from corruption: an invalid record may be dropped if no later record of the
 //! file shows that it was durable. The checksum can be verified without the key.
 
-use crate::cipher::Cipher;
 use crate::codec::Reader;
+use crate::encryption::cipher::Cipher;
 use crate::error::StoreError;
 use std::borrow::Cow;
 use std::path::Path;
@@ -228,8 +228,8 @@ pub(crate) fn make_newer(bytes: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cipher::tests::source;
     use crate::disk::sim::SimDisk;
+    use crate::encryption::cipher::tests::source;
 
     #[test]
     fn every_bit_flip_is_detected() {

@@ -9,9 +9,9 @@ use super::{
     FullSegment, KIND_CLOSED, KIND_CONF_STATE, KIND_ENTRY, KIND_HARD_STATE, KIND_RESET,
     KIND_SEGMENT, Position, Wal, create_segment, segment_path,
 };
-use crate::cipher::{self, Cipher, SEAL_BYTES};
 use crate::codec::{CodecError, Reader};
 use crate::disk::{Disk, DiskFile, sync_dir};
+use crate::encryption::cipher::{self, Cipher, SEAL_BYTES};
 use crate::error::StoreError;
 use crate::member::Identity;
 use bytes::Bytes;

@@ -4,8 +4,8 @@
 //! store has opened without it, so after a crash the next open does the rest. Unreadable records are left unchanged,
 //! for the open to report or discard.
 
-use crate::cipher::{Cipher, KeyFile, SEAL_BYTES};
 use crate::disk::{self, Disk};
+use crate::encryption::cipher::{Cipher, KeyFile, SEAL_BYTES};
 use crate::error::StoreError;
 use crate::wal::record::{Record, read_record, write_record};
 use std::path::Path;

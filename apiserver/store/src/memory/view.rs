@@ -1,7 +1,7 @@
 //! Immutable views of all objects at one revision.
 
+use crate::memory::root::{Resource, Root};
 use crate::object::{Key, Object, Scope};
-use crate::root::{Resource, Root};
 use std::sync::Arc;
 
 /// All objects at one revision. Cheap to clone and free of locks, but it keeps the objects of its

@@ -3,7 +3,7 @@
 //! A nonce consists of 16 random bytes, regenerated at each open, and a counter, so no nonce is used twice with a key.
 //! A key on another disk protects the data if the data disk is stolen. A key stored with the data only makes the disk
 //! quick to wipe, since erasing the key is enough. A second line in the file holds the previous key, see
-//! [`crate::rekey`].
+//! [`crate::encryption::rekey`].
 
 use crate::disk::{self, Disk};
 use crate::error::StoreError;
