@@ -1,6 +1,6 @@
 //! The members, their backups and the notifications. These findings belong to the namespace kube-system.
 
-use super::backup::MAX_DELAY;
+use super::storage::backup::MAX_DELAY;
 use crate::cluster::Cluster;
 use crate::object::{ObjectRef, counted};
 use crate::{Finding, Remedy};

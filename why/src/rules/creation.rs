@@ -1,9 +1,9 @@
 //! Explains why admission rejects the pods of a workload.
 
-use super::case::UNPRIVILEGED_USER;
-use super::logs::pattern;
+use super::pods::case::UNPRIVILEGED_USER;
+use super::pods::logs::pattern;
+use super::pods::references::missing_by_field;
 use super::quota;
-use super::references::missing_by_field;
 use crate::cluster::{Cluster, Read};
 use crate::finding::{Diagnosis, Finding};
 use crate::object::{last_seen, time};

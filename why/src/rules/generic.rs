@@ -1,6 +1,6 @@
 //! Findings for a kind without a rule, from its status and from what it owns.
 
-use super::pod;
+use super::pods::pod;
 use super::status::{inspect, is_failing, recent_warnings};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};

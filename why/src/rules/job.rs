@@ -1,6 +1,7 @@
 //! Explains Jobs and CronJobs.
 
-use super::{compose, creation, logs, pod, replicas};
+use super::pods::{logs, pod};
+use super::{compose, creation, replicas};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Log};
 use crate::object::{condition_text, counted, duration_text, event_text, last_seen, shown, time};

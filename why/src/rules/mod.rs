@@ -1,39 +1,26 @@
 //! The rules, by kind of object and kind of fault.
 
-pub mod access;
 mod autoscaler;
-mod backup;
 mod binding;
 mod capacity;
-pub mod case;
-mod claim;
 mod compose;
-pub mod container;
 mod control_plane;
-pub mod crash;
 pub mod creation;
 mod disruption;
 mod extension;
 pub mod generic;
 pub mod helm;
-pub mod hosts;
-pub mod image;
 pub mod job;
 mod labels;
-pub mod logs;
 mod namespace;
 mod network;
 mod node;
-pub mod pod;
-pub mod probe;
+pub mod pods;
 mod quota;
-pub mod references;
 mod replicas;
-mod resize;
 mod scheduling;
-pub mod sockets;
-mod standby;
 mod status;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod webhooks;
@@ -43,9 +30,11 @@ use crate::cluster::Cluster;
 use crate::finding::Diagnosis;
 use crate::remedy::Workload;
 use network::{front, gateway, ingress, policy, service};
+use pods::pod;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_ready, name};
 use serde_json::Value;
+use storage::claim;
 
 /// The kinds that a survey examines. Of two findings for one fault, that of the earlier kind is shown.
 pub const SURVEYED: &[Kind] = &[

@@ -1,7 +1,7 @@
 //! Selects pods without decoding thousands of replicas that are in the same state.
 
-use super::access::pods_with_hidden_faults;
-use super::case::Container;
+use super::pods::access::pods_with_hidden_faults;
+use super::pods::case::Container;
 use crate::cluster::Cluster;
 use crate::collection::{Item, Likeness};
 use crate::object::ObjectRef;

@@ -1,7 +1,8 @@
 //! Explains Deployments, StatefulSets, DaemonSets, ReplicaSets and ReplicationControllers, and their rollouts.
 
-use super::references::suggestion;
-use super::{creation, job, pod, replicas, status};
+use super::pods::pod;
+use super::pods::references::suggestion;
+use super::{creation, job, replicas, status};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::nearest::nearest;

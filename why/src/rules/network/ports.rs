@@ -6,7 +6,7 @@ use crate::nearest::nearest;
 use crate::object::{joined, plain};
 use crate::remedy::Workload;
 use crate::rules::labels::{labels_text, of_pods};
-use crate::rules::sockets;
+use crate::rules::pods::sockets;
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use jiff::SignedDuration;
 use rkube_api::object::{containers, is_ready, list, number, text};

@@ -67,7 +67,11 @@ fn with_pods<'a>(cluster: &Cluster<'a>, service: &'a Value, pods: &[&'a Value]) 
     let mut diagnosis =
         Diagnosis::new(format!("{ready} of {} ready", counted(pods.len(), "selected pod")));
     let symptom = if ready == 0 { "no ready endpoints" } else { "some endpoints are not ready" };
-    diagnosis.absorb(affecting(rules::pod::diagnose_all(cluster, &unready), service, symptom));
+    diagnosis.absorb(affecting(
+        rules::pods::pod::diagnose_all(cluster, &unready),
+        service,
+        symptom,
+    ));
     diagnosis.absorb(path_faults(cluster, service, pods));
     diagnosis
 }

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{counted, duration_text, joined, time};
 use crate::remedy::Workload;
-use crate::rules::claim;
+use crate::rules::storage::claim;
 use crate::{Diagnosis, Finding, Remedy};
 use jiff::SignedDuration;
 use rkube_api::kinds;

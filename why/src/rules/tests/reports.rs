@@ -1,7 +1,7 @@
 //! What holds for every report: its form, its requests, hidden objects, untrusted text and the likely change.
 
 use super::*;
-use crate::rules::logs::pattern;
+use crate::rules::pods::logs::pattern;
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -87,7 +87,7 @@ fn missing_object(case: &Case, reference: &Reference) -> Finding {
     finding
         .all_evidence(similar.is_none().then(|| elsewhere(case.cluster, kind, wanted)).flatten())
         .remedy(rename)
-        .remedy(super::helm::early_hook(&case.workload, &target))
+        .remedy(crate::rules::helm::early_hook(&case.workload, &target))
         .remedy(create)
 }
 
@@ -170,7 +170,7 @@ pub fn missing_by_field(
             existing
                 .map(|all| format!("existing {}: {}", kind.plural, joined(all.iter().map(name)))),
         )
-        .remedy(super::helm::early_hook(workload, &target).filter(|_| similar.is_none()))
+        .remedy(crate::rules::helm::early_hook(workload, &target).filter(|_| similar.is_none()))
         .remedy(other)
 }
 

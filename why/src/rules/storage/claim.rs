@@ -1,11 +1,12 @@
 //! Why a PersistentVolumeClaim is not bound, not expanded or not deleted.
 
-use super::capacity::milli;
-use super::{scheduling, standby, status};
+use super::standby;
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{event_text, joined, last_seen, shown, time};
 use crate::remedy::Workload;
+use crate::rules::capacity::milli;
+use crate::rules::{scheduling, status};
 use crate::{Diagnosis, Finding, Remedy, rescue};
 use jiff::SignedDuration;
 use rkube_api::claims::{
@@ -65,8 +66,8 @@ fn almost_full(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     }
     let age = cluster.now().duration_since(seen).unsigned_abs();
     let cause = format!("it is almost full: {}", text(&event["message"]));
-    let finding =
-        Finding::warning("VolumeAlmostFull", claim, cause).remedy(super::crash::expand(claim));
+    let finding = Finding::warning("VolumeAlmostFull", claim, cause)
+        .remedy(crate::rules::pods::crash::expand(claim));
     (age < ALMOST_FULL_INTERVAL * 3 / 2).then(|| finding.remedy(Remedy::new("delete files")))
 }
 

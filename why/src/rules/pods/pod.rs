@@ -1,13 +1,14 @@
 //! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
 
 use super::case::{Case, Container};
-use super::network::{clients, policy};
-use super::replicas::signature;
-use super::{access, container, crash, hosts, logs, node, references, resize, scheduling, status};
+use super::{access, container, crash, hosts, logs, references, resize};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
 use crate::remedy::{Remedy, Workload};
+use crate::rules::network::{clients, policy};
+use crate::rules::replicas::signature;
+use crate::rules::{node, scheduling, status};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
@@ -75,7 +76,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         Case { cluster, pod, workload: Workload::of(cluster, pod), events: cluster.events(pod) };
     let on_lost_node = node::of_pod(cluster, pod);
     if !on_lost_node.is_empty() {
-        diagnosis.findings = super::standby::of_claims(cluster, pod);
+        diagnosis.findings = crate::rules::storage::standby::of_claims(cluster, pod);
         diagnosis.findings.extend(on_lost_node);
     } else if is_terminating(pod) {
         diagnosis.in_progress = true;
@@ -89,7 +90,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         isolated(&case, &mut diagnosis);
         diagnosis.findings.extend(resize::of_pod(pod));
     }
-    diagnosis.findings.extend(super::status::failing_updates(cluster, pod, &case.events));
+    diagnosis.findings.extend(crate::rules::status::failing_updates(cluster, pod, &case.events));
     if !cluster.is_loading() {
         logs::redact(cluster, namespace(pod), &pod["spec"], &mut diagnosis.findings);
     }

@@ -1,6 +1,5 @@
 //! Explains why a container terminated: its memory, a probe, a hook, or its exit code and log.
 
-use super::capacity::shared_volume;
 use super::case::{Case, Container};
 use super::container::{self, mounted_volume};
 use super::logs::pattern;
@@ -8,6 +7,7 @@ use super::probe;
 use crate::finding::Finding;
 use crate::object::{amount, counted, duration_text, last_seen, plain, time};
 use crate::remedy::{Remedy, Workload};
+use crate::rules::capacity::shared_volume;
 use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{list, name, number, text};
