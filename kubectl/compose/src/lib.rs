@@ -1,39 +1,22 @@
 //! `rkubectl compose`: runs a Compose project with the commands of Docker Compose.
 //!
 //! The crates `rkube-compose-loader` and `rkube-compose-planner` turn the files into objects. Here, [`state`],
-//! [`conditions`] and [`decide`] are pure: they compare those objects with the cluster's. [`rollout`] and [`lifecycle`]
+//! [`conditions`] and [`rollout::decide`] are pure: they compare those objects with the cluster's. [`rollout`] and [`lifecycle`]
 //! execute the result, and wait on the watches of a [`tracker::Tracker`].
 
 mod args;
-mod attach;
-mod backups;
 mod binds;
-mod classes;
+mod commands;
 mod conditions;
-mod config;
-mod conflicts;
-mod control;
-mod cp;
-mod data;
-mod decide;
-mod down;
-mod exec;
 mod file_sync;
-mod images;
-mod inspect;
 mod lifecycle;
-mod logs;
 mod objects;
 mod order;
 mod ports;
 mod project;
-mod ps;
-mod pull_secrets;
-mod rehearsal;
 mod reread;
 mod rollout;
 mod route_tests;
-mod run;
 mod session;
 mod shadow;
 mod state;
@@ -41,17 +24,15 @@ mod stranded;
 #[cfg(test)]
 mod tests;
 mod tracker;
-mod up;
-mod update;
 mod urls;
 mod wait;
-mod watch;
 
 pub use args::{ComposeArgs, PlanArgs};
 pub use project::service_names;
 pub use shadow::shadow_global_flags;
 
 use args::{PlanVerb, Verb, VolumeVerb};
+use commands::{config, control, cp, down, exec, images, inspect, logs, ps, run, up};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use rkube_kubectl_core::simulation::Simulation;

@@ -5,14 +5,14 @@
 
 use super::args::WaitFlags;
 use super::conditions::{Goal, PORT_TIMEOUT, UNSUPPORTED};
-use super::decide::{Action, Step};
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
+use super::rollout::decide::{Action, Step};
+use super::rollout::update;
 use super::session::{Session, printable};
 use super::state::{Container, OwnedWorkload, Snapshot, State, Workload, is_terminal};
 use super::stranded::{self, Discarded};
 use super::tracker::Tracker;
-use super::update;
 use super::wait::{explain, wait};
 use futures::future::try_join_all;
 use rkube_api::extensions::compose::workload_of;

@@ -2,8 +2,8 @@
 
 use super::args::ProjectFlags;
 use super::binds;
-use super::decide::{reference, unused};
 use super::project::Deployed;
+use super::rollout::decide::{reference, unused};
 use super::session::{Session, annotation, kind_named, kind_of};
 use super::state::pod_of;
 use super::tracker::Tracker;

@@ -1,9 +1,9 @@
 //! Before `start` and `restart`, sends the current content of the files that Docker would mount from this machine.
 
-use super::decide::{Step, reference, references};
 use super::objects::{self, SUPPORTING_KINDS};
 use super::project::{self, Checked, Deployed, invalid};
 use super::rollout::Planned;
+use super::rollout::decide::{Step, reference, references};
 use super::session::label;
 use rkube_api::object::name;
 use rkube_compose_loader::Disk;

@@ -1,13 +1,15 @@
 //! Tests of the pure decisions, on objects from the real planner.
 
 use super::args::{ImageFlags, Pull, UpArgs};
+use super::commands::images::{Source, build_order, source};
+use super::commands::{ps, up};
 use super::conditions::{Goal, obstacle};
-use super::decide::{Action, Recreate, is_deletable_volume, reference, steps, unused};
-use super::images::{Source, build_order, source};
 use super::objects::changed;
 use super::order::{Direction, predecessors};
+use super::rollout::decide::{Action, Recreate, is_deletable_volume, reference, steps, unused};
+use super::rollout::{conflicts, pull_secrets};
 use super::state::{OwnedWorkload, Snapshot, Workload};
-use super::{conflicts, ports, ps, pull_secrets, stranded, up};
+use super::{ports, stranded};
 use rkube_compose_loader::Project;
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Inputs, Model, check, labels, plan};

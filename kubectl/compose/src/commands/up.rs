@@ -1,15 +1,17 @@
 //! `compose up` and `watch`.
 
-use super::args::{ImageFlags, ProjectFlags, UpArgs, WaitFlags, WatchArgs};
-use super::decide::Recreate;
-use super::lifecycle::Lifecycle;
 use super::logs::{Printer, Start};
-use super::project::{Checked, no_such_service};
-use super::rollout::{Planned, Request, Rollout, locate_binds};
-use super::session::Session;
-use super::state::{Container, OwnedWorkload, Snapshot, State};
-use super::tracker::Tracker;
-use super::{ports, rehearsal, watch};
+use super::watch;
+use crate::args::{ImageFlags, ProjectFlags, UpArgs, WaitFlags, WatchArgs};
+use crate::lifecycle::Lifecycle;
+use crate::ports;
+use crate::project::{Checked, no_such_service};
+use crate::rollout::decide::Recreate;
+use crate::rollout::rehearsal;
+use crate::rollout::{Planned, Request, Rollout, locate_binds};
+use crate::session::Session;
+use crate::state::{Container, OwnedWorkload, Snapshot, State};
+use crate::tracker::Tracker;
 use rkube_api::object::uid;
 use rkube_compose_planner::Plan;
 use rkube_compose_planner::model::Condition;

@@ -1,7 +1,7 @@
 //! The Secrets with the user's Docker credentials, with which any node can pull a project's images.
 
-use super::session::Session;
-use super::state::OwnedWorkload;
+use crate::session::Session;
+use crate::state::OwnedWorkload;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rkube_api::kinds;
 use rkube_api::object::{list, text};

@@ -1,14 +1,14 @@
 //! `compose down` and `rm`.
 
-use super::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
-use super::decide::{is_deletable_volume, reference, references};
-use super::lifecycle::Lifecycle;
-use super::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
-use super::order::{closure, dependencies};
-use super::project::{Deployed, active_services};
-use super::session::Session;
-use super::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
-use super::tracker::Tracker;
+use crate::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
+use crate::lifecycle::Lifecycle;
+use crate::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
+use crate::order::{closure, dependencies};
+use crate::project::{Deployed, active_services};
+use crate::rollout::decide::{is_deletable_volume, reference, references};
+use crate::session::Session;
+use crate::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
+use crate::tracker::Tracker;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::{self};
 use rkube_api::object::name;
@@ -211,7 +211,7 @@ fn listed(session: &Session<'_>, workloads: &[OwnedWorkload]) -> String {
     let names = workloads.iter().map(|workload| {
         workload.container_name(&session.project, workload.owner(), *workload.numbers().start())
     });
-    super::session::printable(&Vec::from_iter(names).join(", "))
+    crate::session::printable(&Vec::from_iter(names).join(", "))
 }
 
 pub fn warn_about_orphans(session: &Session<'_>, orphans: &[OwnedWorkload]) {

@@ -1,14 +1,15 @@
 //! `compose run`.
 
-use super::args::{ProjectFlags, RunArgs, WaitFlags};
-use super::conditions::Goal;
 use super::exec::{streams, variables};
-use super::project::{self, Checked};
-use super::rollout::{Request, Rollout};
-use super::session::Session;
-use super::state::{OwnedWorkload, Workload, container_status, is_terminal, last_exit};
-use super::wait::wait;
-use super::{attach, ports, up};
+use super::{attach, up};
+use crate::args::{ProjectFlags, RunArgs, WaitFlags};
+use crate::conditions::Goal;
+use crate::ports;
+use crate::project::{self, Checked};
+use crate::rollout::{Request, Rollout};
+use crate::session::Session;
+use crate::state::{OwnedWorkload, Workload, container_status, is_terminal, last_exit};
+use crate::wait::wait;
 use rkube_api::kinds::{self};
 use rkube_api::object::{name, uid};
 use rkube_compose_loader::{Memory, Options};

@@ -1,10 +1,10 @@
 //! `compose top`, `stats` and `images`.
 
-use super::args::{ImagesArgs, ProjectFlags, StatsArgs};
-use super::file_sync::Route;
-use super::project::{Deployed, Running};
-use super::session::printable;
-use super::state::Container;
+use crate::args::{ImagesArgs, ProjectFlags, StatsArgs};
+use crate::file_sync::Route;
+use crate::project::{Deployed, Running};
+use crate::session::printable;
+use crate::state::Container;
 use futures::future::try_join_all;
 use http::Method;
 use rkube_api::object::{list, name, text};

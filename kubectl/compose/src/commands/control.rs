@@ -1,14 +1,15 @@
 //! `compose start`, `stop`, `kill`, `restart` and `wait`.
 
-use super::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
-use super::decide::{Action, Recreate, Step, steps};
-use super::file_sync::Route;
-use super::lifecycle::Lifecycle;
-use super::order::{closure, dependencies};
-use super::project::Deployed;
-use super::reread::reread;
-use super::state::{Container, OwnedWorkload};
-use super::{conflicts, ports};
+use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
+use crate::file_sync::Route;
+use crate::lifecycle::Lifecycle;
+use crate::order::{closure, dependencies};
+use crate::ports;
+use crate::project::Deployed;
+use crate::reread::reread;
+use crate::rollout::conflicts;
+use crate::rollout::decide::{Action, Recreate, Step, steps};
+use crate::state::{Container, OwnedWorkload};
 use futures::future::try_join_all;
 use http::Method;
 use rkube_compose_planner::signal_number;

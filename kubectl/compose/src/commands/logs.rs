@@ -1,10 +1,10 @@
 //! `compose logs`, and the merged logs of an attached `up`.
 
-use super::args::{LogsArgs, PrefixFlags, ProjectFlags};
-use super::project::Deployed;
-use super::session::{Session, printable};
-use super::state::{Container, OwnedWorkload, Snapshot, container_status, is_terminal, last_exit};
-use super::tracker::Tracker;
+use crate::args::{LogsArgs, PrefixFlags, ProjectFlags};
+use crate::project::Deployed;
+use crate::session::{Session, printable};
+use crate::state::{Container, OwnedWorkload, Snapshot, container_status, is_terminal, last_exit};
+use crate::tracker::Tracker;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;

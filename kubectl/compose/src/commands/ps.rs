@@ -1,10 +1,10 @@
 //! `compose ps` and `ls`.
 
-use super::args::{LsArgs, ProjectFlags, PsArgs};
-use super::ports::Forwarded;
-use super::project::Deployed;
-use super::session::{annotation, label, printable};
-use super::state::{Container, Snapshot, State};
+use crate::args::{LsArgs, ProjectFlags, PsArgs};
+use crate::ports::Forwarded;
+use crate::project::Deployed;
+use crate::session::{annotation, label, printable};
+use crate::state::{Container, Snapshot, State};
 use jiff::Timestamp;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, name, text};

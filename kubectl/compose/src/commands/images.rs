@@ -1,10 +1,10 @@
 //! Pulls and builds the images of services: `compose build`, `pull` and `push`, and the first step of `up`.
 
-use super::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
 use super::exec::variables;
-use super::project::Checked;
-use super::session::Session;
-use super::state::OwnedWorkload;
+use crate::args::{BuildArgs, ImageFlags, ProjectFlags, Pull, PullArgs, PushArgs};
+use crate::project::Checked;
+use crate::session::Session;
+use crate::state::OwnedWorkload;
 use futures::future::{join_all, try_join_all};
 use rkube_api::object::{containers, text};
 use rkube_compose_planner::model::{self, Build, Service};

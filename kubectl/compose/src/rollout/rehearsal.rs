@@ -1,11 +1,11 @@
 //! Runs a rollout on the copy of a plan first, if it would remove running containers whose successors might not start.
 
-use super::args::WaitFlags;
+use super::Rollout;
 use super::decide::{Action, Step};
-use super::rollout::Rollout;
-use super::session::{Session, printable};
-use super::state::{Container, Snapshot, State};
 use super::update;
+use crate::args::WaitFlags;
+use crate::session::{Session, printable};
+use crate::state::{Container, Snapshot, State};
 use rkube_api::object::{list, name};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;

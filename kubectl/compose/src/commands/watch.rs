@@ -7,10 +7,10 @@ mod containers;
 mod events;
 mod rules;
 
-use super::binds::Uploader;
-use crate::decide::Recreate;
+use crate::binds::Uploader;
 use crate::file_sync::Transfer;
 use crate::file_sync::scan::local_path;
+use crate::rollout::decide::Recreate;
 use containers::{Containers, Pods};
 use events::{Changes, Events, canonical};
 use futures::future::try_join_all;

@@ -3,11 +3,11 @@
 //!
 //! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
 
-use super::ports::{self, Holders};
-use super::session::{Session, annotation, label, printable};
-use super::state::{OwnedWorkload, Snapshot};
-use super::tracker::Tracker;
-use super::urls::is_secure;
+use crate::ports::{self, Holders};
+use crate::session::{Session, annotation, label, printable};
+use crate::state::{OwnedWorkload, Snapshot};
+use crate::tracker::Tracker;
+use crate::urls::is_secure;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};

@@ -4,9 +4,9 @@
 //! need `sh`. The node implements `--user`; without access to it, a script does in a container that runs as root. The
 //! user's text is always an argument of these programs, and never part of a script.
 
-use super::args::{ExecArgs, ProcessFlags, ProjectFlags};
-use super::file_sync::Route;
-use super::project::Deployed;
+use crate::args::{ExecArgs, ProcessFlags, ProjectFlags};
+use crate::file_sync::Route;
+use crate::project::Deployed;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource;

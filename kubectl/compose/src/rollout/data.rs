@@ -1,7 +1,7 @@
 //! Finds where a rollout would start a service on other data than before, although its mounts are unchanged. Pure.
 
-use super::session::{annotation, label};
-use super::state::OwnedWorkload;
+use crate::session::{annotation, label};
+use crate::state::OwnedWorkload;
 use rkube_api::object::{list, name, text};
 use rkube_compose_loader::join_paths;
 use rkube_compose_planner::model::BindSource;

@@ -1,12 +1,12 @@
 //! Updates with `deploy.update_config`: the Deployment of a `start-first` service changes in place, and its controller
 //! replaces the pods.
 
-use super::conditions::Goal;
 use super::decide::{Action, Step, config_hash};
-use super::session::Session;
-use super::state::{Container, OwnedWorkload, Snapshot};
-use super::tracker::Tracker;
-use super::wait::wait;
+use crate::conditions::Goal;
+use crate::session::Session;
+use crate::state::{Container, OwnedWorkload, Snapshot};
+use crate::tracker::Tracker;
+use crate::wait::wait;
 use futures::future::try_join_all;
 use jiff::Timestamp;
 use rkube_api::object::is_terminating;

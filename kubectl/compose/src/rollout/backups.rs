@@ -1,7 +1,7 @@
 //! What `up` does about the backups of a project's data.
 
 use super::decide::reference;
-use super::session::{Session, annotation, label};
+use crate::session::{Session, annotation, label};
 use rkube_api::object::name;
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::Result;

@@ -1,7 +1,7 @@
 //! `compose cp`.
 
-use super::args::{CpArgs, ProjectFlags};
-use super::project::Deployed;
+use crate::args::{CpArgs, ProjectFlags};
+use crate::project::Deployed;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::copy::Remote;
 use rkube_kubectl_core::error::{Error, Result};

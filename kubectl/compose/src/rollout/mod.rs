@@ -2,19 +2,33 @@
 //!
 //! [`Rollout::prepare`] checks everything and obtains the images, without changing the project. Each later step derives
 //! its work from the cluster's state, so an interrupted rollout can be repeated.
+//!
+//! The submodules have the checks that precede a rollout, its decisions, and its steps for backups, pull secrets
+//! and updates.
+
+pub(crate) mod backups;
+pub(crate) mod classes;
+pub(crate) mod conflicts;
+pub(crate) mod data;
+pub(crate) mod decide;
+pub(crate) mod pull_secrets;
+pub(crate) mod rehearsal;
+pub(crate) mod update;
 
 use super::args::{ImageFlags, WaitFlags};
-use super::data::{self, SUPERSEDED};
-use super::decide::{self, Action, Recreate, Step, config_hash, reference};
-use super::down::{anonymous_volumes, delete_volumes, retire_volumes, warn_about_orphans};
-use super::images::{self, Obtained};
+use super::commands::down::{
+    anonymous_volumes, delete_volumes, retire_volumes, warn_about_orphans,
+};
+use super::commands::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
 use super::objects::{self, Namespace, SUPPORTING_KINDS};
 use super::project::{Checked, invalid};
 use super::session::{Session, annotation, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
-use super::{binds, conflicts, ports, pull_secrets, update};
+use super::{binds, ports};
+use data::SUPERSEDED;
+use decide::{Action, Recreate, Step, config_hash, reference};
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds::{self};
 use rkube_api::object::{name, uid};
@@ -192,7 +206,7 @@ impl<'a> Rollout<'a> {
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         namespace.check(session, !live.is_empty() || !existing.is_empty()).await?;
         inputs.binds = binds;
-        inputs.classes = super::classes::known(session, model).await?;
+        inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
         inputs.allocated_ports =
             live.iter().map(|w| (w.owner().name.clone(), w.owner().ports.clone())).collect();
@@ -253,7 +267,7 @@ impl<'a> Rollout<'a> {
             let own = [existing.clone(), services, workloads(&live)].concat();
             let wanted = [planned.supporting.clone(), workloads(&planned.workloads)].concat();
             objects::check_ownership(session, &wanted, &own).await?;
-            unbound = super::classes::check(session, &planned.supporting, &existing).await?;
+            unbound = classes::check(session, &planned.supporting, &existing).await?;
         }
         let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
         let steps = tracker
@@ -368,7 +382,7 @@ impl<'a> Rollout<'a> {
         }
         self.remove_obsolete().await?;
         let mut existing = self.existing.clone();
-        super::classes::delete_unbound(session, &self.unbound).await?;
+        classes::delete_unbound(session, &self.unbound).await?;
         existing.retain(|object| self.unbound.iter().all(|claim| uid(claim) != uid(object)));
         if self.request.renew_anonymous_volumes {
             let deleted = self.renew_anonymous_volumes().await?;
@@ -394,11 +408,8 @@ impl<'a> Rollout<'a> {
         match self.request.no_start {
             true => Ok(()),
             false => {
-                super::backups::report_uncovered(
-                    session,
-                    planned.workloads.iter().map(|w| w.value()),
-                )
-                .await;
+                backups::report_uncovered(session, planned.workloads.iter().map(|w| w.value()))
+                    .await;
                 ports::report(session, tracker, &planned.workloads).await?;
                 super::urls::report(session, tracker, &planned.plan, wait, began).await
             }
@@ -414,8 +425,7 @@ impl<'a> Rollout<'a> {
                 .patch(claim, json!({"metadata": {"annotations": {SUPERSEDED: mark}}}))
                 .await?;
         }
-        super::backups::update_settings(self.session, &self.planned.supporting, &self.existing)
-            .await?;
+        backups::update_settings(self.session, &self.planned.supporting, &self.existing).await?;
         for planned in &self.planned.supporting {
             let group = label(planned, VOLUME_GROUP);
             let mut existing = self.existing.iter();

@@ -1,10 +1,10 @@
 //! `compose config` and `convert`, which need no cluster.
 
-use super::args::{ConfigArgs, ConvertArgs, DocumentFlags, ProjectFlags};
-use super::objects::needs_storage_class;
-use super::project::{self, Checked, invalid};
-use super::rollout::in_namespace;
-use super::session::{namespace_of, printable};
+use crate::args::{ConfigArgs, ConvertArgs, DocumentFlags, ProjectFlags};
+use crate::objects::needs_storage_class;
+use crate::project::{self, Checked, invalid};
+use crate::rollout::in_namespace;
+use crate::session::{namespace_of, printable};
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};

@@ -4,7 +4,7 @@
 //! the container starts with a gate: a shell that echoes lines of stdin until an empty one, and then replaces itself with
 //! the command. Where that is not possible, the output comes from the log.
 
-use super::session::Session;
+use crate::session::Session;
 use futures::StreamExt;
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::client::query;

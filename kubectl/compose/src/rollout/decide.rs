@@ -1,8 +1,8 @@
 //! Decides what to create, replace, keep and delete. Pure.
 
-use super::order::dependencies;
-use super::session::{annotation, label};
-use super::state::{Container, OwnedWorkload, Snapshot, pod_of};
+use crate::order::dependencies;
+use crate::session::{annotation, label};
+use crate::state::{Container, OwnedWorkload, Snapshot, pod_of};
 use rkube_api::extensions::kept::{self, Control};
 use rkube_api::object::references::required;
 use rkube_api::object::{is_terminating, list, name, text};

@@ -2,8 +2,8 @@
 //! claim that has never had a volume.
 
 use super::decide::reference;
-use super::objects::await_removal;
-use super::session::{Session, annotation};
+use crate::objects::await_removal;
+use crate::session::{Session, annotation};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
 use rkube_api::object::{name, text};
