@@ -109,7 +109,7 @@ pub enum Verb {
     /// Print the supported API versions on the server
     ApiVersions,
     /// Display addresses of the control plane
-    ClusterInfo(cmd::cluster_dump::ClusterInfoArgs),
+    ClusterInfo(cmd::api::cluster_dump::ClusterInfoArgs),
     /// Autoscale a deployment, replica set, stateful set, or replication controller
     #[command(after_help = examples::AUTOSCALE)]
     Autoscale(cmd::autoscale::AutoscaleArgs),

@@ -5,6 +5,8 @@
 pub mod cli;
 mod cmd;
 mod describe;
+mod listing;
+pub mod raw;
 
 pub use cmd::console::ConsoleArgs;
 pub use cmd::run as execute;

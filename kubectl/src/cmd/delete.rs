@@ -125,7 +125,7 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
         )));
     }
     if !args.raw.is_empty() {
-        return super::raw::send(ctx, http::Method::DELETE, &args.raw, &args.target.files).await;
+        return crate::raw::send(ctx, http::Method::DELETE, &args.raw, &args.target.files).await;
     }
     let select = &args.target.select;
     if args.target.all && (select.selector.is_some() || select.field_selector.is_some()) {

@@ -1,7 +1,7 @@
 //! `notify`: manages the targets to which the leader sends notifications.
 
-use super::listing::Output;
 use super::user::{cluster_name, random};
+use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::builder::{PossibleValuesParser, TypedValueParser};

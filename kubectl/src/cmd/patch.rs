@@ -1,6 +1,6 @@
 //! `patch`: updates fields of objects with a strategic merge, JSON merge or JSON patch.
 
-use crate::cmd::set_common::objects;
+use crate::cmd::set::common::objects;
 use rkube_kubectl_core::change::{ChangeFlags, DryRun};
 use rkube_kubectl_core::client::PatchType;
 use rkube_kubectl_core::context::Context;

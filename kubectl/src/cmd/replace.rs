@@ -51,7 +51,7 @@ pub async fn run(ctx: &Context, args: &ReplaceArgs) -> Result<()> {
         return Err(Error::msg("must specify one of -f and -k"));
     }
     if !args.raw.is_empty() {
-        return super::raw::send(ctx, http::Method::PUT, &args.raw, &args.files).await;
+        return crate::raw::send(ctx, http::Method::PUT, &args.raw, &args.files).await;
     }
     let mut errors = Vec::new();
     for info in resource::from_files(ctx, &args.files).await? {

@@ -1,6 +1,6 @@
 //! `run`: creates one pod from an image.
 
-use super::set_env::check_name;
+use super::set::env::check_name;
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
 use futures::StreamExt;
 use rkube_api::object::is_finished;

@@ -1,6 +1,6 @@
 //! `user`: kubeconfigs for people and CI jobs. [`rkube_wire::users`] describes what is stored.
 
-use super::listing::Output;
+use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;

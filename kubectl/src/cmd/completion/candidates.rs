@@ -2,7 +2,7 @@
 
 use super::line::Line;
 use super::wanted::Wanted;
-use crate::cmd::set_common::pod_spec;
+use crate::cmd::set::common::pod_spec;
 use clap::builder::StyledStr;
 use rkube_api::meta::ACCEPT_METADATA;
 use rkube_api::object::{list, text};

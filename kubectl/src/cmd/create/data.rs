@@ -1,7 +1,7 @@
 //! `create configmap` and `create secret`: contents from literals, files and directories.
 
-use super::super::set_env::check_name;
 use crate::cmd::create::make::{CreateFlags, create_from_flags};
+use crate::cmd::set::env::check_name;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rkube_kubectl_core::context::Context;

@@ -180,7 +180,7 @@ async fn from_files(ctx: &Context, args: &CreateArgs) -> Result<()> {
         return Err(Error::msg("must specify one of -f and -k"));
     }
     if !args.raw.is_empty() {
-        return super::raw::send(ctx, http::Method::POST, &args.raw, &args.files).await;
+        return crate::raw::send(ctx, http::Method::POST, &args.raw, &args.files).await;
     }
     let (infos, unread) = resource::from_files_unnamed(ctx, &args.files).await?;
     let selected = resource::only_selected(infos, args.selector.as_deref())?;

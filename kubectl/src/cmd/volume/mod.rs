@@ -7,8 +7,8 @@ mod restore;
 mod successors;
 mod tables;
 
-use super::listing::Output;
 use super::undo::confirm;
+use crate::listing::Output;
 use call::{call, perform, switch};
 use jiff::Timestamp;
 use restore::RestoreArgs;

@@ -1,6 +1,6 @@
 //! Prints lists of volumes and of backups.
 
-use crate::cmd::listing::Output;
+use crate::listing::Output;
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
 use rkube_kubectl_core::context::Context;

@@ -1,6 +1,7 @@
 //! `config`: shows and edits the kubeconfig.
 
-use super::config_set::{self, CredentialFlags};
+mod set;
+
 use base64::Engine;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -8,6 +9,7 @@ use rkube_kubectl_core::kubeconfig::{Kubeconfig, SECTIONS, named_entry, update};
 use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
 use rkube_kubectl_core::printers::{OutputFlags, yaml};
 use serde_json::{Value, json};
+use set::CredentialFlags;
 
 /// Modify kubeconfig files.
 #[derive(clap::Args, Debug)]
@@ -152,9 +154,9 @@ pub async fn run(ctx: &Context, args: &ConfigArgs) -> Result<()> {
             return set(ctx, &args.sub);
         }
         Sub::Set { property, value, set_raw_bytes } => {
-            return config_set::set(ctx, property, value, *set_raw_bytes == Some(true));
+            return set::set(ctx, property, value, *set_raw_bytes == Some(true));
         }
-        Sub::Unset { property } => return config_set::unset(ctx, property),
+        Sub::Unset { property } => return set::unset(ctx, property),
         _ => {}
     }
     let config = Kubeconfig::load(&ctx.flags)?;
@@ -347,7 +349,7 @@ fn use_context(ctx: &Context, config: &Kubeconfig, name: &str) -> Result<()> {
 
 fn set(ctx: &Context, sub: &Sub) -> Result<()> {
     let flags = &ctx.flags;
-    let config = config_set::load(ctx)?;
+    let config = set::load(ctx)?;
     let (section, name, fields) = match sub {
         Sub::SetContext { name, current } => {
             let name = match (name, current) {

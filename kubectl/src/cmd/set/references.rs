@@ -1,8 +1,8 @@
 //! `set selector`, `set serviceaccount` and `set subject`: update fields that refer to other objects.
 
-use super::create::policy::selector_value;
-use super::create::rbac::{named_subjects, service_account_subject};
-use crate::cmd::set_common::{Common, objects, pod_spec, send};
+use super::common::{Common, objects, pod_spec, send};
+use crate::cmd::create::policy::selector_value;
+use crate::cmd::create::rbac::{named_subjects, service_account_subject};
 use rkube_api::object::list;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};

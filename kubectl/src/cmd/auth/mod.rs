@@ -1,5 +1,7 @@
 //! The commands `auth can-i` and `auth whoami`.
 
+pub mod reconcile;
+
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -43,7 +45,7 @@ enum Sub {
         no_headers: bool,
     },
     /// Reconcile the rules and subjects of RBAC roles and bindings with a manifest
-    Reconcile(super::reconcile::ReconcileArgs),
+    Reconcile(reconcile::ReconcileArgs),
     /// Show the user and groups that the server authenticates you as
     Whoami {
         #[command(flatten)]
@@ -57,7 +59,7 @@ pub async fn run(ctx: &Context, args: &AuthArgs) -> Result<()> {
         Sub::CanI { args, all_namespaces, quiet, subresource, .. } => {
             can_i(ctx, args, *all_namespaces, *quiet, subresource).await
         }
-        Sub::Reconcile(args) => super::reconcile::run(ctx, args).await,
+        Sub::Reconcile(args) => reconcile::run(ctx, args).await,
         Sub::Whoami { output } => whoami(ctx, output).await,
     }
 }

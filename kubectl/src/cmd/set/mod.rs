@@ -1,7 +1,10 @@
-//! The commands `set image`, `set env` and `set resources`. The others are in `set_references`.
+//! The commands `set image`, `set env` and `set resources`. The others are in [`references`].
 
-use super::{set_env, set_references};
-use crate::cmd::set_common::{Common, objects, pod_spec, send};
+pub(super) mod common;
+pub mod env;
+pub mod references;
+
+use common::{Common, objects, pod_spec, send};
 use rkube_api::object::text;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -21,7 +24,7 @@ enum Sub {
     #[command(flatten)]
     Containers(ContainerSub),
     #[command(flatten)]
-    Other(set_references::Other),
+    Other(references::Other),
 }
 
 /// The subcommands that modify containers.
@@ -40,7 +43,7 @@ enum ContainerSub {
         #[arg(long)]
         list: bool,
         #[command(flatten)]
-        source: set_env::EnvSource,
+        source: env::EnvSource,
     },
     /// Update resource requests/limits on objects with pod templates
     Resources {
@@ -61,14 +64,14 @@ enum ContainerSub {
 impl SetArgs {
     /// Whether `--user` is a subject to bind.
     pub fn binds_users(&self) -> bool {
-        matches!(self.sub, Sub::Other(set_references::Other::Subject(_)))
+        matches!(self.sub, Sub::Other(references::Other::Subject(_)))
     }
 }
 
 pub async fn run(ctx: &Context, args: &SetArgs) -> Result<()> {
     let sub = match &args.sub {
         Sub::Containers(sub) => sub,
-        Sub::Other(other) => return set_references::run(ctx, other).await,
+        Sub::Other(other) => return references::run(ctx, other).await,
     };
     let common = match sub {
         ContainerSub::Image(common)
@@ -84,7 +87,7 @@ pub async fn run(ctx: &Context, args: &SetArgs) -> Result<()> {
     let mut imported = Vec::new();
     if let ContainerSub::Env { source, .. } = sub {
         settings.extend(source.env.iter().cloned());
-        imported = set_env::imported(ctx, source).await?;
+        imported = env::imported(ctx, source).await?;
     }
     let settings = settings.as_slice();
     check(sub, settings)?;
@@ -134,11 +137,11 @@ async fn set_on(
             "image updated"
         }
         ContainerSub::Env { list: true, source, containers, .. } => {
-            return set_env::list(ctx, chosen(spec, containers), info, source.resolve).await;
+            return env::list(ctx, chosen(spec, containers), info, source.resolve).await;
         }
         ContainerSub::Env { containers, source, .. } => {
             let containers = chosen(spec, containers);
-            set_env::change(containers, settings, imported, source.overwrite)?;
+            env::change(containers, settings, imported, source.overwrite)?;
             "env updated"
         }
         ContainerSub::Resources { containers, limits, requests, .. } => {
@@ -218,7 +221,7 @@ mod tests {
         let mut spec = json!({"containers": [{"name": "c", "image": "a", "env": [{"name": "X", "value": "1"}]}]});
         images(&mut spec, &["c=b".into()]).unwrap();
         let settings = ["X-".to_owned(), "A=B=C".to_owned()];
-        set_env::change(chosen(&mut spec, "*"), &settings, &[], true).unwrap();
+        env::change(chosen(&mut spec, "*"), &settings, &[], true).unwrap();
         resources(&mut spec, "c", "limits", "cpu=1,memory=1Gi").unwrap();
         assert_eq!(
             spec["containers"][0],

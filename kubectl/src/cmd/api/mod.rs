@@ -1,5 +1,7 @@
 //! The commands `api-resources`, `api-versions`, `version` and `cluster-info`.
 
+pub mod cluster_dump;
+
 use rkube_api::object::{list, text};
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::context::Context;

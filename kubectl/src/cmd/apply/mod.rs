@@ -1,6 +1,7 @@
 //! `apply` and its subcommands.
 
-use super::last_applied;
+pub mod last_applied;
+
 use rkube_kubectl_core::apply::{ApplyOptions, apply_all, read};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;

@@ -112,7 +112,7 @@ pub async fn edit(ctx: &Context, args: &EditArgs) -> Result<()> {
         let last = known(info)?;
         let as_json = args.change.output.output == "json";
         let text = if as_json { json::pretty(&last) } else { yaml::to_string(&last) };
-        let edited = super::edit::in_editor(info, &text, "", as_json)?;
+        let edited = crate::cmd::edit::in_editor(info, &text, "", as_json)?;
         if edited.trim().is_empty() || edited == text {
             ctx.io.line("Edit cancelled, no changes made.");
             continue;
