@@ -17,7 +17,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 pub fn postgres() -> Vec<Measurement> {
-    let steps = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e");
+    let steps = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/steps");
     let (steps, images) = (steps.display(), demo_images());
     let profile = format!(
         "IMAGES={}; . {steps}/volume_backups.sh; . {steps}/standby_volumes.sh",

@@ -3,78 +3,40 @@
 //! This binary creates new network, PID, mount and IPC namespaces for the tests, so that they do not affect the host,
 //! can run concurrently with other runs, and leave nothing behind.
 
-mod acme;
-mod addresses;
-mod balancers;
-mod browser;
-mod builds;
-mod claims;
-mod cleanup;
-mod clients;
-mod compose;
-mod compose_commands;
-mod compose_containers;
-mod compose_domains;
-mod compose_faults;
-mod compose_project;
-mod compose_sites;
-mod compose_updates;
-mod console;
-mod containers;
-mod control_plane;
-mod csi;
-mod custom;
-mod definitions;
-mod devices;
-mod diagnostics;
-mod dns;
-mod docker_pods;
-mod docker_volumes;
-mod failover;
-mod failures;
-mod families;
-mod firewalls;
-mod gateway;
-mod harness;
-mod host_changes;
-mod hosts;
-mod image_volumes;
-mod ingress;
-mod ingress_load;
-mod kinds;
-mod kubectl;
-mod lost_nodes;
-mod machine;
-mod node;
-mod operations;
-mod operators;
-mod plan;
-mod pod_fields;
-mod pod_network;
-mod policies;
-mod pool;
-mod prober;
-mod random_compose;
-mod random_volumes;
-mod readme;
-mod recoveries;
-mod runtime;
-mod shared_images;
-mod shop;
-mod site_restore;
-mod standby_volumes;
-mod subnets;
-mod usage;
-mod user_namespaces;
-mod volume_backups;
-mod why;
-mod workloads;
+mod administration;
+mod docker;
+mod network;
+mod nodes;
+mod objects;
+mod outages;
+mod storage;
+mod support;
+mod tools;
 
-use harness::Tests::{OnCluster, OnMachines, Standalone};
-use harness::{MachinesTests, Shard, StandaloneTest, Test};
+use administration::{cleanup, host_changes, operations, operators, site_restore};
+use docker::{
+    builds, compose, compose_commands, compose_containers, compose_domains, compose_faults,
+    compose_sites, compose_updates, docker_pods, docker_volumes, random_compose, shared_images,
+};
 use libtest_mimic::Arguments;
+use network::{
+    acme, addresses, balancers, dns, families, firewalls, gateway, ingress, ingress_load,
+    pod_network, policies, pool, subnets,
+};
+use nodes::{
+    containers, devices, diagnostics, hosts, node, pod_fields, runtime, usage, user_namespaces,
+};
+use objects::{control_plane, custom, kinds, shop, workloads};
+use outages::{failover, failures, lost_nodes};
 use rkube_testing::{cluster, kubectls, run};
 use std::process::ExitCode;
+use storage::{
+    claims, csi, image_volumes, random_volumes, recoveries, standby_volumes, volume_backups,
+};
+use support::harness::Tests::{OnCluster, OnMachines, Standalone};
+use support::harness::{MachinesTests, Shard, StandaloneTest, Test};
+use support::{harness, prober};
+use tools::{browser, clients, console, kubectl, plan, readme, why};
 
 /// All tests. `make test` runs the shard `readme`. `make test-slow` starts the others in this order: the two longest, and
 /// beside them those that mostly wait.

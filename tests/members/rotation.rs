@@ -1,4 +1,4 @@
-//! Key rotation on running members. `tests/e2e/operations.rs` covers nodes and pods.
+//! Key rotation on running members. `tests/e2e/administration/operations.rs` covers nodes and pods.
 
 use crate::Test;
 use crate::cluster::{Cluster, TIMEOUT_SECS};

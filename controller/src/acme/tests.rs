@@ -1,4 +1,4 @@
-//! The decisions of the reconciler. `tests/e2e/acme.rs` tests the jobs against a CA.
+//! The decisions of the reconciler. `tests/e2e/network/acme.rs` tests the jobs against a CA.
 
 use super::reachability::Reachability;
 use super::record::{Advice, Failure, PendingOrder};

@@ -1,4 +1,4 @@
-//! Tests of the rules for capacity, storage, autoscalers and nodes, for faults that tests/e2e/why.yaml cannot inject
+//! Tests of the rules for capacity, storage, autoscalers and nodes, for faults that tests/e2e/tools/why.yaml cannot inject
 //! quickly.
 
 use super::assert_finds;

@@ -1,4 +1,4 @@
-//! Tests of the rules for Services, Ingresses, routes and NetworkPolicies. tests/e2e/why.yaml has the common faults.
+//! Tests of the rules for Services, Ingresses, routes and NetworkPolicies. tests/e2e/tools/why.yaml has the common faults.
 
 use crate::fake::{Fake, ago};
 use crate::{Report, Severity};

@@ -1,0 +1,30 @@
+//! `rkubectl cluster restore` over real SSH and S3, first as a rehearsal beside the original and then after its loss. The steps are
+//! in `steps/site_restore.sh`. A script stands in for systemd; `make test-vms` has the real one.
+
+use crate::StandaloneTest;
+use crate::storage::volume_backups::{bucket_profile, on_a, start_with, step};
+use rkube_testing::machines::Machines;
+
+pub const TESTS: &[StandaloneTest] = &[("a site is rehearsed and recovered", site)];
+
+fn site() {
+    let profile = format!("ROOT={}; {}", env!("CARGO_MANIFEST_DIR"), bucket_profile());
+    let mut machines = start_with("ssh.sh site_restore.sh", 1, &profile);
+    on_a(&machines, "serve; start_site; serve_running_machine a");
+    restart_with_disk(&mut machines, 'x', "spare");
+    on_a(&machines, "rehearses");
+
+    machines.power_off('x');
+    machines.power_off('a');
+    machines.boot('a');
+    restart_with_disk(&mut machines, 'b', "blank");
+    restart_with_disk(&mut machines, 'c', "c");
+    on_a(&machines, "serve; recovers");
+}
+
+/// Boots a machine on which rkube is not installed, with `disk` as its data directory.
+fn restart_with_disk(machines: &mut Machines, name: char, disk: &str) {
+    machines.power_off(name);
+    machines.boot(name);
+    step(machines, name, &format!("serve_new_machine {name} {disk}"));
+}

@@ -1,0 +1,5 @@
+//! Tests in which containers, agents, nodes or the control plane fail.
+
+pub mod failover;
+pub mod failures;
+pub mod lost_nodes;

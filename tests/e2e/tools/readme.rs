@@ -1,0 +1,146 @@
+//! Runs the examples in the README's "Try it" section verbatim in a shell.
+
+use crate::Test;
+use crate::cluster::{Cluster, at_a_terminal};
+use crate::run::eventually;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Child, Stdio};
+
+pub const TESTS: &[Test] = &[("the_examples_work_as_written", examples)];
+
+/// The expected outcome of an example.
+#[derive(Clone, Copy, PartialEq)]
+enum Outcome {
+    /// It succeeds at the first attempt.
+    Succeeds,
+    /// It succeeds once the cluster has caught up with the examples before it.
+    Eventually,
+    /// It exits with 1, like `diff`.
+    Differs,
+    /// It runs until the user presses Ctrl-C.
+    Interrupted,
+}
+
+/// For each example: the start of its command, its outcome, and a substring of its output.
+const EXPECTED: &[(&str, Outcome, &str)] = &[
+    ("rkubectl apply -f manifests/deploy.yaml", Outcome::Succeeds, "deployment.apps/web created"),
+    ("rkubectl get pods", Outcome::Interrupted, "Running"),
+    ("rkubectl describe", Outcome::Eventually, "3 available"),
+    ("rkubectl exec deploy/web", Outcome::Eventually, "Hello from rkube"),
+    ("rkubectl apply -f manifests/ingress.yaml", Outcome::Succeeds, "/web created"),
+    ("curl http://localhost/", Outcome::Eventually, "web version 1"),
+    ("rkubectl console", Outcome::Interrupted, "#code="),
+    ("rkubectl logs", Outcome::Interrupted, "response:200"),
+    ("rkubectl exec -it", Outcome::Succeeds, "answer 42"),
+    ("rkubectl scale", Outcome::Succeeds, "scaled"),
+    ("rkubectl set image", Outcome::Succeeds, "image updated"),
+    ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl rollout undo", Outcome::Succeeds, "rolled back"),
+    ("rkubectl plan", Outcome::Differs, "spec.replicas: 10 -> 3"),
+    ("rkubectl set image", Outcome::Succeeds, "image updated"),
+    ("rkubectl why", Outcome::Eventually, "web=registry.rkube.local/web:1"),
+    ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/wbe:1"),
+    ("rkubectl undo", Outcome::Succeeds, "restored"),
+    ("rkube node kill", Outcome::Succeeds, ""),
+    ("curl -f --fail-early", Outcome::Succeeds, "web version 1"),
+    ("rkubectl get nodes -w", Outcome::Interrupted, "NotReady"),
+    ("rkubectl why -A", Outcome::Succeeds, "node/node-2: its agent has stopped reporting"),
+    ("rkube node start", Outcome::Succeeds, ""),
+    ("rkubectl delete -f", Outcome::Succeeds, "\"web\" deleted"),
+    ("rkubectl apply -f manifests/shop.yaml", Outcome::Succeeds, "statefulset.apps/db created"),
+    ("rkubectl wait", Outcome::Succeeds, "condition met"),
+    ("rkubectl rollout status deploy/shop", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl get pvc,pods", Outcome::Succeeds, "Bound"),
+    ("rkubectl exec deploy/shop", Outcome::Eventually, "1000 orders"),
+    ("rkubectl delete pod", Outcome::Succeeds, "\"db-0\" deleted"),
+    ("cp -r manifests/guestbook target && cd target/guestbook", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait", Outcome::Succeeds, "localhost:8080"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Hello, visitor 1"),
+    ("sed -i", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait --build", Outcome::Succeeds, "Recreated"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Welcome, visitor 2"),
+    ("rkubectl compose down -v", Outcome::Succeeds, "Removed"),
+];
+
+fn examples(cluster: &Cluster) {
+    let readme = include_str!("../../../README.md");
+    let section = readme.split("\n## ").find(|section| section.starts_with("Try it")).unwrap();
+    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    // The first line sets PATH and KUBECONFIG, which `Shell::start` does for the test's cluster.
+    let lines: Vec<&str> = blocks.flat_map(str::lines).skip(1).collect();
+    assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
+    let checkout = tempfile::tempdir().expect("a directory");
+    let root = checkout.path();
+    let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests");
+    std::os::unix::fs::symlink(manifests, root.join("manifests")).expect("a link");
+    std::fs::create_dir(root.join("target")).expect("a directory");
+    let mut dir = root.to_owned();
+    for (line, (start, end, output)) in lines.iter().zip(EXPECTED) {
+        assert!(line.starts_with(start), "the README has {line:?} instead of {start:?}");
+        check(cluster, &dir, line, *end, output);
+        if let Some((_, subdirectory)) = line.split_once(" && cd ") {
+            dir.push(subdirectory);
+        }
+    }
+    // The README promises that the database comes back with its data.
+    let count = "rkubectl exec db-0 -- psql --host=localhost -qtAc 'select count(*) from orders'";
+    check(cluster, root, count, Outcome::Eventually, "1000");
+    let clean = "rkubectl delete -f manifests/shop.yaml && rkubectl delete pvc --all";
+    check(cluster, root, clean, Outcome::Succeeds, "deleted");
+}
+
+fn check(cluster: &Cluster, dir: &Path, line: &str, end: Outcome, expected: &str) {
+    let mut shell = Shell::start(cluster, dir, line);
+    eventually(&format!("{line} prints {expected:?}"), 120, || {
+        let status = shell.child.try_wait().expect("a child");
+        let output = std::fs::read_to_string(shell.output.path()).expect("its output");
+        let matches = output.contains(expected);
+        let Some(status) = status else {
+            return (end == Outcome::Interrupted && matches).then_some(());
+        };
+        let code = i32::from(end == Outcome::Differs);
+        if end != Outcome::Interrupted && status.code() == Some(code) && matches {
+            return Some(());
+        }
+        assert!(end == Outcome::Eventually, "{line} ended with {status}:\n{output}");
+        shell = Shell::start(cluster, dir, line);
+        None
+    });
+}
+
+/// One command line on a new terminal. Dropping it kills the command.
+struct Shell {
+    child: Child,
+    output: tempfile::NamedTempFile,
+}
+
+impl Shell {
+    fn start(cluster: &Cluster, dir: &Path, line: &str) -> Self {
+        let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().expect("a directory");
+        let output = tempfile::NamedTempFile::new().expect("a file");
+        let child = at_a_terminal(line)
+            .current_dir(dir)
+            .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").unwrap()))
+            .env("KUBECONFIG", cluster.kubeconfig())
+            .env("RKUBE_DATA_DIR", cluster.data_dir())
+            .env("no_proxy", "*")
+            .stdin(Stdio::piped())
+            .stdout(output.reopen().expect("a file"))
+            .spawn()
+            .expect("script");
+        if line.contains(" -it ") {
+            let mut keyboard = child.stdin.as_ref().expect("a pipe");
+            keyboard.write_all(b"echo answer $((6 * 7)); exit\n").expect("a pipe");
+        }
+        Shell { child, output }
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        // Closing the terminal sends SIGHUP to the command's processes.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
