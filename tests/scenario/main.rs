@@ -1,6 +1,6 @@
 //! Tests against a control plane without nodes: rkubectl scripts, bad input, and the wire protocol.
 //!
-//! Each `*.txt` beside this file is a script of commands and their expected output. A server is started for each, and
+//! Each `*.txt` in `scripts/` is a script of commands and their expected output. A server is started for each, and
 //! every command's output is compared; variable parts are written as placeholders such as `<age>` (listed in
 //! `pattern.rs`). `UPDATE_SCENARIOS=1` writes the actual output into the scripts; `SCENARIO_KUBECTL=/path/to/kubectl`
 //! runs them with that kubectl.
@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario/scripts");
     let mut trials: Vec<Trial> = scripts(&dir).into_iter().map(script_test).collect();
     let groups = [
         ("backup", backup::TESTS),
