@@ -39,12 +39,13 @@ pub fn run_embedded(
         let tasks = server.diagnostics().node_tasks();
         let run = async || {
             let node = Node::new(&node, &data_dir, vec![url.clone()])?;
-            let token = match node.has_joined(&server.ca_pem())? {
-                true => None,
-                false => tokio::select! {
+            let token = if node.has_joined(&server.ca_pem())? {
+                None
+            } else {
+                tokio::select! {
                     token = create_join_token(&server) => Some(token),
                     () = stop.cancelled() => return Ok(()),
-                },
+                }
             };
             node.run(token.as_deref(), &tasks, stop.clone()).await
         };

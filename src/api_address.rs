@@ -35,12 +35,15 @@ pub fn maintain(
         return None;
     }
     let at = |ip: IpAddr| SocketAddr::new(ip, args.secure_port);
-    let (from, to, lost) = (at(address), at(own), server.leader_lost());
+    let from = at(address);
+    let to = at(own);
+    let lost = server.leader_lost();
     // A failure of this task does not affect the server's readiness.
     let tasks = server.diagnostics().node_tasks();
     Some(Box::pin(async move {
         let run = || {
-            let (lost, stop) = (lost.clone(), stop.clone());
+            let lost = lost.clone();
+            let stop = stop.clone();
             async move { serve(from, to, lost, &stop).await.map_err(|error| error.to_string()) }
         };
         tasks.run("api-address", run).await;

@@ -77,9 +77,10 @@ fn try_main() -> Result<ExitCode> {
              Guaranteed pods are not protected from the OOM killer"
         );
     }
-    let mut builder = match is_daemon {
-        true => tokio::runtime::Builder::new_multi_thread(),
-        false => tokio::runtime::Builder::new_current_thread(),
+    let mut builder = if is_daemon {
+        tokio::runtime::Builder::new_multi_thread()
+    } else {
+        tokio::runtime::Builder::new_current_thread()
     };
     let runtime = builder.enable_all().build().context("failed to start the async runtime")?;
     let outcome = match launch {

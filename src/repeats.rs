@@ -95,9 +95,10 @@ impl Lines {
         let new = Occurrences { since: now, written: 0, suppressed: 0 };
         let seen = self.0.entry(key).or_insert(new);
         let writes = seen.written < MAX_WRITTEN;
-        match writes {
-            true => seen.written += 1,
-            false => seen.suppressed += 1,
+        if writes {
+            seen.written += 1;
+        } else {
+            seen.suppressed += 1;
         }
         writes
     }
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn repeated_line_is_suppressed_and_reported_once_per_window() {
-        let (mut lines, start) = (Lines::default(), Instant::now());
+        let mut lines = Lines::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let log = |lines: &mut Lines, line: &str, second| {
             lines.record(Level::ERROR, line.into(), at(second))
@@ -172,7 +174,8 @@ mod tests {
 
     #[test]
     fn lines_beyond_the_tracking_limit_are_not_suppressed() {
-        let (mut lines, now) = (Lines::default(), Instant::now());
+        let mut lines = Lines::default();
+        let now = Instant::now();
         let all =
             (0..MAX_TRACKED_LINES + 10).all(|n| lines.record(Level::INFO, n.to_string(), now));
         assert!(all && lines.0.len() == MAX_TRACKED_LINES);
@@ -193,7 +196,8 @@ mod tests {
 
     #[test]
     fn log_contains_the_first_lines_and_the_count() {
-        let (written, repeats) = (Written::default(), Repeats::default());
+        let written = Written::default();
+        let repeats = Repeats::default();
         let out = written.clone();
         let format = tracing_subscriber::fmt::layer().with_ansi(false);
         let format = format.with_writer(move || out.clone());

@@ -113,7 +113,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }));
     let serving = CancellationToken::new();
     let serve = tokio::spawn({
-        let (server, serving) = (server.clone(), serving.clone());
+        let server = server.clone();
+        let serving = serving.clone();
         async move { server.serve(listener, serving).await }
     });
     let outcome = tokio::select! {
@@ -229,7 +230,8 @@ fn start_components(
     let scheduler_metrics = rkube_scheduler::Metrics::register(&mut registry);
     let claim_metrics = rkube_storage::ClaimMetrics::register(&mut registry);
     server.diagnostics().add_metrics(registry);
-    let (failures, uses_probes) = (&args.node_failure, !args.node.upstream_timings);
+    let failures = &args.node_failure;
+    let uses_probes = !args.node.upstream_timings;
     let components = Components {
         server: Arc::clone(server),
         controllers: ControllersConfig {
@@ -251,7 +253,8 @@ fn start_components(
         let Components { controllers, scheduler, .. } = components.clone();
         server.enable_plans(Arc::new(Planner { controllers, scheduler }), PlanLimits::default());
     }
-    let (scope, stop) = (TermScope::new(server.terms()), stop.clone());
+    let scope = TermScope::new(server.terms());
+    let stop = stop.clone();
     let owner = components.tasks.clone();
     tasks.spawn(async move {
         owner.finish("control-plane", || components.lead(&scope, &stop)).await;
@@ -378,7 +381,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
             let (terms, receiver) = watch::channel(None);
-            let (scope, stop) = (TermScope::new(receiver), CancellationToken::new());
+            let scope = TermScope::new(receiver);
+            let stop = CancellationToken::new();
             let components = Components {
                 server: server.clone(),
                 controllers: ControllersConfig::default(),
@@ -388,7 +392,8 @@ mod tests {
                 scheduler_metrics: rkube_scheduler::Metrics::default(),
                 claim_metrics: rkube_storage::ClaimMetrics::default(),
             };
-            let (ended, tasks) = (stop.clone(), components.tasks.clone());
+            let ended = stop.clone();
+            let tasks = components.tasks.clone();
             tokio::spawn(async move { components.lead(&scope, &ended).await });
             let client = local_client(&server, "test");
             ControlPlane { server, client, terms, tasks, stop, _dir: dir }
@@ -446,13 +451,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let server = ApiServer::start(ApiServerConfig::new(dir.path())).await.unwrap();
         let Command::Server(args) = Cli::parse_from(["rkube", "server"]).command else { panic!() };
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
         start_components(&args, SchedulerConfig::default(), &server, &stop, &tasks);
         let client = local_client(&server, "test");
         let deployments = Api::<Deployment>::namespaced(client.clone(), "default");
         deployments.create(&PostParams::default(), &deployment()).await.unwrap();
         // Once the scheduler has seen a pod, the controllers' metrics have series too.
-        let (mut response, start) = (String::new(), Instant::now());
+        let mut response = String::new();
+        let start = Instant::now();
         while !response.contains("scheduler_schedule_attempts_total{") {
             assert!(start.elapsed() < Duration::from_secs(20), "no scheduling attempt: {response}");
             tokio::time::sleep(Duration::from_millis(5)).await;

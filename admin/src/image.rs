@@ -95,8 +95,8 @@ impl Nodes {
     }
 
     async fn load(&mut self, what: &str, archive: Vec<u8>) -> Result<()> {
-        let (query, archive) =
-            (if self.are_all { "?share=true" } else { "" }, Bytes::from(archive));
+        let query = if self.are_all { "?share=true" } else { "" };
+        let archive = Bytes::from(archive);
         let mut reports = BTreeMap::new();
         for (node, response) in self.send_to_all(Method::POST, query, archive.clone()).await {
             let loaded = sharing::parse(&response);

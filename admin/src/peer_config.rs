@@ -19,7 +19,8 @@ pub fn load(config: &ApiServerConfig, identity: Identity) -> Result<PeerConfig> 
     let mut tls = PeerTls::with_resolver(&cas, pair.own)?;
     let former = FormerIdentity::load(&config.store_dir())?;
     for was in &former {
-        let (name, file) = (peer_name(was.identity()), format!("peer-{}", was.cluster_id));
+        let name = peer_name(was.identity());
+        let file = format!("peer-{}", was.cluster_id);
         let pair = pki::peer_in(config, &file, &name, SystemTime::now())?;
         tls = tls.with_alias(name, pair.own);
     }

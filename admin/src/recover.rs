@@ -106,7 +106,8 @@ fn table(survey: &LogEnd, reports: &[LogReport]) -> String {
             Role::Learner => "learner",
         };
         let id = HexId(member.id).to_string();
-        let (name, address) = (&member.info.name, &member.info.peer_address);
+        let name = &member.info.name;
+        let address = &member.info.peer_address;
         rows.push(row([&id, name, role, address, &last, &status]));
     }
     columns(&rows)

@@ -110,7 +110,8 @@ async fn replace_all(args: &KeysArgs) -> Result<Vec<Node>> {
     // Rotate the token key first, so that pods get new tokens together with the new CA.
     switch(SharedKey::TokenKey, args).await?;
     switch(SharedKey::Ca, args).await?;
-    let (status, began) = (wait_for_agreement(args).await?, Instant::now());
+    let status = wait_for_agreement(args).await?;
+    let began = Instant::now();
     let left = loop {
         let behind = within(args.timeout, || nodes_behind(&args.admin, &status)).await?;
         if behind.iter().all(is_node_unreachable) || began.elapsed() >= args.timeout {

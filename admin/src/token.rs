@@ -20,7 +20,8 @@ pub async fn run(command: TokenCommand) -> Result<()> {
     match command {
         TokenCommand::Create(args) => create_and_print(&args).await,
         TokenCommand::List(args) => {
-            let (api, params) = (secrets(&client::admin(&args).await?), ListParams::default());
+            let api = secrets(&client::admin(&args).await?);
+            let params = ListParams::default();
             let list = api
                 .list(&params.fields(TYPE_SELECTOR))
                 .await

@@ -51,8 +51,10 @@ fn id(text: &str) -> Option<u32> {
 fn entries(file: &str) -> impl Iterator<Item = Entry<'_>> {
     file.lines().map(str::trim).filter(|line| !line.starts_with('#')).filter_map(|line| {
         let mut fields = line.split(':');
-        let (name, id) = (fields.next()?, id(fields.nth(1)?)?);
-        let (fourth, home) = (fields.next().unwrap_or_default(), fields.nth(1).unwrap_or_default());
+        let name = fields.next()?;
+        let id = id(fields.nth(1)?)?;
+        let fourth = fields.next().unwrap_or_default();
+        let home = fields.nth(1).unwrap_or_default();
         Some(Entry { name, id, fourth, home })
     })
 }

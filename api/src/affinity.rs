@@ -22,7 +22,8 @@ impl NodeTerm {
         let read = |list: &Option<Vec<NodeSelectorRequirement>>| {
             list.iter().flatten().map(requirement).collect::<Option<Vec<_>>>()
         };
-        let (labels, name) = (read(&term.match_expressions)?, read(&term.match_fields)?);
+        let labels = read(&term.match_expressions)?;
+        let name = read(&term.match_fields)?;
         let empty = labels.is_empty() && name.is_empty();
         (!empty).then_some(NodeTerm { labels, name })
     }

@@ -111,7 +111,8 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Resul
         return Ok(());
     }
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let (namespace, name) = (text(&claim.metadata.namespace), text(&claim.metadata.name));
+    let namespace = text(&claim.metadata.namespace);
+    let name = text(&claim.metadata.name);
     Err(format!("PVC {namespace}/{name} was not created for pod {pod} (pod is not owner)"))
 }
 

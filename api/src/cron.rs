@@ -125,10 +125,7 @@ fn matches_day(fields: &[u64; 5], day: civil::Date) -> bool {
     let [_, _, days, _, weekdays] = fields;
     let of_month = days & (1 << day.day()) != 0;
     let of_week = weekdays & (1 << day.weekday().to_sunday_zero_offset()) != 0;
-    match (days | weekdays) & STAR != 0 {
-        true => of_month && of_week,
-        false => of_month || of_week,
-    }
+    if (days | weekdays) & STAR != 0 { of_month && of_week } else { of_month || of_week }
 }
 
 /// The bounds of a field, and the names of its values, starting at the lower bound.

@@ -153,9 +153,10 @@ impl<T: OfFamily> Dual<T> {
     /// The bind address for a server that is configured with `address`. With IPv6, an unspecified address becomes `::`,
     /// which covers both families.
     pub fn listen_address(self, address: IpAddr) -> IpAddr {
-        match address.is_unspecified() && self.has(Family::V6) {
-            true => Ipv6Addr::UNSPECIFIED.into(),
-            false => address,
+        if address.is_unspecified() && self.has(Family::V6) {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            address
         }
     }
 }

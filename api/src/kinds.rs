@@ -89,9 +89,10 @@ impl Kind {
     pub fn collection(self, namespace: &str) -> String {
         let root = if self.api_version.contains('/') { "apis" } else { "api" };
         let Kind { api_version, plural, .. } = self;
-        match self.namespaced && !namespace.is_empty() {
-            true => format!("/{root}/{api_version}/namespaces/{}/{plural}", escape(namespace)),
-            false => format!("/{root}/{api_version}/{plural}"),
+        if self.namespaced && !namespace.is_empty() {
+            format!("/{root}/{api_version}/namespaces/{}/{plural}", escape(namespace))
+        } else {
+            format!("/{root}/{api_version}/{plural}")
         }
     }
 

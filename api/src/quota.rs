@@ -195,7 +195,8 @@ pub fn in_scope(quota_spec: &Value, resource: &str, object: &Value) -> bool {
         && requirements.into_iter().flatten().all(|r| {
             let values: Vec<&str> =
                 r["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-            let (scope, operator) = (text(&r["scopeName"]), text(&r["operator"]));
+            let scope = text(&r["scopeName"]);
+            let operator = text(&r["operator"]);
             has_scope(scope, operator, &values, resource, object)
         })
 }

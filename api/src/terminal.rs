@@ -8,9 +8,10 @@ fn is_unsafe(c: char) -> bool {
 fn replace(text: &str, kept: &[char], escaped: fn(char) -> String) -> String {
     let mut result = String::with_capacity(text.len());
     for c in text.chars() {
-        match is_unsafe(c) && !kept.contains(&c) {
-            true => result.push_str(&escaped(c)),
-            false => result.push(c),
+        if is_unsafe(c) && !kept.contains(&c) {
+            result.push_str(&escaped(c))
+        } else {
+            result.push(c)
         }
     }
     result

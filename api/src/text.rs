@@ -89,16 +89,18 @@ fn gather(all: impl Iterator<Item = Option<char>>, encoding: &str) -> Result<Str
 }
 
 fn not_utf_8(error: &FromUtf8Error) -> NotText {
-    let (bytes, at) = (error.as_bytes(), error.utf8_error().valid_up_to());
+    let bytes = error.as_bytes();
+    let at = error.utf8_error().valid_up_to();
     let read = String::from_utf8_lossy(&bytes[..at]);
     NotText::after(
         &read,
-        match bytes.contains(&0) {
-            true => "this is a binary file, not text".into(),
-            false => format!(
+        if bytes.contains(&0) {
+            "this is a binary file, not text".into()
+        } else {
+            format!(
                 "not UTF-8 (byte 0x{:02X}), probably saved as Windows-1252 or ANSI: save it as UTF-8",
                 bytes[at]
-            ),
+            )
         },
     )
 }

@@ -36,7 +36,8 @@ impl Leaf {
             GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
             _ => None,
         });
-        let (issuer, validity) = (certificate.issuer(), certificate.validity());
+        let issuer = certificate.issuer();
+        let validity = certificate.validity();
         let issuer = issuer.iter_organization().chain(issuer.iter_common_name());
         // The last day of the year 9999, which means no expiry, is out of range.
         let time = |seconds| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);

@@ -69,7 +69,9 @@ fn normalize(schema: &Schema, ty: &FieldType, value: &mut Value) {
     match (ty, value) {
         (FieldType::Struct(id), value) => {
             let is_object = schema.get(*id).fields.contains_key("metadata");
-            if let Some(fields) = value.as_object_mut().filter(|_| is_object) {
+            if let Some(fields) = value.as_object_mut()
+                && is_object
+            {
                 fields.retain(|name, _| name != "apiVersion" && name != "kind");
             }
             normalize_struct(schema, *id, value);

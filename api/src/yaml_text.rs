@@ -197,8 +197,10 @@ fn analyze(s: &str) -> Traits {
     };
     let is_break = |c: char| matches!(c, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}');
     let mut indicators = s.starts_with("---") || s.starts_with("...");
-    let (mut special, mut line_breaks) = (false, false);
-    let (mut space_break, mut break_space) = (false, false);
+    let mut special = false;
+    let mut line_breaks = false;
+    let mut space_break = false;
+    let mut break_space = false;
     for (i, &c) in chars.iter().enumerate() {
         let first = i == 0;
         indicators |= match c {
@@ -219,7 +221,8 @@ fn analyze(s: &str) -> Traits {
         space_break |= is_break(c) && before == Some(' ');
         break_space |= c == ' ' && before.is_some_and(is_break);
     }
-    let (head, tail) = (chars[0], chars[chars.len() - 1]);
+    let head = chars[0];
+    let tail = chars[chars.len() - 1];
     let ends_badly = head == ' ' || is_break(head) || tail == ' ' || is_break(tail);
     Traits {
         multiline: line_breaks,
@@ -286,7 +289,8 @@ fn double_quoted(out: &mut String, s: &str) {
 
 /// Compares keys in natural order: digits compare numerically, and letters sort last.
 fn natural(a: &str, b: &str) -> Ordering {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
+    let a: Vec<char> = a.chars().collect();
+    let b: Vec<char> = b.chars().collect();
     for i in 0..a.len().min(b.len()) {
         if a[i] == b[i] {
             continue;

@@ -111,9 +111,10 @@ impl Cx {
     ///
     /// 406 if the client accepts nothing else.
     pub fn of_kind(self, kind: Option<Arc<Kind>>) -> Result<Self, ApiError> {
-        let accepted = match kind.as_ref().is_some_and(|k| k.custom.is_some()) {
-            true => negotiate::accepted_of_custom(Some(self.header(header::ACCEPT)))?,
-            false => self.accepted,
+        let accepted = if kind.as_ref().is_some_and(|k| k.custom.is_some()) {
+            negotiate::accepted_of_custom(Some(self.header(header::ACCEPT)))?
+        } else {
+            self.accepted
         };
         Ok(Cx { kind, accepted, ..self })
     }

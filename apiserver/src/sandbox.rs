@@ -179,9 +179,10 @@ impl Sandbox {
     /// # Errors
     /// The reason to skip the call.
     pub fn count_admission_call(&self) -> Result<(), String> {
-        match self.admission_calls.fetch_add(1, Ordering::Relaxed) < MAX_WEBHOOK_CALLS {
-            true => Ok(()),
-            false => Err(format!("a plan calls webhooks at most {MAX_WEBHOOK_CALLS} times")),
+        if self.admission_calls.fetch_add(1, Ordering::Relaxed) < MAX_WEBHOOK_CALLS {
+            Ok(())
+        } else {
+            Err(format!("a plan calls webhooks at most {MAX_WEBHOOK_CALLS} times"))
         }
     }
 

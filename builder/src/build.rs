@@ -136,7 +136,8 @@ impl Build {
             });
             anyhow::Ok((name.clone(), resolved.await?))
         });
-        let (mut configs, mut images) = (BTreeMap::new(), BTreeMap::new());
+        let mut configs = BTreeMap::new();
+        let mut images = BTreeMap::new();
         for resolved in join_all(Vec::from_iter(resolved)).await {
             let (name, (config, manifest, layers)) = resolved?;
             configs.insert(name.clone(), config);
@@ -223,7 +224,8 @@ impl Build {
     /// Protects the images from removal for the rest of the build. A fully cached build is too short to need that.
     pub async fn hold_images(&self) -> Result<()> {
         let hold = async || {
-            let (Shared { store, snapshotter, .. }, lease) = (&*self.shared, self.lease().await?);
+            let Shared { store, snapshotter, .. } = &*self.shared;
+            let lease = self.lease().await?;
             for (manifest, layers) in self.images.get().into_iter().flat_map(BTreeMap::values) {
                 store.add_to_lease(lease, &Resource::blob(&manifest.digest)).await?;
                 if let Some(chain) = &layers.chain_id {

@@ -32,7 +32,9 @@ pub fn of_value(value: &impl Serialize) -> String {
 
 /// Copies a stream, and returns its digest and size.
 pub fn copy(mut from: impl Read, mut to: impl Write) -> io::Result<(String, u64)> {
-    let (mut hasher, mut size, mut buffer) = (Hasher::new(), 0, [0; 64 << 10]);
+    let mut hasher = Hasher::new();
+    let mut size = 0;
+    let mut buffer = [0; 64 << 10];
     loop {
         let chunk = match from.read(&mut buffer)? {
             0 => return Ok((hasher.finish(), size)),

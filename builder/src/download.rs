@@ -27,7 +27,9 @@ pub async fn get(url: &str) -> Result<(i64, impl Stream<Item = io::Result<Bytes>
         let response =
             tokio::time::timeout(READ_TIMEOUT, request(&url)).await.context("no response")??;
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
-        if let Some(location) = header(LOCATION).filter(|_| response.status().is_redirection()) {
+        if let Some(location) = header(LOCATION)
+            && response.status().is_redirection()
+        {
             url = resolve_location(&url, location).context("invalid redirect")?;
             continue;
         }
@@ -56,7 +58,8 @@ fn authority(url: &Uri) -> (Option<&str>, &str) {
 }
 
 async fn request(url: &Uri) -> Result<Response<Incoming>> {
-    let ((user, host), scheme) = (authority(url), url.scheme_str().unwrap_or_default());
+    let (user, host) = authority(url);
+    let scheme = url.scheme_str().unwrap_or_default();
     if !["http", "https"].contains(&scheme) {
         bail!("the scheme {scheme:?} is not supported");
     }

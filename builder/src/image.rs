@@ -41,8 +41,8 @@ struct RootFs {
 impl Layers {
     pub fn of_image(image: &PlatformImage) -> Result<Self> {
         let Config { created, rootfs } = serde_json::from_slice(&image.config)?;
-        let (blobs, diff_ids) =
-            (image.manifest.layers.clone(), rootfs.diff_ids.unwrap_or_default());
+        let blobs = image.manifest.layers.clone();
+        let diff_ids = rootfs.diff_ids.unwrap_or_default();
         ensure!(
             blobs.len() == diff_ids.len(),
             "the manifest and the configuration list different layers"

@@ -76,7 +76,8 @@ fn of_source<'a>(
     source: &CopySource,
 ) -> Option<(&'a Root, Query)> {
     let CopySource::Path { path, wildcard, pivot, .. } = source else { return None };
-    let (pivot, exclude) = (copy.parents.then_some(*pivot), copy.exclude.clone());
+    let pivot = copy.parents.then_some(*pivot);
+    let exclude = copy.exclude.clone();
     Some((&copy.from, Query { path: path.clone(), wildcard: *wildcard, pivot, exclude }))
 }
 
@@ -109,7 +110,8 @@ impl Build {
                 }
             }
         }
-        let (cache, pins) = (self.shared.cache.clone(), self.pins.clone());
+        let cache = self.shared.cache.clone();
+        let pins = self.pins.clone();
         let digests = blocking(move || {
             let files =
                 selected.iter().flat_map(|all| all.iter()).flat_map(Selection::cached_files);
@@ -174,9 +176,12 @@ impl Build {
     /// the server is contacted only if the cache lacks it.
     async fn download(&self, url: &str, checksum: Option<&str>) -> Result<(String, i64)> {
         let expected = checksum.map(|checksum| checksum.trim_start_matches("sha256:").to_owned());
-        let (cache, pins) = (self.shared.cache.clone(), self.pins.clone());
+        let cache = self.shared.cache.clone();
+        let pins = self.pins.clone();
         if let Some(digest) = expected.clone() {
-            let (cache, pins, wanted) = (cache.clone(), pins.clone(), [digest.clone()]);
+            let cache = cache.clone();
+            let pins = pins.clone();
+            let wanted = [digest.clone()];
             if blocking(move || Ok(cache.request_files(wanted, &pins))).await?.is_empty() {
                 return Ok((digest, 0));
             }

@@ -48,7 +48,8 @@ impl Upper {
     /// directory or to the content of a lower file (the mount options `redirect_dir` and `metacopy`).
     pub fn changes(&self) -> Result<Option<Changes>> {
         let tree = Directory(self.path.clone());
-        let (mut changes, mut is_complete) = (Vec::new(), true);
+        let mut changes = Vec::new();
+        let mut is_complete = true;
         let mut pending = vec![(PathBuf::new(), tree.children(Path::new(""))?.into_iter())];
         while let Some((directory, children)) = pending.last_mut() {
             let Some((name, mut item)) = children.next() else {
@@ -61,7 +62,8 @@ impl Upper {
                 continue;
             }
             check_name(&name)?;
-            let (path, mut is_opaque) = (directory.join(name), false);
+            let path = directory.join(name);
+            let mut is_opaque = false;
             item.attributes.xattrs.retain(|(name, value)| {
                 match name.strip_prefix(self.namespace) {
                     Some("opaque") => is_opaque = value == b"y",
@@ -103,7 +105,8 @@ impl Changes {
 
     /// Writes the layer as an uncompressed tar archive.
     pub fn write(&self, output: impl Write) -> io::Result<()> {
-        let (mut archive, mut first_names) = (tar::Builder::new(output), BTreeMap::new());
+        let mut archive = tar::Builder::new(output);
+        let mut first_names = BTreeMap::new();
         for (path, change) in &self.0 {
             let mut header = Header::new_gnu();
             header.set_size(0);
@@ -118,7 +121,8 @@ impl Changes {
             header.set_uid(attributes.uid.into());
             header.set_gid(attributes.gid.into());
             header.set_mtime(attributes.mtime.try_into().unwrap_or(0));
-            let (mut link, mut file) = (None, None);
+            let mut link = None;
+            let mut file = None;
             let kind = match kind {
                 Kind::Directory => EntryType::Directory,
                 Kind::Symlink(target) => {

@@ -61,7 +61,8 @@ impl Builder {
         request: BuildRequest,
         node: Arc<dyn Node>,
     ) -> Result<impl Stream<Item = Event> + use<>> {
-        let (shared, (progress, events)) = (self.shared().await?.clone(), Progress::new());
+        let shared = self.shared().await?.clone();
+        let (progress, events) = Progress::new();
         // The task outlives the events only to clean up.
         tokio::spawn(build::run(shared, node, request, progress));
         Ok(events)
@@ -69,7 +70,8 @@ impl Builder {
 
     /// Stores the files that builds have requested with [`Event::Upload`].
     pub async fn receive(&self, upload: impl AsyncRead + Send + Unpin + 'static) -> Result<()> {
-        let (cache, upload) = (self.shared().await?.cache.clone(), SyncIoBridge::new(upload));
+        let cache = self.shared().await?.cache.clone();
+        let upload = SyncIoBridge::new(upload);
         blocking(move || cache.receive(upload)).await
     }
 
@@ -78,7 +80,8 @@ impl Builder {
         &self,
         diff_ids: &[String],
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + use<>> {
-        let (shared, chain) = (self.shared().await?.clone(), rkube_cri::oci::chain_id(diff_ids));
+        let shared = self.shared().await?.clone();
+        let chain = rkube_cri::oci::chain_id(diff_ids);
         let (chunks, archive) = tokio::sync::mpsc::channel(2);
         tokio::spawn(async move {
             if let Err(error) = snapshot::export(&shared, chain, chunks.clone()).await {

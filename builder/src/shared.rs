@@ -44,13 +44,14 @@ impl Shared {
         rkube_process::dir::make_private(directory)?;
         let work = directory.join("work");
         let workspace = blocking(move || Workspace::open(work)).await?;
-        let (runtime, store) = (Containerd::new(endpoint), Store::new(endpoint));
+        let runtime = Containerd::new(endpoint);
+        let store = Store::new(endpoint);
         let snapshotter = runtime.snapshotter().await?;
         let directory = directory.join(format!("cache-{CACHE_VERSION}"));
         let cache = Cache::open(directory, *cache_bytes, workspace.clone(), store.clone()).await?;
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let (builds, steps) =
-            (Semaphore::new(MAX_BUILDS), Semaphore::new(cpus * MAX_STEPS_PER_CPU));
+        let builds = Semaphore::new(MAX_BUILDS);
+        let steps = Semaphore::new(cpus * MAX_STEPS_PER_CPU);
         Ok(Arc::new(Self { runtime, store, snapshotter, workspace, cache, builds, steps }))
     }
 

@@ -39,15 +39,16 @@ impl<'a> Snapshot<'a> {
         lease: &'a str,
         parent: Option<String>,
     ) -> Result<Self> {
-        let (store, key) =
-            (shared.store.leased(lease)?, format!("{LEASE_PREFIX}{}", unique_name()));
+        let store = shared.store.leased(lease)?;
+        let key = format!("{LEASE_PREFIX}{}", unique_name());
         let view = store.prepare_snapshot(&shared.snapshotter, &key, parent.as_deref()).await?;
         Ok(Self { shared, lease, store, parent, key, view })
     }
 
     /// Mounts the snapshot. Unmounting a writable overlay syncs the whole disk, so readers avoid that.
     pub async fn mount(&self, is_writable: bool) -> Result<Temporary> {
-        let (view, target) = (self.view.clone(), self.shared.workspace.directory()?);
+        let view = self.view.clone();
+        let target = self.shared.workspace.directory()?;
         blocking(move || {
             let mounted = mount_view(&view, target.path(), is_writable);
             mounted.with_context(|| format!("failed to mount a snapshot of type {}", view.kind))?;

@@ -38,9 +38,11 @@ impl Build {
         no_cache: bool,
         number: u32,
     ) -> Result<(Layers, bool)> {
-        let (cache, operation) = (&self.shared.cache, &remaining[0].operation);
+        let cache = &self.shared.cache;
+        let operation = &remaining[0].operation;
         let parts = self.parts(operation, &layers).await?;
-        let (base, mut is_cached) = (layers.digest.clone(), true);
+        let base = layers.digest.clone();
+        let mut is_cached = true;
         // The steps after one that is executed are not cached either, so the sandbox of the next RUN starts meanwhile.
         let next_run =
             remaining.iter().enumerate().find_map(|(distance, step)| match &step.operation {
@@ -137,7 +139,8 @@ impl Build {
         snapshot: &Snapshot<'_>,
         contents: Option<&str>,
     ) -> Result<Option<Descriptor>> {
-        let (cache, cancel) = (&self.shared.cache, self.progress.cancel.clone());
+        let cache = &self.shared.cache;
+        let cancel = self.progress.cancel.clone();
         let (changes, contents) = match (snapshot.changes().await?, contents) {
             (None, _) => return snapshot.compare().await.map(Some),
             (Some(changes), _) if changes.is_empty() => return Ok(None),
@@ -171,8 +174,9 @@ impl Build {
             );
             sources.push((self.selections(input).await?, unpack));
         }
-        let (copy, files, cancel) =
-            (copy.clone(), self.shared.cache.files(), self.progress.cancel.clone());
+        let copy = copy.clone();
+        let files = self.shared.cache.files();
+        let cancel = self.progress.cancel.clone();
         self.modify(snapshot, move |root| {
             let owner = copy.chown.map(|spec| owner(root, &spec).context("--chown")).transpose()?;
             let target = Target::new(root, owner.unwrap_or_default(), !copy.link, cancel);

@@ -138,7 +138,9 @@ pub trait Tree: Send + Sync {
                 |part: &Component| matches!(part, Component::Normal(_) | Component::ParentDir);
             path.components().rev().filter(named).map(|part| part.as_os_str().to_owned()).collect()
         };
-        let (mut resolved, mut rest, mut links) = (PathBuf::new(), reversed(path), 0);
+        let mut resolved = PathBuf::new();
+        let mut rest = reversed(path);
+        let mut links = 0;
         while let Some(name) = rest.pop() {
             if name == ".." {
                 resolved.pop();

@@ -109,7 +109,9 @@ impl Serialize for Paint {
 /// Interprets one line of a log. Styles are kept, text after a carriage return replaces the text before it, as in a
 /// progress bar, and other control sequences are removed.
 pub fn parse_line(line: &str) -> Vec<Run> {
-    let (mut runs, mut style, mut has_returned) = (Vec::new(), Style::default(), false);
+    let mut runs = Vec::new();
+    let mut style = Style::default();
+    let mut has_returned = false;
     for function in Parser::new().feed(line) {
         match function {
             Function::Print(text) => {

@@ -50,7 +50,8 @@ impl Console {
     /// Runs an rkubectl command in this process. Once started, it completes even if the future is dropped.
     pub async fn execute(&self, command: &Command, stdin: &str) -> Result<Output> {
         let context = self.context.for_command(None, Io::memory("").0);
-        let (command, stdin) = (command.clone(), stdin.to_owned());
+        let command = command.clone();
+        let stdin = stdin.to_owned();
         let work = async move || {
             let Prepared { context, verb, stdout, stderr } =
                 Prepared::new(&context, &command, &stdin)?;

@@ -49,7 +49,8 @@ pub fn texts(field: &FieldChange) -> impl Iterator<Item = &str> {
 }
 
 fn field(field: &FieldChange) -> Markup {
-    let (old, new) = (field.old.as_deref(), field.new.as_deref());
+    let old = field.old.as_deref();
+    let new = field.new.as_deref();
     let is_inline = field.lines.is_empty()
         && old.into_iter().chain(new).all(|value| value.len() <= MAX_INLINE_BYTES);
     html! {

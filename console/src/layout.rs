@@ -75,7 +75,8 @@ pub fn render(page: &Page) -> View {
 }
 
 fn navigation(page: &Page) -> Markup {
-    let (route, segments) = (&page.route, page.route.segments());
+    let route = &page.route;
+    let segments = page.route.segments();
     let shortcut = SHORTCUTS.iter().find(|(.., resource)| segments == ["resources", resource]);
     let section = match segments.first().copied().unwrap_or_default() {
         "objects" => "resources",

@@ -124,7 +124,8 @@ mod tests {
     #[test]
     fn link_expires_and_is_replaced_by_the_next() {
         let mut logins = Logins::default();
-        let (first, second) = (logins.new_code(false, START), logins.new_code(false, START));
+        let first = logins.new_code(false, START);
+        let second = logins.new_code(false, START);
         assert!(logins.authenticate(code(&first), || true, START).is_err());
         assert!(logins.authenticate(code(&second), || true, START + LINK_LIFETIME).is_err());
     }

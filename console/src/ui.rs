@@ -90,11 +90,10 @@ impl Render for Missing {
 
 pub fn error(error: &Error) -> Markup {
     let message = error.unprefixed();
-    match error.is_forbidden() {
-        true => {
-            callout(Tone::Neutral, icons::LOCK, html! { strong { "Access denied. " } (message) })
-        }
-        false => notice(Tone::Error, message),
+    if error.is_forbidden() {
+        callout(Tone::Neutral, icons::LOCK, html! { strong { "Access denied. " } (message) })
+    } else {
+        notice(Tone::Error, message)
     }
 }
 

@@ -133,7 +133,8 @@ impl Page {
     ) -> Loaded<Option<Value>> {
         let path = resource.path(Some(namespace), name);
         let request = Request::new(&named(resource, namespace, name), JSON);
-        let (api_version, kind) = (resource.api_version(), resource.kind.clone());
+        let api_version = resource.api_version();
+        let kind = resource.kind.clone();
         let name = name.to_owned();
         self.source(&path.clone(), async move |feed| {
             // An aggregated server may ignore the selector.
@@ -245,7 +246,8 @@ impl Request {
         let fetch = async |token: &str| {
             feed.http().bytes(Method::GET, &self.page(token), self.accept, JSON, Vec::new()).await
         };
-        let (mut objects, mut body) = (Objects::default(), fetch("").await?);
+        let mut objects = Objects::default();
+        let mut body = fetch("").await?;
         loop {
             let chunk: Chunk = serde_json::from_slice(&body).map_err(invalid)?;
             let ListMetadata { resource_version, r#continue: token } = chunk.metadata;
@@ -305,9 +307,10 @@ fn apply<S: DeserializeOwned, T: Clone + PartialEq>(
     }
     for item in if is_table { list(&object["rows"]) } else { std::slice::from_ref(object) } {
         let key = Identity::deserialize(item).map_err(invalid)?.key();
-        let kept = match event["type"] == "DELETED" {
-            true => None,
-            false => project(S::deserialize(item).map_err(invalid)?),
+        let kept = if event["type"] == "DELETED" {
+            None
+        } else {
+            project(S::deserialize(item).map_err(invalid)?)
         };
         if feed.get().is_ok_and(|objects| objects.items.get(&key) == kept.as_ref()) {
             continue;

@@ -152,9 +152,10 @@ impl Controller for Requests {
         match due {
             CsrAction::Nothing => Ok(()),
             CsrAction::ApproveIf(subresource) => {
-                match self.is_authorized(request, subresource).await? {
-                    true => self.approve(request, subresource == "selfnodeclient").await,
-                    false => Ok(()),
+                if self.is_authorized(request, subresource).await? {
+                    self.approve(request, subresource == "selfnodeclient").await
+                } else {
+                    Ok(())
                 }
             }
             CsrAction::Fail(why) => {

@@ -30,7 +30,8 @@ impl Context {
         queue: WorkQueue<C::Key>,
         workers: usize,
     ) {
-        let (clock, metrics) = (self.clock.clone(), self.metrics.clone());
+        let clock = self.clock.clone();
+        let metrics = self.metrics.clone();
         let controller = Timed::new(controller, &queue, self.timers.as_ref());
         rkube_runtime::run(Arc::new(controller), queue, workers, clock, metrics).await;
     }

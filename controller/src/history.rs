@@ -95,7 +95,8 @@ impl History {
         let number = self.0.last().and_then(|newest| newest.revision).unwrap_or(0) + 1;
         let same = self.0.iter().rposition(|revision| revision.data == data);
         let Some(same) = same else { return new_revision(owner, data, number, nearby) };
-        let (revision, collisions) = (self.0[same].clone(), owner.collisions);
+        let revision = self.0[same].clone();
+        let collisions = owner.collisions;
         if same + 1 == self.0.len() {
             return UpdateRevision { revision, change: None, collisions };
         }
@@ -181,7 +182,8 @@ fn revision_of(
     collisions: i32,
 ) -> ControllerRevision {
     // The JSON keys are sorted, so that a template always has the same hash.
-    let (text, salt) = (data.0.to_string(), collisions.to_string());
+    let text = data.0.to_string();
+    let salt = collisions.to_string();
     let hash = letters_of(fnv32([text.as_bytes(), salt.as_bytes()]));
     let labels = owner.template.metadata.as_ref().and_then(|meta| meta.labels.clone());
     let mut labels = labels.unwrap_or_default();
@@ -256,7 +258,8 @@ mod tests {
 
     /// The revision for `image`'s template, given the history `before`.
     fn present(before: &[Arc<ControllerRevision>], image: &str) -> UpdateRevision {
-        let (meta, template) = (meta(), template(image));
+        let meta = meta();
+        let template = template(image);
         let owner =
             Owner { owner_kind: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
         History::new(before.to_vec()).present(&owner, before)
@@ -305,7 +308,8 @@ mod tests {
 
     #[test]
     fn daemon_set_pods_are_labeled_with_only_the_hash() {
-        let (meta, template) = (meta(), template("a"));
+        let meta = meta();
+        let template = template("a");
         let owner =
             Owner { owner_kind: DAEMON_SET, meta: &meta, template: &template, collisions: 0 };
         let revision = History::new(Vec::new()).present(&owner, &[]).revision;
@@ -332,7 +336,9 @@ mod tests {
             let mut there = first.as_ref().clone();
             there.metadata.owner_references.as_mut().unwrap()[0].uid = "former".into();
             change(&mut there);
-            let (meta, template, nearby) = (meta(), template("a"), [Arc::new(there)]);
+            let meta = meta();
+            let template = template("a");
+            let nearby = [Arc::new(there)];
             let owner =
                 Owner { owner_kind: STATEFUL_SET, meta: &meta, template: &template, collisions: 0 };
             History::new(Vec::new()).present(&owner, &nearby)

@@ -55,7 +55,8 @@ type ApiResult = Result<Value, (u16, &'static str)>;
 
 impl Model {
     pub fn new(seed: u64, now: Timestamp) -> Self {
-        let (objects, history) = (BTreeMap::new(), Vec::new());
+        let objects = BTreeMap::new();
+        let history = Vec::new();
         let state =
             State { objects, history, now, loses: 0, life: usize::MAX, dice: Dice(seed ^ 0xa5a5) };
         Model(Arc::new(Mutex::new(state)))
@@ -99,7 +100,8 @@ impl Model {
         let mut state = self.0.lock();
         let loses = state.loses;
         let mut lost = || loses > 0 && state.dice.once_in(loses);
-        let (request_lost, response_lost) = (lost(), lost());
+        let request_lost = lost();
+        let response_lost = lost();
         if state.life == 0 || request_lost {
             return Err("the connection broke".into());
         }
@@ -127,7 +129,9 @@ impl State {
         let namespace = path.iter().position(|part| *part == "namespaces");
         let at = namespace.map_or(if path[1] == "api" { 3 } else { 4 }, |at| at + 2);
         let part = |n: usize| path.get(at + n).copied().unwrap_or("").to_owned();
-        let (kind, name, is_status) = (part(0), part(1), part(2) == "status");
+        let kind = part(0);
+        let name = part(1);
+        let is_status = part(2) == "status";
         let content = head.headers.get("content-type").and_then(|v| v.to_str().ok()).unwrap_or("");
         match head.method.as_str() {
             "GET" if name.is_empty() => Ok(self.list(&kind, head.uri.query().unwrap_or(""))),
@@ -214,9 +218,10 @@ impl State {
         let ended = is_finished(&object);
         let gone = !metadata["deletionTimestamp"].is_null() && !held && (key.0 != "pods" || ended);
         self.history.push((key.0.clone(), object.clone(), gone));
-        match gone {
-            true => self.objects.remove(&key),
-            false => self.objects.insert(key, object.clone()),
+        if gone {
+            self.objects.remove(&key)
+        } else {
+            self.objects.insert(key, object.clone())
         };
         object
     }

@@ -91,9 +91,10 @@ impl Reconcile for Reconciler {
                 Some(node) if view.gone.contains_key(node) => {
                     let since = view.gone[node];
                     let due = since.saturating_add(self.quarantine).unwrap_or(Timestamp::MAX);
-                    match due <= now {
-                        true => plan.push(Action::RemoveOrphan(pod.clone())),
-                        false => plan.recheck_at(due, now),
+                    if due <= now {
+                        plan.push(Action::RemoveOrphan(pod.clone()))
+                    } else {
+                        plan.recheck_at(due, now)
                     }
                 }
                 _ if is_terminal(pod) && !leaves => ended.push(pod.clone()),
@@ -113,9 +114,10 @@ impl Reconcile for Reconciler {
 /// knows the outcome.
 fn end_of(pod: &Pod, orphaned: bool, now: Timestamp) -> Option<Patch<Value>> {
     let reason = ("DeletionByPodGC", "PodGC: node no longer exists");
-    let patch = match orphaned {
-        true => disrupted(pod.metadata.uid.as_deref(), reason, Some("Failed"), now),
-        false => if_same_uid(&pod.metadata, json!({"status": {"phase": "Failed"}})),
+    let patch = if orphaned {
+        disrupted(pod.metadata.uid.as_deref(), reason, Some("Failed"), now)
+    } else {
+        if_same_uid(&pod.metadata, json!({"status": {"phase": "Failed"}}))
     };
     (!is_terminal(pod)).then_some(patch)
 }
@@ -131,7 +133,8 @@ struct PodGc {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("pod-garbage-collector", &ctx.metrics);
-    let (pods, nodes) = (ctx.caches.store::<Pod>(), ctx.caches.store::<Node>());
+    let pods = ctx.caches.store::<Pod>();
+    let nodes = ctx.caches.store::<Node>();
     pods.wait_synced().await;
     nodes.wait_synced().await;
     queue.feed(&nodes, |change: &Change<Node>| {
@@ -215,7 +218,9 @@ mod tests {
 
     #[test]
     fn view_excludes_running_pods_of_existing_nodes() {
-        let (pods, nodes, mut gone) = (Store::default(), Store::default(), HashMap::new());
+        let pods = Store::default();
+        let nodes = Store::default();
+        let mut gone = HashMap::new();
         nodes.apply(serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap());
         for pod in [
             pod("fine", "n1", "Running", false),

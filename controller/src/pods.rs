@@ -30,7 +30,8 @@ pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
     pods: &'a [Pod],
     create: impl Fn(&'a Pod) -> F,
 ) -> Result<(), ClientError> {
-    let (mut rest, mut batch) = (pods, SLOW_START_INITIAL_BATCH);
+    let mut rest = pods;
+    let mut batch = SLOW_START_INITIAL_BATCH;
     while !rest.is_empty() {
         let (now, later) = rest.split_at(batch.min(rest.len()));
         join_all(now.iter().map(&create)).await.into_iter().collect::<Result<(), _>>()?;

@@ -102,9 +102,10 @@ impl Controller for Status {
         _view: &Arc<ValidatingAdmissionPolicy>,
         check: Check,
     ) -> Result<(), ActError> {
-        let customs = match typecheck::names_custom_kinds(&check.spec) {
-            true => self.customs().await?,
-            false => Vec::new(),
+        let customs = if typecheck::names_custom_kinds(&check.spec) {
+            self.customs().await?
+        } else {
+            Vec::new()
         };
         let status = status(&check, &customs);
         let patch = Patch::Merge(json!({"status": status}));

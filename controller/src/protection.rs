@@ -43,9 +43,10 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Release> {
         let is_held = view.metadata.finalizers.iter().flatten().any(|held| held == self.0);
-        match view.metadata.deletion_timestamp.is_some() && is_held && !view.is_used {
-            true => Plan::of(vec![Release(self.0)]),
-            false => Plan::none(),
+        if view.metadata.deletion_timestamp.is_some() && is_held && !view.is_used {
+            Plan::of(vec![Release(self.0)])
+        } else {
+            Plan::none()
         }
     }
 }

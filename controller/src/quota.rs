@@ -56,9 +56,10 @@ impl Reconcile for Reconciler {
             plan.recheck(RECHECK_DELAY);
             return plan;
         };
-        match status(&view.spec, objects) == view.status {
-            true => Plan::none(),
-            false => Plan::of(vec![Count]),
+        if status(&view.spec, objects) == view.status {
+            Plan::none()
+        } else {
+            Plan::of(vec![Count])
         }
     }
 }
@@ -98,7 +99,8 @@ pub(crate) async fn start(ctx: Context) {
     let quotas = ctx.caches.store::<ResourceQuota>();
     quotas.wait_synced().await;
     queue.feed(&quotas, |change: &Change<ResourceQuota>| vec![change.key.clone()]);
-    let (served, changed) = (Served::default(), changes(&ctx));
+    let served = Served::default();
+    let changed = changes(&ctx);
     if let Err(error) = sync_resources(&ctx, &served, &queue, &quotas).await {
         tracing::warn!(%error, "failed to discover API resources for the resource quota controller");
         return;
@@ -193,7 +195,8 @@ impl Quotas {
             return source.clone();
         }
         let source = self.ctx.caches.metadata(kind);
-        let (queue, quotas) = (self.queue.downgrade(), self.quotas.clone());
+        let queue = self.queue.downgrade();
+        let quotas = self.quotas.clone();
         source.on_change(Box::new(move |key, _, _| {
             let Some(queue) = queue.upgrade() else { return false };
             all_in(&quotas, &key.namespace).into_iter().for_each(|quota| queue.add(quota));

@@ -105,7 +105,9 @@ pub fn run(
 }
 
 async fn lead_all(client: kube::Client, caches: Caches, parts: Parts, shutdown: CancellationToken) {
-    let (tasks, metrics, config) = (parts.tasks, parts.metrics, Arc::new(parts.config));
+    let tasks = parts.tasks;
+    let metrics = parts.metrics;
+    let config = Arc::new(parts.config);
     let work = |term: u64, lost: CancellationToken| {
         let client = instrument(client.clone(), metrics.clone(), Some(term), lost);
         let client = Client::new(client, caches.clone(), "kube-controller-manager");
@@ -136,7 +138,8 @@ async fn run_all(ctx: Context, keys: Option<Arc<dyn Authority>>, owner: Tasks) {
     let mut tasks = JoinSet::new();
     let wanted = CONTROLLERS.iter().copied().filter(|(name, _)| ctx.config.runs(name));
     for (name, start) in wanted {
-        let (ctx, owner) = (ctx.clone(), owner.clone());
+        let ctx = ctx.clone();
+        let owner = owner.clone();
         match (start, keys.clone()) {
             (Plain(start), _) => {
                 tasks.spawn(async move { owner.supervise(name, || start(ctx.clone())).await });

@@ -106,7 +106,8 @@ impl Controller for Cidrs {
         cidr: &Arc<ServiceCIDR>,
         action: Action,
     ) -> Result<(), ActError> {
-        let (client, meta) = (&self.ctx.client, &cidr.metadata);
+        let client = &self.ctx.client;
+        let meta = &cidr.metadata;
         let written = match action {
             Action::AddFinalizer => {
                 let finalizers = [cidr.finalizers(), &[FINALIZER.into()]].concat();
@@ -114,13 +115,14 @@ impl Controller for Cidrs {
                 client.patch::<ServiceCIDR>(key, patch).await
             }
             Action::Report(is_ready, now) => {
-                let (status, reason, message) = match is_ready {
-                    true => ("True", "Ready", "Kubernetes Service CIDR is ready"),
-                    false => (
+                let (status, reason, message) = if is_ready {
+                    ("True", "Ready", "Kubernetes Service CIDR is ready")
+                } else {
+                    (
                         "False",
                         "Terminating",
                         "waiting for the Services that use this range to be deleted",
-                    ),
+                    )
                 };
                 let condition = json!({"type": "Ready", "status": status, "reason": reason, "message": message,
                     "lastTransitionTime": now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});

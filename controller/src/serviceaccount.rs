@@ -30,10 +30,7 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Create> {
         let is_terminating = view.namespace.metadata.deletion_timestamp.is_some();
-        match view.has_account || is_terminating {
-            true => Plan::none(),
-            false => Plan::of(vec![Create]),
-        }
+        if view.has_account || is_terminating { Plan::none() } else { Plan::of(vec![Create]) }
     }
 }
 

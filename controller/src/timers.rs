@@ -64,7 +64,8 @@ impl<K: Clone + Eq + Hash + Send + Sync + 'static> Source for Waiting<K> {
     fn pending(&self) -> Vec<Timer> {
         let timer = |(key, wait): (&K, &Wait)| {
             let object = (key as &dyn Any).downcast_ref().cloned();
-            let (queue, key) = (self.queue.clone(), key.clone());
+            let queue = self.queue.clone();
+            let key = key.clone();
             let requeue = Box::new(move || queue.add(key.clone()));
             Timer { controller: self.controller, object, wait: wait.clone(), requeue }
         };
@@ -81,7 +82,8 @@ pub(crate) struct Timed<C: Controller> {
 impl<C: Controller> Timed<C> {
     pub fn new(inner: C, queue: &WorkQueue<C::Key>, timers: Option<&Timers>) -> Self {
         let waiting = timers.map(|timers| {
-            let (controller, queue) = (inner.name(), queue.clone());
+            let controller = inner.name();
+            let queue = queue.clone();
             let waiting = Arc::new(Waiting { controller, queue, keys: Mutex::default() });
             timers.0.lock().push(Arc::downgrade(&waiting) as Weak<dyn Source>);
             waiting

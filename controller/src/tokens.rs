@@ -56,9 +56,10 @@ impl Reconcile for Reconciler {
         let Some(uid) = uid else { return Plan::of(vec![Action::Delete]) };
         let data = view.secret.data.as_ref();
         let is_full = DATA_KEYS.iter().all(|key| data.is_some_and(|data| data.contains_key(*key)));
-        match is_full && !view.is_outdated && known == uid {
-            true => Plan::none(),
-            false => Plan::of(vec![Action::Fill(uid.clone())]),
+        if is_full && !view.is_outdated && known == uid {
+            Plan::none()
+        } else {
+            Plan::of(vec![Action::Fill(uid.clone())])
         }
     }
 }

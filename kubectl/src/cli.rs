@@ -252,9 +252,10 @@ pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<Strin
             if takes_files(args) && (near.is_empty() || path == "rkubectl create") {
                 return Some(unexpected(args, &name, &path));
             }
-            let hint = match near.is_empty() {
-                true => String::new(),
-                false => format!("\n\nDid you mean this?\n\t{}", near.join("\n\t")),
+            let hint = if near.is_empty() {
+                String::new()
+            } else {
+                format!("\n\nDid you mean this?\n\t{}", near.join("\n\t"))
             };
             Some(format!("error: unknown command {name:?} for {path:?}{hint}"))
         }

@@ -64,7 +64,8 @@ fn reject_exec(key: &str) -> (u16, Value) {
 fn not_found(key: &str) -> Value {
     let path = key.split([' ', '?']).nth(1).unwrap_or("");
     let mut parts = path.rsplit('/');
-    let (name, plural) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    let name = parts.next().unwrap_or("");
+    let plural = parts.next().unwrap_or("");
     let group = if path.starts_with("/apis/apps") { ".apps" } else { "" };
     json!({"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404,
         "message": format!("{plural}{group} {name:?} not found"), "details": {"name": name}})
@@ -111,7 +112,8 @@ async fn run_with(line: &[&str], stdin: &str) -> Outcome {
     let writes: Arc<Mutex<Vec<(String, Value)>>> = Arc::default();
     let log = writes.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (recorded, log) = (recorded.clone(), log.clone());
+        let recorded = recorded.clone();
+        let log = log.clone();
         async move {
             let table = request
                 .headers()

@@ -69,7 +69,8 @@ impl Node for BuildNode {
     }
 
     async fn register(&self, manifest: &Descriptor) -> Result<()> {
-        let (images, name) = (&self.context.images, copy_name(&manifest.digest));
+        let images = &self.context.images;
+        let name = copy_name(&manifest.digest);
         images.store.put_image(&name, manifest, Map::new()).await?;
         images.mark_changed();
         Ok(())

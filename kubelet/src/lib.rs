@@ -138,7 +138,8 @@ async fn run_node(
     let day = Arc::new(usage::day::Day::load(&context));
     let served =
         server::start(context.clone(), day.clone(), order.clone(), shutdown.clone()).await?;
-    let (sampled, measured) = (context.clone(), context.clone());
+    let sampled = context.clone();
+    let measured = context.clone();
     let _day = tasks.spawn("usage", move || day.clone().run(sampled.clone()));
     let _almost_full =
         tasks.spawn("full-volumes", move || usage::almost_full::run(measured.clone()));
@@ -149,16 +150,19 @@ async fn run_node(
     let _drivers = context.csi.start(&tasks);
     let found = context.clone();
     let _plugins = tasks.spawn("plugins", move || watcher::follow(found.clone()));
-    let (offered, root) = (context.devices.clone(), context.config.kubelet_root_dir.clone());
+    let offered = context.devices.clone();
+    let root = context.config.kubelet_root_dir.clone();
     let _devices = tasks
         .spawn("device-plugins", move || devices::socket::serve(offered.clone(), root.clone()));
     let of = context.clone();
     let _slices = tasks.spawn("resource-slices", move || {
-        let (node, drivers) = (of.config.node_name.clone(), of.dra.drivers.watch());
+        let node = of.config.node_name.clone();
+        let drivers = of.dra.drivers.watch();
         dra::slices::withdraw(of.client.clone(), node, drivers, dra::slices::WIPING_DELAY)
     });
     let _eviction = tasks.spawn("eviction", move || eviction::run(watched.clone(), order.clone()));
-    let (followed, shared) = (context.clone(), context.clone());
+    let followed = context.clone();
+    let shared = context.clone();
     let _catalog = tasks.spawn("image-catalog", move || sharing::upkeep::watch(followed.clone()));
     let deleted_logs = deleted_logs::DeletedLogs::new(&context.config);
     let _deleted_logs = tasks.spawn("deleted-logs", move || deleted_logs.clone().run());
@@ -170,7 +174,8 @@ async fn run_node(
     tokio::select! {
         () = shutdown.cancelled() => {}
         () = await_runtime(runtime.as_ref()) => {
-            let (tidied, compared) = (context.clone(), context.clone());
+            let tidied = context.clone();
+            let compared = context.clone();
             let _housekeeping = [
                 tasks.spawn("housekeeping", move || gc::run(tidied.clone())),
                 tasks.spawn("shared-images", move || sharing::upkeep::run(shared.clone())),

@@ -42,7 +42,8 @@ static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
 
 /// Registers all metrics except probe results.
 pub fn register(registry: &mut Registry) {
-    let (registry, m) = (registry.sub_registry_with_prefix("kubelet"), &*METRICS);
+    let registry = registry.sub_registry_with_prefix("kubelet");
+    let m = &*METRICS;
     registry.register(
         "runtime_operations",
         "Number of container runtime operations",
@@ -76,7 +77,8 @@ pub fn observe_runtime_call(method: &'static str, duration: Duration, failed: bo
 
 /// Runs an operation on a pod's cgroup and records its duration.
 pub fn time_cgroup<T>(operation: &str, run: impl FnOnce() -> T) -> T {
-    let (began, result) = (Instant::now(), run());
+    let began = Instant::now();
+    let result = run();
     let label = [("operation_type", operation.to_owned())];
     METRICS.cgroup_durations.get_or_create(&label).observe(began.elapsed().as_secs_f64());
     result
@@ -105,7 +107,8 @@ impl ProbeResults {
             Err(Failure::Failed(_) | Failure::Refused(_)) => "failed",
             Err(Failure::Unable(_) | Failure::Unanswered(_)) => "unknown",
         };
-        let (mut pods, key) = (self.0.lock(), (container.to_owned(), kind, result));
+        let mut pods = self.0.lock();
+        let key = (container.to_owned(), kind, result);
         *pods.entry(uid.to_owned()).or_default().entry(key).or_default() += 1;
     }
 
@@ -116,7 +119,8 @@ impl ProbeResults {
 
     /// Registers the counts of these pods.
     pub fn register(&self, pods: &[Arc<Pod>], registry: &mut Registry) {
-        let (counts, family) = (self.0.lock(), Family::<[(&str, String); 6], Counter>::default());
+        let counts = self.0.lock();
+        let family = Family::<[(&str, String); 6], Counter>::default();
         for pod in pods {
             let uid = pod.uid().unwrap_or_default();
             for ((container, kind, result), count) in counts.get(&uid).into_iter().flatten() {

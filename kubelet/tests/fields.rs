@@ -43,11 +43,13 @@ fn handlings() -> BTreeMap<(&'static str, &'static str), Handling<'static>> {
 /// Every field that a pod's spec may have, descending only into fields that are implemented.
 fn fields(cares: &BTreeMap<(&str, &str), Handling<'_>>) -> BTreeSet<(&'static str, &'static str)> {
     let types = blocks(TYPES);
-    let (mut fields, mut open) = (BTreeSet::new(), vec!["core.v1.PodSpec"]);
+    let mut fields = BTreeSet::new();
+    let mut open = vec!["core.v1.PodSpec"];
     while let Some(kind) = open.pop() {
         for line in &types[kind] {
             let mut words = line.split(' ');
-            let (name, of) = (words.next().unwrap(), words.next().unwrap());
+            let name = words.next().unwrap();
+            let of = words.next().unwrap();
             let is_new = fields.insert((kind, name));
             let is_looked_into = cares.get(&(kind, name)).is_none_or(|care| care.0 == "does");
             let inner = of.trim_matches(['[', ']', '{', '}']);

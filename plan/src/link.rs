@@ -99,7 +99,8 @@ impl Link {
     }
 
     async fn send(self: Arc<Self>, role: Role, request: Request<Body>) -> Result<Reply, BoxError> {
-        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let method = request.method().clone();
+        let path = request.uri().path().to_owned();
         if self.retries.lock().remove(&path).is_some() {
             self.retried.notify_one();
         }
@@ -123,7 +124,8 @@ impl Link {
             Role::Caches | Role::Controllers => "system:kube-controller-manager",
         };
         let response = self.fork.local(Identity::component(name)).oneshot(request).await?;
-        let (status, response) = (response.status(), response.map(BodyExt::boxed_unsync));
+        let status = response.status();
+        let response = response.map(BodyExt::boxed_unsync);
         if role == Role::Caches {
             self.cache_requests.fetch_add(1, Ordering::Relaxed);
             return Ok(self.for_cache(&path, is_watch, response));
@@ -161,9 +163,10 @@ impl Link {
         if response.status() != StatusCode::NOT_FOUND {
             self.unlisted.lock().insert(path.rsplit('/').next().unwrap_or_default().to_owned());
         }
-        match is_watch {
-            true => Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync()),
-            false => reply(StatusCode::OK, &json!({"metadata": {"resourceVersion": "0"}})),
+        if is_watch {
+            Response::new(StreamBody::new(futures::stream::pending()).boxed_unsync())
+        } else {
+            reply(StatusCode::OK, &json!({"metadata": {"resourceVersion": "0"}}))
         }
     }
 }

@@ -41,7 +41,9 @@ pub struct Nodes {
 impl Nodes {
     pub fn new(fork: Fork) -> Self {
         let scope = Scope::all(PODS);
-        let (mut waiting, mut starting, now) = (BTreeSet::new(), BTreeSet::new(), Timestamp::now());
+        let mut waiting = BTreeSet::new();
+        let mut starting = BTreeSet::new();
+        let now = Timestamp::now();
         for pod in fork.base().range(&scope, None) {
             let is_starting = is_starting(&pod, now);
             starting.extend(is_starting.then(|| pod.key.clone()));
@@ -85,7 +87,9 @@ impl Nodes {
     }
 
     async fn terminate(&self, pod: &Object) -> Result<(), String> {
-        let (path, uid, metadata) = (path(pod), &pod.header.uid, &object::json(pod)["metadata"]);
+        let path = path(pod);
+        let uid = &pod.header.uid;
+        let metadata = &object::json(pod)["metadata"];
         if metadata["deletionGracePeriodSeconds"] == 0 && !pod::is_running(pod) {
             return Ok(());
         }
@@ -102,7 +106,8 @@ impl Nodes {
     }
 
     async fn start(&self, pod: &Object, view: &View, now: Timestamp) -> Result<(), String> {
-        let (base, value) = (self.fork.base(), object::json(pod));
+        let base = self.fork.base();
+        let value = object::json(pod);
         let real = version_in(base, pod).filter(|real| pod::node(real).is_some());
         let keeps_state = real.is_some()
             && !self.starting.contains(&pod.key)
@@ -157,9 +162,10 @@ fn started(pod: &Value, now: Timestamp) -> Value {
     let statuses = |field: &str| {
         let status = |container: &Value| {
             let runs = field == "containers" || is_sidecar(container);
-            let state = match runs {
-                true => json!({"running": {"startedAt": now}}),
-                false => json!({"terminated": {"exitCode": 0, "reason": "Completed"}}),
+            let state = if runs {
+                json!({"running": {"startedAt": now}})
+            } else {
+                json!({"terminated": {"exitCode": 0, "reason": "Completed"}})
             };
             json!({
                 "name": container["name"], "image": text(&container["image"]), "imageID": "",
@@ -188,8 +194,9 @@ pub async fn send(fork: &Fork, method: Method, path: &str, body: &Value) -> Resu
     let request =
         request.body(Body::from(body.to_string().into_bytes())).map_err(|e| e.to_string())?;
     let Ok(response) = fork.local(Identity::component("system:rkube-plan")).oneshot(request).await;
-    match response.status().is_success() {
-        true => Ok(()),
-        false => Err(format!("failed to write {path}: {}", response.status())),
+    if response.status().is_success() {
+        Ok(())
+    } else {
+        Err(format!("failed to write {path}: {}", response.status()))
     }
 }

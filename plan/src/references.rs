@@ -19,7 +19,8 @@ pub fn missing(pod: &Value, view: &View) -> Option<String> {
     let is_checked =
         |r: &Reference| !r.is_optional && r.target != Target::Claim && !is_published(r);
     of_pod(&pod["spec"]).into_iter().filter(is_checked).find_map(|reference| {
-        let (Reference { target, name, keys, .. }, namespace) = (reference, namespace(pod));
+        let Reference { target, name, keys, .. } = reference;
+        let namespace = namespace(pod);
         let source = object::get(view, target.resource(), namespace, name);
         if source.is_null() {
             return Some(format!("{} {name:?} not found", target.kind().to_lowercase()));

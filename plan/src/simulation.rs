@@ -128,7 +128,8 @@ impl Run {
 
     /// Advances the clock to the next time for which a rollout waits. Returns false if there is none.
     fn advance_clock(&self, state: &mut State) -> bool {
-        let (clock, view) = (&self.components.clock, self.fork.view());
+        let clock = &self.components.clock;
+        let view = self.fork.view();
         let due_at = |timer: Timer| Some((awaited(&timer, &state.baseline.view, &view)?, timer));
         let timers: Vec<_> =
             self.components.timers.pending().into_iter().filter_map(due_at).collect();

@@ -41,7 +41,8 @@ fn kind() -> impl Strategy<Value = Kind> {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let (pods, nodes) = (0..8_usize, 0..4_usize);
+    let pods = 0..8_usize;
+    let nodes = 0..4_usize;
     prop_oneof![
         8 => (pods.clone(), kind()).prop_map(|(pod, kind)| Event::Schedule(pod, kind)),
         3 => (pods.clone(), kind(), 0..5_usize).prop_map(|(pod, kind, on)| Event::Place(pod, kind, on)),
@@ -152,7 +153,8 @@ proptest! {
 
     #[test]
     fn caches_match_fresh_computation(events in prop::collection::vec(event(), 1..40)) {
-        let (mut s, mut planner) = (Snapshot::default(), Planner::default());
+        let mut s = Snapshot::default();
+        let mut planner = Planner::default();
         for event in &events {
             apply_event(&mut s, &mut planner, event);
             check(&s, &planner)?;

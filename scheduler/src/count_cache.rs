@@ -57,9 +57,10 @@ pub(crate) struct CountCache {
 impl Spread {
     pub fn new(constraint: &SpreadConstraint, pod: &PodInfo) -> Self {
         let alike = pod.spread_constraints.iter().filter(|c| c.required == constraint.required);
-        let (node_selector, required_nodes) = match constraint.honor_affinity {
-            true => (pod.node_selector.clone(), pod.required_nodes.clone()),
-            false => (Vec::new(), None),
+        let (node_selector, required_nodes) = if constraint.honor_affinity {
+            (pod.node_selector.clone(), pod.required_nodes.clone())
+        } else {
+            (Vec::new(), None)
         };
         Spread {
             namespace: pod.key.namespace.clone(),

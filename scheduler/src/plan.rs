@@ -154,13 +154,15 @@ struct Candidate {
 /// Assumes the pod on the node. `plugins` is dropped first, because it shares counts that the snapshot is about to
 /// change.
 fn bind(snapshot: &mut Snapshot, pod: &Arc<PodInfo>, node: Arc<str>, plugins: Plugins) -> Decision {
-    let choices = match pod.claims.is_empty() {
-        true => Vec::new(),
-        false => snapshot.node(&node).map_or(Vec::new(), |node| plugins.volumes(pod, node)),
+    let choices = if pod.claims.is_empty() {
+        Vec::new()
+    } else {
+        snapshot.node(&node).map_or(Vec::new(), |node| plugins.volumes(pod, node))
     };
-    let reservations = match pod.resource_claims.is_empty() {
-        true => Vec::new(),
-        false => snapshot.node(&node).map_or(Vec::new(), |node| plugins.devices(pod, node)),
+    let reservations = if pod.resource_claims.is_empty() {
+        Vec::new()
+    } else {
+        snapshot.node(&node).map_or(Vec::new(), |node| plugins.devices(pod, node))
     };
     drop(plugins);
     snapshot.assume(pod.clone(), &node);

@@ -281,7 +281,8 @@ fn affinity_terms(
     labels: &Labels,
     namespace: &str,
 ) -> Option<Box<AffinityTerms>> {
-    let (no_near, no_apart) = (PodAffinity::default(), PodAntiAffinity::default());
+    let no_near = PodAffinity::default();
+    let no_apart = PodAntiAffinity::default();
     let near = affinity?.pod_affinity.as_ref().unwrap_or(&no_near);
     let apart = affinity?.pod_anti_affinity.as_ref().unwrap_or(&no_apart);
     let term = |t: &PodAffinityTerm| affinity_term(t, labels, namespace);

@@ -126,7 +126,8 @@ fn on_node(
     lower.retain(|other| !other.terminating);
     lower.sort_by_key(|other| importance(other));
     let (violating, others) = by_budget(&lower, snapshot);
-    let (mut victims, mut violations) = (Vec::new(), 0);
+    let mut victims = Vec::new();
+    let mut violations = 0;
     for (other, violates) in
         violating.iter().map(|other| (other, 1)).chain(others.iter().map(|other| (other, 0)))
     {

@@ -78,9 +78,12 @@ impl Profile {
 
     /// Whether the `NodeResourcesFit` filter ignores the resource.
     pub fn ignores_resource(&self, name: &str) -> bool {
-        self.ignored_resources.iter().any(|ignored| match ignored.ends_with('/') {
-            true => name.starts_with(ignored.as_str()),
-            false => name == ignored,
+        self.ignored_resources.iter().any(|ignored| {
+            if ignored.ends_with('/') {
+                name.starts_with(ignored.as_str())
+            } else {
+                name == ignored
+            }
         })
     }
 }

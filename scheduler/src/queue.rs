@@ -107,7 +107,8 @@ impl Queue {
             self.pods.insert(uid.clone(), entry);
             return self.enter(&uid, state);
         };
-        let (state, changed) = (entry.state, differs(&entry.pod, &pod));
+        let state = entry.state;
+        let changed = differs(&entry.pod, &pod);
         if matches!(state, State::Taken(_)) {
             entry.pod = pod;
             return;
@@ -155,9 +156,10 @@ impl Queue {
         let helped = self.log.iter().any(|(n, event)| *n > since && event.intersects(helped_by));
         self.leave(uid);
         self.fail(uid, now);
-        let next = match helped {
-            true => self.after_backoff(uid, now),
-            false => State::Unschedulable(now + MAX_UNSCHEDULABLE_DURATION, helped_by),
+        let next = if helped {
+            self.after_backoff(uid, now)
+        } else {
+            State::Unschedulable(now + MAX_UNSCHEDULABLE_DURATION, helped_by)
         };
         self.enter(uid, next);
     }

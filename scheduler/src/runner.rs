@@ -367,7 +367,8 @@ impl Runner {
 
     fn pod(&mut self, delta: &Delta<Pod>, now: Instant) -> ClusterEvents {
         let uid = |pod: &Arc<Pod>| pod.metadata.uid.clone().unwrap_or_default();
-        let (old, new) = (delta.old.as_ref().map(uid), delta.new.as_ref().map(uid));
+        let old = delta.old.as_ref().map(uid);
+        let new = delta.new.as_ref().map(uid);
         let mut events = ClusterEvents::default();
         if let Some(old) = old.filter(|old| Some(old) != new.as_ref()) {
             events = self.gone(&old);
@@ -382,9 +383,10 @@ impl Runner {
     fn gone(&mut self, uid: &str) -> ClusterEvents {
         self.queue.remove(uid);
         self.claiming.remove(uid);
-        match self.snapshot.remove_pod(uid) {
-            true => ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED),
-            false => ClusterEvents::default(),
+        if self.snapshot.remove_pod(uid) {
+            ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED)
+        } else {
+            ClusterEvents::default()
         }
     }
 
@@ -416,8 +418,8 @@ impl Runner {
         {
             self.notices.push(info.clone());
         }
-        if let Some(node) =
-            info.nominated.as_ref().filter(|_| self.queue.added(&info.uid).is_none())
+        if let Some(node) = info.nominated.as_ref()
+            && self.queue.added(&info.uid).is_none()
         {
             // Restore the nomination of a previous leader. For pods already queued, this scheduler's state is newer
             // than the watch.
@@ -485,7 +487,8 @@ impl Runner {
         error: &ClientError,
         now: Instant,
     ) -> ClusterEvents {
-        let (pod, verdict) = (&attempt.pod, classify_write_failure(error));
+        let pod = &attempt.pod;
+        let verdict = classify_write_failure(error);
         if verdict == WriteFailure::Contested || error.is_not_found() {
             tracing::debug!(pod = %pod.key, %error, "binding conflicted with a concurrent change");
         } else {
@@ -569,9 +572,10 @@ impl Runner {
     }
 
     fn forget(&mut self, uid: &str) -> ClusterEvents {
-        match self.snapshot.forget(uid) {
-            true => ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED),
-            false => ClusterEvents::default(),
+        if self.snapshot.forget(uid) {
+            ClusterEvents::CAPACITY_FREED.or(ClusterEvents::POD_REMOVED)
+        } else {
+            ClusterEvents::default()
         }
     }
 
@@ -627,8 +631,8 @@ impl Runner {
         let known = pod.unscheduled.as_ref();
         let reported =
             known.is_some_and(|(reason, text)| reason == "Unschedulable" && *text == message);
-        let (attempt, now) =
-            (Unschedulable { pod: &pod, error: fit_error, message: &message }, Instant::now());
+        let attempt = Unschedulable { pod: &pod, error: fit_error, message: &message };
+        let now = Instant::now();
         let verdict = if reported && pod.nominated == fit_error.nominated {
             let Some(changed) = self.verdicts.refresh(attempt, &self.snapshot, now) else { return };
             Some(changed)

@@ -52,7 +52,8 @@ impl ScoringStrategy {
 
     /// Scores a node from 0 to [`BEST`]: the weighted mean over the resources that the node has.
     pub fn score(&self, pod: &PodInfo, node: &NodeState) -> i64 {
-        let (mut sum, mut weights) = (0, 0);
+        let mut sum = 0;
+        let mut weights = 0;
         for (resource, weight) in &self.resources {
             let Some((taken, has)) = resource.counted(pod, node) else { continue };
             let score = self.shape.score(taken, has);
@@ -88,7 +89,8 @@ fn interpolate(points: &[(i64, i64)], x: i64) -> i64 {
         None => points.last().map_or(0, |(_, score)| *score),
         Some(0) => points[0].1,
         Some(i) => {
-            let ((x0, y0), (x1, y1)) = (points[i - 1], points[i]);
+            let (x0, y0) = points[i - 1];
+            let (x1, y1) = points[i];
             y0 + (y1 - y0) * (x - x0) / (x1 - x0)
         }
     }
@@ -108,7 +110,8 @@ impl Resource {
     /// count with defaults. `None` if the node lacks the resource, or if it is an extended resource that the pod does
     /// not request.
     fn counted(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
-        let (used, incoming) = (node.non_zero_requested, pod.non_zero_requests);
+        let used = node.non_zero_requested;
+        let incoming = pod.non_zero_requests;
         let (taken, has) = match self {
             Resource::Cpu => (used.0 + incoming.0, node.allocatable.cpu_milli),
             Resource::Memory => (used.1 + incoming.1, node.allocatable.memory),
@@ -119,7 +122,8 @@ impl Resource {
 
     /// Like `counted`, but without defaults for missing requests.
     pub fn requested(&self, pod: &PodInfo, node: &NodeState) -> Option<(i64, i64)> {
-        let (incoming, has) = (self.pod_request(pod), self.amount(&node.allocatable));
+        let incoming = self.pod_request(pod);
+        let has = self.amount(&node.allocatable);
         let unusual = matches!(self, Resource::Extended(_)) && incoming == 0;
         (has > 0 && !unusual).then(|| (incoming.saturating_add(self.amount(&node.requested)), has))
     }

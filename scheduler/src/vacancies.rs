@@ -40,7 +40,8 @@ impl Vacancies {
 
     /// The preferred node affinity of a waiting pod.
     pub fn preference(&mut self, pod: &Pod) -> Option<(i64, NodeTerm)> {
-        let (service, uid) = (service_of(pod)?, &pod.metadata.uid);
+        let service = service_of(pod)?;
+        let uid = &pod.metadata.uid;
         let latest = |successor: &Option<String>| {
             self.0.iter().rposition(|v| v.service == service && v.successor == *successor)
         };

@@ -18,7 +18,8 @@ pub fn parse(role: Role, file: &str, typed: &[String]) -> Result<Service> {
     let config = Config::new(role, file, typed)?;
     let (data, node, server) = match config.cli()?.command {
         Command::Server(args) => {
-            let (address, no_agent) = ((args.bind_address, args.secure_port).into(), args.no_agent);
+            let address = (args.bind_address, args.secure_port).into();
+            let no_agent = args.no_agent;
             let invalid = validate(&args).err();
             let server = Server { address, joins: args.peers.join.is_some(), no_agent, invalid };
             (args.data, args.node, Some(server))

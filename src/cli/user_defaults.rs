@@ -15,9 +15,10 @@ pub fn apply(root: Command) -> Command {
     let exists = dir.exists();
     root.mut_subcommands(|command| {
         let name = command.get_name();
-        match CREATORS.contains(&name) || exists && !SERVICES.contains(&name) {
-            true => with_default(command, &dir),
-            false => command,
+        if CREATORS.contains(&name) || exists && !SERVICES.contains(&name) {
+            with_default(command, &dir)
+        } else {
+            command
         }
     })
 }

@@ -57,7 +57,8 @@ pub fn settings(root: &Command) -> String {
         for arg in arguments(command).filter(|arg| arg.get_id() != "config" && !arg.is_positional())
         {
             let variable = arg.get_env().map(|name| format!("`{}`", name.display()));
-            let (key, variable) = (arg.get_long().unwrap(), variable.unwrap_or_default());
+            let key = arg.get_long().unwrap();
+            let variable = variable.unwrap_or_default();
             let value = match arg.get_action() {
                 ArgAction::SetTrue => "boolean".into(),
                 ArgAction::Append => format!("list of `{}`", value_name(arg)),
@@ -154,7 +155,8 @@ fn link(page: &str, command: &Command) -> String {
 
 /// Escapes help text for a table cell. Text in backticks is already Markdown.
 fn markdown(help: Option<&StyledStr>) -> String {
-    let (mut text, mut in_code) = (String::new(), false);
+    let mut text = String::new();
+    let mut in_code = false;
     for c in help.map(ToString::to_string).unwrap_or_default().chars() {
         in_code ^= c == '`';
         if c == '|' || (!in_code && "<*[".contains(c)) {

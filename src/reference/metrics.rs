@@ -50,7 +50,8 @@ pub fn assert_documented(response: &str) {
 /// Collects the path and the non-test code of every Rust file below `dir`.
 fn product_sources(dir: &Path, found: &mut Vec<(String, String)>) {
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
-        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let path = entry.path();
+        let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with('.') || ["target", "tests", "tests.rs", "reference"].contains(&&*name) {
             continue;
         } else if path.is_dir() {
@@ -87,7 +88,8 @@ fn metrics_page_matches_the_declarations_in_the_source() {
     )
     .unwrap();
     let documented = BTreeSet::from_iter(documented().into_iter().map(|metric| metric.name));
-    let (mut sources, mut implemented) = (Vec::new(), BTreeSet::new());
+    let mut sources = Vec::new();
+    let mut implemented = BTreeSet::new();
     product_sources(repository(), &mut sources);
     for (path, code) in sources.iter().filter(|(_, code)| exposes.is_match(code)) {
         let literals = Vec::from_iter(literal.captures_iter(code).map(|c| c.extract::<1>().1[0]));

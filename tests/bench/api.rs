@@ -83,7 +83,8 @@ pub fn members() -> Vec<Measurement> {
     let all = paths.join(",");
     load(Path::new(&all), &["creates", "64", "5000", "warm"]);
     let cpu = || servers.iter().map(|server| cpu_us(server.pid())).sum::<f64>();
-    let (before, total) = (cpu(), 20_000);
+    let before = cpu();
+    let total = 20_000;
     let measured = load(Path::new(&all), &["creates", "64", &total.to_string(), "c"]);
     let each = (cpu() - before) / f64::from(total);
     servers.into_iter().for_each(|server| drop(server.stop()));
@@ -147,7 +148,8 @@ pub fn list() -> Vec<Measurement> {
 /// Measures watch delivery with one writer and 1,000 watchers.
 pub fn watch() -> Vec<Measurement> {
     let (server, _) = Server::start();
-    let (watchers, writes) = (1000, 500);
+    let watchers = 1000;
+    let writes = 500;
     let own = std::env::current_exe().expect("a path of this program");
     let mut child = Command::new(own)
         .arg("load")

@@ -60,7 +60,8 @@ struct Times {
 pub fn all() -> Vec<Measurement> {
     let up = Up::start(1);
     let dir = tempfile::tempdir().expect("a directory");
-    let (small, large) = (dir.path().join("small"), dir.path().join("large"));
+    let small = dir.path().join("small");
+    let large = dir.path().join("large");
     write_context(&small, FILES);
     write_context(&large, 10 * FILES);
 
@@ -81,7 +82,8 @@ pub fn all() -> Vec<Measurement> {
     let (version, theirs) = buildah(&dir.path().join("buildah"), &small);
 
     let faster = |name, factor, of: fn(&Times) -> Run| {
-        let (ours, theirs) = (of(&ours).milliseconds, of(&theirs).milliseconds);
+        let ours = of(&ours).milliseconds;
+        let theirs = of(&theirs).milliseconds;
         let note = format!("{ours:.0} ms; {version}: {theirs:.0} ms");
         Measurement {
             name,
@@ -92,7 +94,8 @@ pub fn all() -> Vec<Measurement> {
         }
     };
     let slower = |name, of: fn(&Times) -> Run| {
-        let (small, large) = (of(&ours).milliseconds, of(&scaled).milliseconds);
+        let small = of(&ours).milliseconds;
+        let large = of(&scaled).milliseconds;
         let note = format!("{large:.0} ms for {} files; {small:.0} ms for {FILES}", 10 * FILES);
         Measurement { name, value: large / small, unit: "times", target: Target::Below(10.0), note }
     };
@@ -122,8 +125,10 @@ pub fn all() -> Vec<Measurement> {
 
 /// Compares a `COPY` of 22,000 files and 200 MB on two nodes with reading and hashing them once.
 pub fn on_two_nodes() -> Vec<Measurement> {
-    let (up, dir) = (Up::start(2), tempfile::tempdir().expect("a directory"));
-    let (context, files) = (dir.path(), 10 * FILES);
+    let up = Up::start(2);
+    let dir = tempfile::tempdir().expect("a directory");
+    let context = dir.path();
+    let files = 10 * FILES;
     write_context(context, files);
     let write =
         |name: &str, content: &[u8]| fs::write(context.join(name), content).expect("a file");
@@ -168,7 +173,8 @@ pub fn on_two_nodes() -> Vec<Measurement> {
     }
     up.stop();
     let row = |name, factor, times: Vec<f64>, (of, floor): (&str, &[f64])| {
-        let (worst, floor) = (times.iter().copied().fold(0.0, f64::max), median(floor.to_vec()));
+        let worst = times.iter().copied().fold(0.0, f64::max);
+        let floor = median(floor.to_vec());
         let ours = median(times);
         let note = format!("{ours:.0} ms, at worst {worst:.0} ms; {of}: {floor:.0} ms");
         Measurement {

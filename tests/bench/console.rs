@@ -120,7 +120,8 @@ fn large_cluster(server: &Server, browser: &Browser) -> Vec<Measurement> {
     let idle = memory_mb(console.pid(), "VmHWM:");
     let [overview] = load(browser, &console.link, [VIEW_IS_COMPLETE]);
     let open = |path: &str| medians(|| load(browser, &console.url(path), [VIEW_IS_COMPLETE]))[0];
-    let (again, application) = (open("/"), open("/apps/default/deployment/web-1"));
+    let again = open("/");
+    let application = open("/apps/default/deployment/web-1");
     let [rows, list] = medians(|| {
         load(browser, &console.url("/resources/pods"), [LIST_HAS_ROWS, LIST_IS_COMPLETE])
     });
@@ -177,11 +178,13 @@ fn large_cluster(server: &Server, browser: &Browser) -> Vec<Measurement> {
 /// open list shows it.
 async fn changes(server: &Server, browser: &Browser) -> (Vec<f64>, Vec<f64>) {
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
-    let (mut writer, mut watcher) = (credentials.connect().await, credentials.connect().await);
+    let mut writer = credentials.connect().await;
+    let mut watcher = credentials.connect().await;
     let path = format!("{PODS}?watch=true&labelSelector=added");
     let response = watcher.send("GET", &path, &[], Default::default()).await.expect("a watch");
     let mut events = Lines::new(response.into_body());
-    let (mut watched, mut shown) = (Vec::new(), Vec::new());
+    let mut watched = Vec::new();
+    let mut shown = Vec::new();
     for index in 0..CHANGES {
         // The name sorts first, so that the row is on the first page.
         let name = format!("added-{index:02}");

@@ -71,13 +71,15 @@ fn rate(server: SocketAddr) -> f64 {
     let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
     socket.connect(server).expect("the server");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
-    let (mut sent, mut buffer) = (0, [0; 1500]);
+    let mut sent = 0;
+    let mut buffer = [0; 1500];
     let mut send_query = || {
         let _ = socket.send(&question(sent));
         sent += 1;
     };
     (0..QUERIES_IN_FLIGHT).for_each(|_| send_query());
-    let (begin, mut answered) = (Instant::now(), 0u32);
+    let begin = Instant::now();
+    let mut answered = 0u32;
     while begin.elapsed() < RUN_DURATION {
         // A lost query is replaced by a new one.
         answered += u32::from(socket.recv(&mut buffer).is_ok());

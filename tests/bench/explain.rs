@@ -114,7 +114,8 @@ pub async fn fill(server: &Server) {
         connection.create(COLLECTION, deployment(index, REPLICAS).to_string().into()).await;
     };
     over(std::slice::from_ref(&credentials), 4, DEPLOYMENTS, create).await;
-    let (mut connection, began) = (credentials.connect().await, Instant::now());
+    let mut connection = credentials.connect().await;
+    let began = Instant::now();
     loop {
         let (_, body) = connection.get(COLLECTION).await.expect("a response");
         let list: Value = serde_json::from_slice(&body).expect("JSON");
@@ -157,7 +158,9 @@ pub fn write_cost() -> Vec<Measurement> {
     for round in 0..ROUNDS {
         for ((_, what), samples) in CASES.iter().zip(&mut samples) {
             let used = || servers.each_ref().map(|server| cpu_all_us(server.pid()));
-            let (before, requests, prefix) = (used(), REQUESTS.to_string(), round.to_string());
+            let before = used();
+            let requests = REQUESTS.to_string();
+            let prefix = round.to_string();
             for server in [&servers[round % 2], &servers[1 - round % 2]] {
                 load(&server.kubeconfig(), &["requests", what, "8", &requests, &prefix]);
             }
@@ -173,7 +176,8 @@ pub fn write_cost() -> Vec<Measurement> {
     servers.into_iter().for_each(|server| drop(server.stop()));
     let result = |((name, _), samples): ((&'static str, &str), Vec<[f64; 2]>)| {
         let of = |value: fn(&[f64; 2]) -> f64| median(samples.iter().map(value).collect());
-        let (with, without) = (of(|pair| pair[0]), of(|pair| pair[1]));
+        let with = of(|pair| pair[0]);
+        let without = of(|pair| pair[1]);
         Measurement {
             name,
             value: of(|[with, without]| (with / without - 1.0) * 100.0),

@@ -162,11 +162,15 @@ fn main() -> ExitCode {
     let means = |arg: &String, group: &Group| {
         group.name.strip_prefix(arg.as_str()).is_some_and(|r| r.is_empty() || r.starts_with('-'))
     };
-    let chosen = |group: &&Group| match args.is_empty() {
-        true => !OPT_IN_GROUPS.contains(&group.name),
-        // The parent process runs the other groups with this prefix.
-        false if up::is_isolated() => args == [group.name],
-        false => args.iter().any(|arg| means(arg, group)),
+    let chosen = |group: &&Group| {
+        if args.is_empty() {
+            !OPT_IN_GROUPS.contains(&group.name)
+        } else if up::is_isolated() {
+            // The parent process runs the other groups with this prefix.
+            args == [group.name]
+        } else {
+            args.iter().any(|arg| means(arg, group))
+        }
     };
     for group in GROUPS.iter().filter(chosen) {
         if group.isolated && !up::is_isolated() {

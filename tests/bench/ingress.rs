@@ -66,8 +66,10 @@ pub fn requests() -> Vec<Measurement> {
     up.stop();
     let of = |runs: &[Run], value: fn(&Run) -> f64| median(runs.iter().map(value).collect());
     let describe = |runs: &[Run]| {
-        let (rate, cpu) = (of(runs, |r| r.per_second), of(runs, |r| r.cpu));
-        let (p50, p99) = (of(runs, |r| r.p50), of(runs, |r| r.p99));
+        let rate = of(runs, |r| r.per_second);
+        let cpu = of(runs, |r| r.cpu);
+        let p50 = of(runs, |r| r.p50);
+        let p99 = of(runs, |r| r.p99);
         format!("{rate:.0}/s, p50 {p50:.1} p99 {p99:.1} ms, {cpu:.0} µs of CPU each")
     };
     let rate = |runs: &[Run]| of(runs, |run| run.per_second);

@@ -53,7 +53,8 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measuremen
     let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
     let running = watch_as_nodes(&credentials, nodes).await;
     let pods = nodes * replicas as usize;
-    let (began, before) = (Instant::now(), cpu_all_us(server.pid()));
+    let began = Instant::now();
+    let before = cpu_all_us(server.pid());
     let mut calls = Vec::new();
     let starts = tokio::select! {
         starts = fill(&credentials, running, replicas) => starts,
@@ -71,7 +72,8 @@ async fn measure(server: &Server, nodes: usize, replicas: u32) -> Vec<Measuremen
     tokio::time::sleep(IDLE_PERIOD).await;
     let rest = (cpu_all_us(server.pid()) - before) / IDLE_PERIOD.as_micros() as f64 * 100.0;
     // The memory target applies to 300,000 pods and grows in proportion above that.
-    let (peak, memory_limit) = (peak_mib(server), 4096.0 * (pods as f64 / 3e5).max(1.0));
+    let peak = peak_mib(server);
+    let memory_limit = 4096.0 * (pods as f64 / 3e5).max(1.0);
     vec![
         Measurement {
             note: format!("{pods} pods at {rate:.0}/s; server CPU per pod {cpu:.0} µs"),
@@ -120,7 +122,8 @@ async fn watch_as_nodes(credentials: &Credentials, nodes: usize) -> Running {
 
 /// Creates all Deployments. Returns the seconds that each took to start.
 async fn fill(credentials: &Credentials, running: Running, replicas: u32) -> Vec<f64> {
-    let (mut connection, total) = (credentials.connect().await, running.len());
+    let mut connection = credentials.connect().await;
+    let total = running.len();
     for team in 0..total.div_ceil(IN_A_NAMESPACE) {
         let namespace = json!({"metadata": {"name": format!("team-{team}")}});
         connection.create("/api/v1/namespaces", namespace.to_string().into()).await;
@@ -154,7 +157,8 @@ pub fn deployment(index: usize, replicas: u32) -> Value {
 /// Creates, reads and deletes an object in an endless loop, recording each call's latency in milliseconds.
 async fn probe(credentials: &Credentials, times: &mut Vec<f64>) {
     const ALL: &str = "/api/v1/namespaces/default/configmaps";
-    let (mut connection, one) = (credentials.connect().await, format!("{ALL}/probe"));
+    let mut connection = credentials.connect().await;
+    let one = format!("{ALL}/probe");
     for step in 0.. {
         let began = Instant::now();
         match step % 3 {
@@ -174,7 +178,8 @@ pub async fn count(connection: &mut Connection, query: &str) -> usize {
         metadata: Value,
         items: Vec<serde::de::IgnoredAny>,
     }
-    let (mut count, mut path) = (0, format!("{query}&limit=500"));
+    let mut count = 0;
+    let mut path = format!("{query}&limit=500");
     loop {
         let (status, body) = connection.get(&path).await.expect("a response");
         assert_eq!(status, 200, "{}", String::from_utf8_lossy(&body));

@@ -64,7 +64,9 @@ where
     let next = Arc::new(AtomicU64::new(0));
     let local = tokio::task::LocalSet::new();
     for credentials in servers.iter().cycle().take(connections) {
-        let (credentials, next, each) = (credentials.clone(), next.clone(), each.clone());
+        let credentials = credentials.clone();
+        let next = next.clone();
+        let each = each.clone();
         local.spawn_local(async move {
             let mut connection = credentials.connect().await;
             loop {
@@ -105,7 +107,8 @@ async fn requests(
     total: usize,
     prefix: &str,
 ) {
-    let (what, prefix) = (what.to_owned(), prefix.to_owned());
+    let what = what.to_owned();
+    let prefix = prefix.to_owned();
     if what == "get" || what == "patch" {
         let mut connection = credentials.connect().await;
         for index in 0..connections {
@@ -116,7 +119,8 @@ async fn requests(
     let servers = vec![credentials.clone(); connections];
     let times = Rc::new(RefCell::new(Vec::with_capacity(total)));
     let bytes = Rc::new(Cell::new(0));
-    let (taken, counted) = (times.clone(), bytes.clone());
+    let taken = times.clone();
+    let counted = bytes.clone();
     let began = Instant::now();
     over(&servers, connections, total, async move |connection: &mut Connection, index| {
         let (method, path, kind, body) = request(&what, &prefix, index, connections);
@@ -255,8 +259,10 @@ async fn watchers(credentials: &Credentials, count: usize, writes: usize) {
         );
         let response = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
         assert_eq!(response.status(), 200);
-        let (delivered, done) = (delivered.clone(), done.clone());
-        let (sent, times) = (sent.clone(), times.clone());
+        let delivered = delivered.clone();
+        let done = done.clone();
+        let sent = sent.clone();
+        let times = times.clone();
         tokio::spawn(async move {
             let _connection = connection;
             let mut lines = Lines::new(response.into_body());
@@ -343,7 +349,8 @@ pub async fn bindings(
     let response = connection.send("GET", &path, &[], Bytes::new()).await.expect("a response");
     assert_eq!(response.status(), 200);
     async move {
-        let (mut lines, mut left) = (Lines::new(response.into_body()), total);
+        let mut lines = Lines::new(response.into_body());
+        let mut left = total;
         while left > 0 {
             let line = lines.next().await.expect("an open watch");
             left -= usize::from(line.starts_with(ADDED));

@@ -33,12 +33,14 @@ pub fn pods() -> Vec<Measurement> {
         // Warm-up.
         plain_round(&plain, agent, "warm").await;
         user.round("warm").await;
-        let (mut floors, mut rounds) = (Vec::new(), Vec::new());
+        let mut floors = Vec::new();
+        let mut rounds = Vec::new();
         for n in 0..ROUNDS {
             floors.push(plain_round(&plain, agent, &n.to_string()).await);
             rounds.push(user.round(&format!("one-{n}")).await);
         }
-        let (mut floor, mut together) = (Vec::new(), Vec::new());
+        let mut floor = Vec::new();
+        let mut together = Vec::new();
         for _ in 0..DEPLOYMENT_ROUNDS {
             signal(agent, "-STOP");
             floor.push(plain.many(REPLICAS, 4).await.min(plain.many(REPLICAS, REPLICAS).await));
@@ -87,7 +89,8 @@ fn to_measurements(
     };
     let ups = |times: &[(f64, f64)]| median(times.iter().map(|t| t.0).collect());
     let downs = |times: &[(f64, f64)]| median(times.iter().map(|t| t.1).collect());
-    let (up, down) = (ups(floors), downs(floors));
+    let up = ups(floors);
+    let down = downs(floors);
     vec![
         Measurement {
             name: "start of the agent to its node Ready",
@@ -194,7 +197,8 @@ pub fn idle() -> Vec<Measurement> {
 
 fn quiet(up: &Up, names: [&'static str; 2], limit: f64) -> Vec<Measurement> {
     std::thread::sleep(SETTLE_DELAY);
-    let (server, agent) = (up.server(), up.agent());
+    let server = up.server();
+    let agent = up.agent();
     let cpu = || cpu_us(server) + cpu_us(agent);
     let before = cpu();
     std::thread::sleep(IDLE_PERIOD);

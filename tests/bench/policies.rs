@@ -83,7 +83,8 @@ pub fn one_pod_more() -> Vec<Measurement> {
     ];
     let mut results = Vec::new();
     for (of_rules, number, of_kernel) in cases {
-        let (mut deciding, mut writing) = (Vec::new(), Vec::new());
+        let mut deciding = Vec::new();
+        let mut writing = Vec::new();
         for round in 0..ROUNDS {
             let before = known.table();
             let mut new = pod(round, number + round * usize::from(number > 0));

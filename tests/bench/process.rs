@@ -59,7 +59,8 @@ impl Server {
 
     /// Starts a server with additional flags.
     pub fn start_with(dir: tempfile::TempDir, more: &[&str]) -> (Self, Duration) {
-        let (port, peer_port) = (free_port(), free_port());
+        let port = free_port();
+        let peer_port = free_port();
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
         let began = Instant::now();
         let child = Command::new("setpriv")

@@ -81,7 +81,9 @@ pub fn pods() -> Vec<Measurement> {
         let before = cpu_all_us(server.pid());
         let numbers = load(&server.kubeconfig(), &["requests", what, "64", &TOTAL.to_string(), ""]);
         let value = (cpu_all_us(server.pid()) - before) / f64::from(TOTAL);
-        let (rate, bytes, own) = (numbers[0], numbers[2], numbers[4]);
+        let rate = numbers[0];
+        let bytes = numbers[2];
+        let own = numbers[4];
         let note = format!(
             "{:.1} × a constant body; {rate:.0}/s, the client {own:.0} µs; {bytes} bytes",
             value / base
@@ -219,7 +221,8 @@ pub fn tls_transfer_ms(megabytes: usize) -> f64 {
     let credentials =
         crate::connection::Credentials::read(&server.kubeconfig()).expect("credentials");
     let elapsed = crate::process::block_on(async {
-        let (mut connection, began) = (credentials.connect().await, std::time::Instant::now());
+        let mut connection = credentials.connect().await;
+        let began = std::time::Instant::now();
         for _ in 0..megabytes {
             connection.get("/large").await.expect("a response");
         }
@@ -242,7 +245,9 @@ pub fn serve(args: &[String]) {
         println!("{}", listener.local_addr().expect("its number").port());
         loop {
             let (tcp, _) = listener.accept().await.expect("a connection");
-            let (acceptor, large, small) = (acceptor.clone(), large.clone(), small.clone());
+            let acceptor = acceptor.clone();
+            let large = large.clone();
+            let small = small.clone();
             tokio::spawn(async move {
                 let _ = tcp.set_nodelay(true);
                 let Ok(stream) = acceptor.accept(tcp).await else { return };

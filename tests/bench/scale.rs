@@ -18,7 +18,8 @@ pub fn hollow() -> Vec<Measurement> {
     let nodes = HollowNodes::start(&server, NODES);
     let registered = began.elapsed().as_secs_f64();
     let mut results = leases(&server);
-    let (before, nodes_before) = (cpu_us(server.pid()), cpu_us(nodes.pid()));
+    let before = cpu_us(server.pid());
+    let nodes_before = cpu_us(nodes.pid());
     let numbers = load(&server.kubeconfig(), &["binds", &PODS.to_string()]);
     let cpu = (cpu_us(server.pid()) - before) / PODS as f64;
     let nodes_cpu = (cpu_us(nodes.pid()) - nodes_before) / PODS as f64;
@@ -47,7 +48,8 @@ pub fn memory_after_churn() -> Vec<Measurement> {
     load(&server.kubeconfig(), &["binds", "100"]);
     load(&server.kubeconfig(), &["requests", "delete-pod", "8", "100", ""]);
     std::thread::sleep(Duration::from_secs(15));
-    let (value, heap) = (resident_mb(server.pid()), memory_mb(server.pid(), "RssAnon:"));
+    let value = resident_mb(server.pid());
+    let heap = memory_mb(server.pid(), "RssAnon:");
     nodes.stop();
     server.stop();
     vec![Measurement {
@@ -82,7 +84,8 @@ fn leases(server: &Server) -> Vec<Measurement> {
 pub fn steady_leases(nodes: usize) -> Vec<Measurement> {
     /// Longer than the grace period after which a node without heartbeats is NotReady.
     const PERIOD: Duration = Duration::from_secs(60);
-    let ((server, _), began) = (Server::start(), Instant::now());
+    let (server, _) = Server::start();
+    let began = Instant::now();
     let hollow = HollowNodes::start(&server, nodes);
     let results = block_on(async {
         let credentials = Credentials::read(&server.kubeconfig()).expect("a kubeconfig");
@@ -140,7 +143,8 @@ pub fn steady_leases(nodes: usize) -> Vec<Measurement> {
 
 /// The CPU time of a small durable write after an idle period, in microseconds.
 fn lone_sync() -> f64 {
-    let (file, before) = (tempfile::tempfile().expect("a file"), cpu_us(std::process::id()));
+    let file = tempfile::tempfile().expect("a file");
+    let before = cpu_us(std::process::id());
     for _ in 0..200 {
         file.write_all_at(&[1; 1024], 0).and_then(|()| file.sync_data()).expect("a write");
         std::thread::sleep(Duration::from_millis(10));

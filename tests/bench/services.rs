@@ -49,7 +49,8 @@ impl Node {
     /// Updates the cache and syncs the rules as the agent does. Returns the milliseconds until the kernel has the
     /// rules, and until the sync returns. The two differ if `nft` runs, which exits an RCU grace period after its commit.
     async fn time(&mut self, update: impl FnOnce(&mut Services)) -> (f64, f64) {
-        let (mut notices, here) = (Notices::open().expect("notifications"), NodeInfo::default());
+        let mut notices = Notices::open().expect("notifications");
+        let here = NodeInfo::default();
         let began = Instant::now();
         let elapsed = || began.elapsed().as_secs_f64() * 1e3;
         update(&mut self.known.write());

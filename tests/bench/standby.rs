@@ -18,7 +18,8 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 pub fn postgres() -> Vec<Measurement> {
     let steps = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/steps");
-    let (steps, images) = (steps.display(), demo_images());
+    let steps = steps.display();
+    let images = demo_images();
     let profile = format!(
         "IMAGES={}; . {steps}/volume_backups.sh; . {steps}/standby_volumes.sh",
         images.display()
@@ -51,7 +52,8 @@ pub fn postgres() -> Vec<Measurement> {
     let ages = "for _ in $(seq 120); do sleep 0.5
         echo $(($(ms now) - $(ms $(jq -r '.[].copy.time' $standby/agent/standby-1.json)))); done | sort -n | tail -1";
     let age = number(&machines, 'a', &format!("standby=$(status pg .node); {ages}")) / 1000.0;
-    let (mut drains, mut failures) = (Vec::new(), Vec::new());
+    let mut drains = Vec::new();
+    let mut failures = Vec::new();
     for _ in 0..ROUNDS {
         let drain = "protected pg; find_lost pg; from=$(node pg); k drain $from; k uncordon $from
             find_lost pg; is '' \"$(cat pg.lost)\"; longest_gap pg";

@@ -81,7 +81,8 @@ pub fn finished_jobs() -> Vec<Measurement> {
     });
     std::thread::sleep(SETTLE_DELAY);
     let memory = resident_mb(server.pid()) - before;
-    let (began, start) = (cpu_us(server.pid()), Instant::now());
+    let began = cpu_us(server.pid());
+    let start = Instant::now();
     std::thread::sleep(IDLE_PERIOD);
     let cpu = (cpu_us(server.pid()) - began) / start.elapsed().as_micros() as f64 * 100.0;
     nodes.stop();

@@ -29,7 +29,8 @@ impl TestCa {
         name: &str,
         hosts: &[String],
     ) -> (Certificate, KeyPair) {
-        let (mut params, key) = (params(organization, name, hosts), key());
+        let mut params = params(organization, name, hosts);
+        let key = key();
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         (params.signed_by(&key, &self.0).expect("a certificate"), key)
     }

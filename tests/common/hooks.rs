@@ -103,7 +103,8 @@ impl HookServer {
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (seen, connections) = (Arc::default(), Arc::new(AtomicUsize::new(0)));
+        let seen = Arc::default();
+        let connections = Arc::new(AtomicUsize::new(0));
         let served = serve(
             listener,
             TlsAcceptor::from(Arc::new(config)),
@@ -179,7 +180,9 @@ async fn serve(
     let mut tasks = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         connections.fetch_add(1, Ordering::SeqCst);
-        let (acceptor, handler, seen) = (acceptor.clone(), handler.clone(), seen.clone());
+        let acceptor = acceptor.clone();
+        let handler = handler.clone();
+        let seen = seen.clone();
         tasks.spawn(async move {
             let Ok(stream) = acceptor.accept(stream).await else { return };
             let service =

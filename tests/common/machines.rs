@@ -153,7 +153,8 @@ impl Machines {
         };
         let init = child_of(&child.id().to_string(), "sh");
         child_of(&init, "sleep");
-        let (address, mac) = (Self::address(name), format!("02:00:00:08:00:{:x}", u32::from(name)));
+        let address = Self::address(name);
+        let mac = format!("02:00:00:08:00:{:x}", u32::from(name));
         let cable = format!(
             "ip link add cable-{name} master {BRIDGE} up type veth peer name eth0 address {mac} netns {init}"
         );
@@ -166,10 +167,13 @@ impl Machines {
     pub fn start_rkube(&self, name: char) {
         let address = Self::address(name);
         let first = format!("https://{}:6443 --token=$(cat token)", Self::address('a'));
-        let role = match Self::ALL[..self.members].contains(&name) {
-            _ if name == 'a' => return self.start_server(name),
-            true => format!("server --advertise-address={address} --join={first}"),
-            false => format!("agent --server={first}"),
+        let is_member = Self::ALL[..self.members].contains(&name);
+        let role = if name == 'a' {
+            return self.start_server(name);
+        } else if is_member {
+            format!("server --advertise-address={address} --join={first}")
+        } else {
+            format!("agent --server={first}")
         };
         self.start_as(name, &role);
     }

@@ -31,7 +31,8 @@ impl Traffic {
         let send = move || {
             let (results, all) = mpsc::channel();
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let (results, start) = (results.clone(), Instant::now());
+                let results = results.clone();
+                let start = Instant::now();
                 std::thread::spawn(move || {
                     let error = get(address, timeout).err();
                     results.send(Request { start, took: start.elapsed(), error })

@@ -121,7 +121,8 @@ async fn without_schema(ctx: &TestContext<'_>) -> Result<()> {
 }
 
 async fn extra(ctx: &TestContext<'_>) -> Result<()> {
-    let (schema, head) = (schema(false), "unknownField: unknown\n");
+    let schema = schema(false);
+    let head = "unknownField: unknown\n";
     let message = applied(ctx, &schema, head, "  foo: foo1\n").await?.text;
     assert!(message.contains(".unknownField: field not declared in schema"), "{message}");
     Ok(())

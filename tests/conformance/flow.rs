@@ -43,16 +43,19 @@ async fn flow_schemas(ctx: &TestContext<'_>) -> Result<()> {
             "subjects": [{"kind": "User", "user": {"name": "example-e2e-non-existent-user"}}],
             "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}]}],
     });
-    let (field, numbers) = ("/matchingPrecedence", [9999, 9000]);
+    let field = "/matchingPrecedence";
+    let numbers = [9999, 9000];
     let subject = Subject { kind: "FlowSchema", plural: "flowschemas", spec, field, numbers };
     operations(ctx, &subject).await
 }
 
 async fn priority_levels(ctx: &TestContext<'_>) -> Result<()> {
-    let (kind, plural) = ("PriorityLevelConfiguration", "prioritylevelconfigurations");
+    let kind = "PriorityLevelConfiguration";
+    let plural = "prioritylevelconfigurations";
     let spec = json!({"type": "Limited", "limited": {
         "nominalConcurrencyShares": 2, "limitResponse": {"type": "Reject"}}});
-    let (field, numbers) = ("/limited/nominalConcurrencyShares", [4, 6]);
+    let field = "/limited/nominalConcurrencyShares";
+    let numbers = [4, 6];
     operations(ctx, &Subject { kind, plural, spec, field, numbers }).await
 }
 
@@ -81,7 +84,8 @@ async fn discovered(ctx: &TestContext<'_>, subject: &Subject) -> Result<()> {
 async fn operations(ctx: &TestContext<'_>, subject: &Subject) -> Result<()> {
     discovered(ctx, subject).await?;
     let client = &ctx.client;
-    let (all, label) = (format!("/apis/{GROUP}/v1/{}", subject.plural), unique());
+    let all = format!("/apis/{GROUP}/v1/{}", subject.plural);
+    let label = unique();
     let selected = format!("{all}?labelSelector=example-e2e%3D{label}");
     let template = json!({"apiVersion": format!("{GROUP}/v1"), "kind": subject.kind,
         "metadata": {"generateName": "e2e-example-", "labels": {"example-e2e": label}},
@@ -157,7 +161,8 @@ async fn status(
     one: &str,
     created: &Value,
 ) -> Result<()> {
-    let (client, status) = (&ctx.client, format!("{one}/status"));
+    let client = &ctx.client;
+    let status = format!("{one}/status");
     let read = rest::get(client, &status).await?.ok()?;
     assert_eq!(read["apiVersion"], format!("{GROUP}/v1"));
     assert_eq!(read["kind"], subject.kind);

@@ -216,7 +216,8 @@ async fn endpoints(ctx: &TestContext<'_>) -> Result<()> {
 
 /// The default ServiceCIDR, which every cluster has.
 async fn range(ctx: &TestContext<'_>) -> Result<()> {
-    let (rest, ranges) = (ctx.rest(), "/apis/networking.k8s.io/v1/servicecidrs");
+    let rest = ctx.rest();
+    let ranges = "/apis/networking.k8s.io/v1/servicecidrs";
     let path = format!("{ranges}/kubernetes");
     let patch = json!({"metadata": {"annotations": {"patched": "true"}}});
     let patched = rest.patch(&path, Patch::Merge, &patch).await?;
@@ -272,7 +273,8 @@ async fn service_status(ctx: &TestContext<'_>) -> Result<()> {
     let mut watch = rest.watch(&format!("{path}?labelSelector=test-service-static%3Dtrue")).await?;
     rest.create(&path, &service).await?;
     watch.expect("ADDED").await?;
-    let (one, sub) = (format!("{path}/test-service"), format!("{path}/test-service/status"));
+    let one = format!("{path}/test-service");
+    let sub = format!("{path}/test-service/status");
     let balancer = json!({"ingress": [{"ip": "203.0.113.1"}]});
     let patch = json!({
         "metadata": {"annotations": {"patchedstatus": "true"}},
@@ -305,7 +307,8 @@ async fn limit_range(ctx: &TestContext<'_>) -> Result<()> {
         "default": list("500m", "500Mi", "500Gi"),
         "defaultRequest": list("100m", "200Mi", "200Gi"),
     }]}});
-    let (ranges, pods) = (ctx.path("v1", "limitranges"), ctx.path("v1", "pods"));
+    let ranges = ctx.path("v1", "limitranges");
+    let pods = ctx.path("v1", "pods");
     rest.create(&ranges, &range).await?;
     let requesting = |name: &str, requests: Value, limits: Value| {
         let mut pod = pod(name);

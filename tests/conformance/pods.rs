@@ -63,7 +63,8 @@ pub const TESTS: &[Test] = &[
 
 /// Creates a pod, waits until it runs, and returns its path.
 async fn running(ctx: &TestContext<'_>, pod: Value) -> Result<(Rest, String)> {
-    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "pods");
     let created = rest.create(&path, &pod).await?;
     let path = format!("{path}/{}", crate::wire::name(&created)?);
     rest.wait(&path, |pod| pod["status"]["phase"] == "Running").await?;
@@ -85,7 +86,8 @@ async fn patched_status(ctx: &TestContext<'_>) -> Result<()> {
 }
 
 async fn collection(ctx: &TestContext<'_>) -> Result<()> {
-    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "pods");
     for name in ["test-pod-1", "test-pod-2", "test-pod-3"] {
         let mut pod = pod(name);
         pod["metadata"]["labels"] = json!({"type": "Testing"});
@@ -98,7 +100,8 @@ async fn collection(ctx: &TestContext<'_>) -> Result<()> {
 }
 
 async fn lifecycle(ctx: &TestContext<'_>) -> Result<()> {
-    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "pods");
     let mut watch = rest.watch(&format!("{path}?labelSelector=test-pod-static%3Dtrue")).await?;
     let mut pod = pod("pod-test");
     pod["metadata"]["labels"] = json!({"test-pod-static": "true"});
@@ -148,7 +151,8 @@ async fn updated(ctx: &TestContext<'_>) -> Result<()> {
 }
 
 async fn submitted(ctx: &TestContext<'_>) -> Result<()> {
-    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "pods");
     let selected = format!("{path}?labelSelector=time%3Dnow");
     let list = rest.get(&selected).await?;
     let version = crate::wire::text(&list, "/metadata/resourceVersion")?;
@@ -189,7 +193,8 @@ fn unscheduled(name: &str) -> Value {
 }
 
 async fn qos_class(ctx: &TestContext<'_>) -> Result<()> {
-    let (rest, path) = (ctx.rest(), ctx.path("v1", "pods"));
+    let rest = ctx.rest();
+    let path = ctx.path("v1", "pods");
     let mut pod = unscheduled("quality");
     let list = json!({"cpu": "100m", "memory": "100Mi"});
     pod["spec"]["containers"][0]["resources"] = json!({"requests": list, "limits": list});

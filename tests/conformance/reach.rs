@@ -53,7 +53,8 @@ async fn until_dial_returns(
     (protocol, place): (&str, (&str, u16)),
     wanted: &str,
 ) -> Result<()> {
-    let (pods, (host, of_host)) = (ctx.path("v1", "pods"), place);
+    let pods = ctx.path("v1", "pods");
+    let (host, of_host) = place;
     let query = format!("protocol={protocol}&host={host}&port={of_host}");
     let path = format!("{pods}/{client}:{port}/proxy/dial?{query}");
     let mut last = Value::Null;
@@ -138,7 +139,8 @@ async fn endpoints_latency(ctx: &TestContext<'_>) -> Result<()> {
     create::<Pod>(ctx, web_pod("server", json!({"app": "server"}))).await?;
     wait::<Pod>(ctx, "server", is_ready).await?;
     let took = async |n: usize| {
-        let (name, began) = (format!("latency-{n}"), Instant::now());
+        let name = format!("latency-{n}");
+        let began = Instant::now();
         let spec = json!({"selector": {"app": "server"}, "ports": [{"port": 80}]});
         create::<Service>(ctx, json!({"metadata": {"name": name}, "spec": spec})).await?;
         until_endpoints(ctx, &name).await?;
@@ -147,7 +149,8 @@ async fn endpoints_latency(ctx: &TestContext<'_>) -> Result<()> {
     let all = stream::iter(0..SERVICES).map(took).buffer_unordered(CONCURRENCY);
     let mut all: Vec<Duration> = all.try_collect().await?;
     all.sort_unstable();
-    let (median, p90) = (all[SERVICES / 2], all[SERVICES * 9 / 10]);
+    let median = all[SERVICES / 2];
+    let p90 = all[SERVICES * 9 / 10];
     ensure!(
         median < Duration::from_secs(20) && p90 < Duration::from_secs(50),
         "{median:?} {p90:?}"

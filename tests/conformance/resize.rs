@@ -177,7 +177,8 @@ async fn guaranteed(ctx: &TestContext<'_>, after: &[(i64, i64)]) -> Result<()> {
 
 async fn replaced(ctx: &TestContext<'_>) -> Result<()> {
     created(ctx, &[[20, 0, 35, 0]]).await?;
-    let (pods, after) = (api::<Pod>(ctx), [25, 0, 40, 0]);
+    let pods = api::<Pod>(ctx);
+    let after = [25, 0, 40, 0];
     let path = format!("/api/v1/namespaces/{}/pods/{POD}/resize", ctx.namespace());
     loop {
         let mut pod = pods.get(POD).await?;

@@ -187,7 +187,8 @@ async fn critical(ctx: &TestContext<'_>) -> Result<()> {
 
 async fn condition(ctx: &TestContext<'_>) -> Result<()> {
     set_slots(ctx, Some(1)).await?;
-    let (low, high) = (class(ctx, 1).await?, class(ctx, 2).await?);
+    let low = class(ctx, 1).await?;
+    let high = class(ctx, 2).await?;
     let metadata = json!({"name": "victim", "finalizers": [FINALIZER]});
     create::<Pod>(ctx, json!({"metadata": metadata, "spec": spec(&low, 1)})).await?;
     wait(ctx, "victim", is_ready).await?;
@@ -210,7 +211,8 @@ async fn replica_sets(ctx: &TestContext<'_>) -> Result<()> {
     for (priority, replicas, slots, ready) in
         [(1, 10, 1, [10, 0, 0]), (2, 3, 2, [4, 3, 0]), (3, 2, 3, [0, 2, 2])]
     {
-        let (name, class) = (format!("set-{priority}"), class(ctx, priority).await?);
+        let name = format!("set-{priority}");
+        let class = class(ctx, priority).await?;
         let labels = json!({ "set": name });
         let template = json!({"metadata": {"labels": labels}, "spec": spec(&class, slots)});
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});

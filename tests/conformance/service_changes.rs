@@ -78,7 +78,8 @@ async fn changes_from_external_name(ctx: &TestContext<'_>, to: &str) -> Result<(
 
 /// Sets each affinity in turn and checks that a client reaches one pod (`ClientIP`) or all of them.
 async fn affinity(ctx: &TestContext<'_>, kind: &str, turns: &[&str]) -> Result<()> {
-    let (client, pods) = (ClientPod::new(ctx).await?, ["a", "b", "c"]);
+    let client = ClientPod::new(ctx).await?;
+    let pods = ["a", "b", "c"];
     client.pods(&pods, json!({"app": "web"}), 80).await?;
     let place = node_port(&client.service("sticky", web(kind)).await?);
     let place = place.as_deref().unwrap_or("sticky");

@@ -198,7 +198,8 @@ async fn slices_by_port(client: &ClientPod<'_>) -> Result<()> {
 async fn mirrored(client: &ClientPod<'_>) -> Result<()> {
     client.pods(&["one", "two"], json!({}), 8080).await?;
     client.service("custom", json!({"ports": [{"port": 80}]})).await?;
-    let (first, second) = (client.address("one").await?, client.address("two").await?);
+    let first = client.address("one").await?;
+    let second = client.address("two").await?;
     let subsets = |ip: String| json!([{"addresses": [{"ip": ip}], "ports": [{"port": 8080}]}]);
     let endpoints = json!({"metadata": {"name": "custom"}, "subsets": subsets(first)});
     create::<Endpoints>(client.ctx, endpoints).await?;

@@ -35,7 +35,8 @@ impl Test {
     }
 
     pub fn trial(&self, world: Option<SharedState>) -> Trial {
-        let (run, alone) = (self.run, self.alone);
+        let run = self.run;
+        let alone = self.alone;
         Trial::test(self.name, move || {
             let world = world.ok_or_else(|| Failed::from("no cluster"))?;
             world.run(run, alone).map_err(|error| Failed::from(format!("{error:?}")))
@@ -77,9 +78,10 @@ impl SharedState {
     fn run(&self, run: Run, alone: bool) -> Result<()> {
         let name = format!("conformance-{}", self.number.fetch_add(1, Ordering::Relaxed));
         let work = async {
-            let (_shared, _alone) = match alone {
-                true => (None, Some(self.turn.write().await)),
-                false => (Some(self.turn.read().await), None),
+            let (_shared, _alone) = if alone {
+                (None, Some(self.turn.write().await))
+            } else {
+                (Some(self.turn.read().await), None)
             };
             let kubeconfig = Kubeconfig::read_from(self.cluster.kubeconfig())?;
             let config =

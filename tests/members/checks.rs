@@ -87,7 +87,8 @@ fn order(events: &[Event]) -> Vec<String> {
 /// Applies the events to `start`. Also returns the invalid ones: a repeated create, a change to a missing object, or a
 /// counter that does not increase by one.
 fn replay(events: &[Event], start: &Objects) -> (Objects, Vec<String>) {
-    let (mut state, mut wrong) = (start.clone(), Vec::new());
+    let mut state = start.clone();
+    let mut wrong = Vec::new();
     let mut ever: BTreeSet<&str> = BTreeSet::new();
     for event in events {
         let before = state.get(&event.name).copied();
@@ -154,7 +155,8 @@ pub fn detect_violations() {
     assert_eq!(judge(&good, &start, &[end.clone(), end.clone()]), [""; 0]);
 
     let finds = |what: &str, change: &dyn Fn(&mut Records, &mut Objects)| {
-        let (mut records, mut member) = (good.clone(), end.clone());
+        let mut records = good.clone();
+        let mut member = end.clone();
         change(&mut records, &mut member);
         let wrong = judge(&records, &start, &[end.clone(), member]);
         assert!(wrong.iter().any(|w| w.contains(what)), "{what}: {wrong:?}");

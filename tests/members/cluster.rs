@@ -97,7 +97,8 @@ impl Cluster {
     }
 
     fn server(&self, member: usize, more: &[&str]) -> Command {
-        let (address, dir) = (self.net.address(member), self.data_dir(member));
+        let address = self.net.address(member);
+        let dir = self.data_dir(member);
         let mut command = self.command(member, &["server", "--no-agent"]);
         command.args(["--node-name", &self.name(member), "--bind-address", &address]);
         command.args(["--advertise-address", &address]).arg("--data-dir").arg(dir).args(more);
@@ -200,7 +201,8 @@ impl Cluster {
     /// Runs a kubectl against one member. `--server` keeps rkubectl from failing over to the other members in the
     /// kubeconfig.
     pub fn kubectl(&self, program: &str, member: usize, args: &[&str]) -> CommandOutput {
-        let (kubeconfig, url) = (self.kubeconfig(member), self.url(member));
+        let kubeconfig = self.kubeconfig(member);
+        let url = self.url(member);
         run(program, &[&["--kubeconfig", &kubeconfig, "--server", &url], args].concat())
     }
 

@@ -57,7 +57,8 @@ fn nothing_is_created_twice() {
     eventually("all pods", 20, || count(&cluster, &pods).filter(|n| *n >= REPLICAS));
     let status = || {
         let deployment = cluster.block_on(async { deployments.get("web").await.ok() })?;
-        let (status, generation) = (deployment.status?, deployment.metadata.generation);
+        let status = deployment.status?;
+        let generation = deployment.metadata.generation;
         let seen = status.observed_generation == generation;
         (seen && status.replicas == Some(REPLICAS as i32)).then_some(())
     };
@@ -98,8 +99,8 @@ fn node_fails_over() {
             .expect("rkube hollow"),
     );
     let client = cluster.client(1, &[1, 2]);
-    let (nodes, pods): (Api<Node>, Api<Pod>) =
-        (Api::all(client.clone()), Api::default_namespaced(client.clone()));
+    let nodes: Api<Node> = Api::all(client.clone());
+    let pods: Api<Pod> = Api::default_namespaced(client.clone());
     let leases: Api<Lease> = Api::namespaced(client.clone(), "kube-node-lease");
     eventually("the node is registered", 10, || {
         let leases = count(&cluster, &leases)?;

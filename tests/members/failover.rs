@@ -139,7 +139,8 @@ fn assert_one_state(cluster: &Cluster) {
         let column = |field: &str| -> Vec<Value> {
             members.iter().map(|m| m["status"][field].clone()).collect()
         };
-        let (indices, hashes) = (column("appliedIndex"), column("stateHash"));
+        let indices = column("appliedIndex");
+        let hashes = column("stateHash");
         let same = |values: &[Value]| values.len() == 3 && values.iter().all(|v| *v == values[0]);
         if same(&indices) {
             assert!(same(&hashes) && hashes[0].is_string(), "states differ: {members:?}");
@@ -177,7 +178,9 @@ fn measure(
         let own = || done.iter().zip(&gaps).filter(|(done, _)| done.fault == fault);
         let mut sorted: Vec<Duration> = own().map(|(_, gap)| *gap).collect();
         sorted.sort();
-        let (p50, p99, max) = (rank(&sorted, 50), rank(&sorted, 99), rank(&sorted, 100));
+        let p50 = rank(&sorted, 50);
+        let p99 = rank(&sorted, 99);
+        let max = rank(&sorted, 100);
         let milliseconds = [p50, p99, max].map(|gap| gap.as_millis());
         eprintln!(
             "write gap after {fault:?}, ms: p50, p99, max of {}: {milliseconds:?}",

@@ -48,7 +48,8 @@ fn flood_does_not_slow_down_an_admin() {
     let file = cluster.path("large");
     std::fs::write(&file, "x".repeat(900_000)).unwrap();
     for n in 0..WRITES {
-        let (name, from) = (format!("m{n}"), format!("--from-file=a={file}"));
+        let name = format!("m{n}");
+        let from = format!("--from-file=a={file}");
         cluster.rkubectl(0, &["create", "configmap", &name, &from]).ok();
     }
     assert!(cluster.runs(0), "{}", cluster.log(0));
@@ -76,7 +77,8 @@ async fn flood(cluster: &Cluster) -> usize {
     let ca = std::fs::read(cluster.data_dir(0).join("server/pki/ca.crt")).unwrap();
     roots.add(CertificateDer::from_pem_slice(&ca).unwrap()).unwrap();
     let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    let (tls, host) = (TlsConnector::from(Arc::new(tls)), cluster.net.address(0));
+    let tls = TlsConnector::from(Arc::new(tls));
+    let host = cluster.net.address(0);
     let name = ServerName::from(host.parse::<IpAddr>().unwrap());
     let greet = async |port: u16| {
         let stream = TcpStream::connect((host.as_str(), port)).await.ok()?;

@@ -70,8 +70,8 @@ fn clients_fail_over_from_a_full_disk() {
     let maps =
         |members: &[usize]| Api::default_namespaced(cluster.client(FULL_DISK_MEMBER, members));
     let map = |name: &str| serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
-    let (healthy, moving): (Api<ConfigMap>, Api<ConfigMap>) =
-        (maps(&[0]), maps(&[FULL_DISK_MEMBER, 0, 1]));
+    let healthy: Api<ConfigMap> = maps(&[0]);
+    let moving: Api<ConfigMap> = maps(&[FULL_DISK_MEMBER, 0, 1]);
     cluster.block_on(healthy.create(&PostParams::default(), &map("large"))).unwrap();
     let watch = cluster.block_on(moving.watch(&WatchParams::default(), "0")).unwrap();
     disk.fill();

@@ -147,7 +147,8 @@ impl Load {
                 _ => panic!("no list"),
             }
         });
-        let (seen, stop) = (Arc::new(Observations::default()), CancellationToken::new());
+        let seen = Arc::new(Observations::default());
+        let stop = CancellationToken::new();
         let runtime = cluster.runtime();
         let writer = |n| runtime.spawn(write(n, ways(n), seen.clone(), stop.clone()));
         let watcher = |n| runtime.spawn(watch(n, ways(n), revision, seen.clone()));
@@ -286,7 +287,8 @@ async fn read_fresh(mut ways: MemberClients, seen: Arc<Observations>, stop: Canc
         if let Sent::Response(200, list) = ways.send(Method::GET, SMALL_COLLECTION, None).await
             && revision_of(&list) < newest
         {
-            let (at, revision) = (ways.at, revision_of(&list));
+            let at = ways.at;
+            let revision = revision_of(&list);
             seen.broken(format!("member {at} is at {revision}, {newest} was acknowledged"));
         }
         if let Some(name) = name
@@ -333,7 +335,8 @@ async fn watch(
     seen: Arc<Observations>,
 ) -> Vec<Event> {
     let mut events: Vec<Event> = Vec::new();
-    let (mut streams, restless) = (0, number + 1 == WATCHERS);
+    let mut streams = 0;
+    let restless = number + 1 == WATCHERS;
     loop {
         let path = format!("{MAPS}?watch=1&allowWatchBookmarks=true&resourceVersion={revision}");
         let request = Request::get(path).body(Body::empty()).expect("a request");

@@ -175,12 +175,14 @@ fn writes_continue_while_their_member_is_removed() {
     let cluster = Cluster::start(3);
     let leader = cluster.await_voters(3);
     let via = (leader + 1) % 3;
-    let (written, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let written = Arc::new(AtomicUsize::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = (0..4)
         .map(|writer| {
             let client = cluster.client(via, &[leader, via]);
             let maps = kube::Api::<ConfigMap>::default_namespaced(client);
-            let (written, stop) = (written.clone(), stop.clone());
+            let written = written.clone();
+            let stop = stop.clone();
             cluster.runtime().spawn(async move {
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {

@@ -50,7 +50,8 @@ impl Net {
     }
 
     fn plug_in(&self, machine: usize) {
-        let (name, veth_name) = (self.namespace(machine), self.veth(machine));
+        let name = self.namespace(machine);
+        let veth_name = self.veth(machine);
         ip(&format!("netns add {name}"));
         ip(&format!("link add {veth_name} type veth peer name eth0 netns {name}"));
         ip(&format!("link set {veth_name} master {} up", self.bridge()));

@@ -20,7 +20,8 @@ fn one_of_three_is_left() {
     let other = (leader + 2) % 3;
     cluster.kill(other);
     cluster.kill(leader);
-    let (gone, also) = (cluster.name(leader), cluster.name(other));
+    let gone = cluster.name(leader);
+    let also = cluster.name(other);
     let names_them = |text: &str| text.contains(&gone) && text.contains(&also);
 
     let client = cluster.client(left, &[left]);

@@ -89,7 +89,8 @@ fn stolen_member() {
             (ran.code == 0).then_some(ran.stdout)
         })
     };
-    let (first_keys, first_proxy) = (keys(1), front_proxy());
+    let first_keys = keys(1);
+    let first_proxy = front_proxy();
     assert!(cluster.rkube(1, &["member", "revoke", "m9"]).fails().contains("m9"));
     assert_eq!(keys(1), first_keys);
 

@@ -102,7 +102,8 @@ fn lose_and_restore(dir: &Path, place: &str) {
         run(format!("{restore} --passphrase-file=notepad"));
         server::command(data, port)
     });
-    let (old, server) = (dir.join("kubeconfig").display().to_string(), restored.address());
+    let old = dir.join("kubeconfig").display().to_string();
+    let server = restored.address();
     printed(restored.rkubectl(&[
         "--kubeconfig",
         &old,

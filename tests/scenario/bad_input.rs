@@ -219,7 +219,8 @@ fn certificate(server: &Server, dir: &Path, ends_in: i64) -> (String, String) {
     let by = Duration::from_secs(ends_in.unsigned_abs());
     params.not_after = if ends_in < 0 { now - by } else { now + by }.into();
     let certificate = params.signed_by(&key, &issuer).unwrap();
-    let (cert, private) = (dir.join("late.crt"), dir.join("late.key"));
+    let cert = dir.join("late.crt");
+    let private = dir.join("late.key");
     std::fs::write(&cert, certificate.pem()).unwrap();
     std::fs::write(&private, key.serialize_pem()).unwrap();
     (cert.display().to_string(), private.display().to_string())

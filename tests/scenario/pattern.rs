@@ -89,7 +89,8 @@ pub fn generalise(line: &str) -> String {
 
 /// Substitutes the placeholder, keeping the columns aligned where it fits.
 fn placed(found: &Captures<'_>, name: &str) -> String {
-    let (what, end) = (&found["what"], &found["end"]);
+    let what = &found["what"];
+    let end = &found["end"];
     if name == "<age>" && !(end.is_empty() || end.starts_with("  ")) {
         return found[0].to_string();
     }

@@ -123,7 +123,8 @@ fn matches(expected: &[String], actual: &[String]) -> bool {
 fn diff(expected: &[String], actual: &[String]) -> String {
     let same = |(e, a): &(&String, &String)| line_matches(e, a);
     let head = expected.iter().zip(actual).take_while(same).count();
-    let (old, new) = (&expected[head..], &actual[head..]);
+    let old = &expected[head..];
+    let new = &actual[head..];
     let tail = old.iter().rev().zip(new.iter().rev()).take_while(same).count();
     let mut text = String::from("\n");
     let mut put = |sign: &str, lines: &[String]| {

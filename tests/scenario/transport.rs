@@ -85,8 +85,10 @@ fn sh(server: &Server, line: &str) -> Result<String, String> {
 }
 
 fn rkubectl_selects_a_proxy_as_kubectl_does() {
-    let (server, proxy) = (Server::start(), Proxy::start());
-    let (url, port) = (proxy.url(), server.port);
+    let server = Server::start();
+    let proxy = Proxy::start();
+    let url = proxy.url();
+    let port = server.port;
     let local = "rkubectl get namespace default -o name";
     let remote = format!("{local} --server=https://0.0.0.0:{port} --tls-server-name=kubernetes");
     let configure = format!(
@@ -125,7 +127,8 @@ fn only_traffic_that_leaves_the_cluster_is_proxied() {
         command.env("HTTPS_PROXY", &url).env_remove("NO_PROXY").env_remove("no_proxy");
         command
     });
-    let (port, data) = (server.port, server.data());
+    let port = server.port;
+    let data = server.data();
     let list =
         format!("rkube member list --data-dir {} --server https://0.0.0.0:{port}", data.display());
     sh(&server, &format!("HTTPS_PROXY={url} {list}")).unwrap();

@@ -176,7 +176,8 @@ impl<'a> Checker<'a> {
     }
 
     fn check_invariants(&mut self, event: &Event, old: Option<&Value>) {
-        let (is_calm, is_drain) = (self.is_calm(event), self.is_drain(event));
+        let is_calm = self.is_calm(event);
+        let is_drain = self.is_drain(event);
         let now = State { objects: &self.objects, is_calm, is_drain };
         let mut violations = Vec::new();
         self.invariants.iter_mut().for_each(|law| law.take(&now, event, old, &mut violations));
@@ -254,7 +255,8 @@ impl<'a> Checker<'a> {
         let total = |resource: &str| pods.iter().map(|p| request(p, resource)).sum::<u64>();
         let ports: Vec<u64> = pods.iter().flat_map(|p| host_ports(p)).collect();
         let distinct: BTreeSet<u64> = ports.iter().copied().collect();
-        let (cpu, memory) = (total("cpu"), total("memory"));
+        let cpu = total("cpu");
+        let memory = total("memory");
         if cpu > MILLI_CPU || memory > MEBIBYTES || pods.len() > PODS {
             self.report(event, &format!("{node}: {cpu}m, {memory}Mi, {} pods", pods.len()));
         }

@@ -32,9 +32,10 @@ impl Running {
     /// Stops the component, gracefully or by aborting it. Its in-flight requests have completed when this returns, as
     /// with a process that exited.
     async fn end(self, gracefully: bool) {
-        match gracefully {
-            true => self.stop.cancel(),
-            false => self.task.abort(),
+        if gracefully {
+            self.stop.cancel();
+        } else {
+            self.task.abort();
         }
         // An aborted task returns an error, which is expected.
         let _ = self.task.await;

@@ -124,7 +124,8 @@ impl History {
         let mut history = History::default();
         for (kind, path) in KINDS {
             let (revision, objects) = list(&client, path).await.expect("the first list");
-            let (listed, objects) = (objects.clone(), Arc::new(objects));
+            let listed = objects.clone();
+            let objects = Arc::new(objects);
             let state = Kind { start: revision, revision, listed, objects, events: Vec::new() };
             history.kinds.insert(kind, Mutex::new(state));
         }

@@ -43,7 +43,8 @@ pub struct Nodes {
 impl Nodes {
     pub fn new(wire: Arc<Wire>, history: Arc<History>, clock: FastClock, seed: u64) -> Self {
         let alive = (0..NODE_COUNT).map(|_| None).collect();
-        let (addresses, slow) = (Arc::default(), Arc::new(AtomicBool::new(true)));
+        let addresses = Arc::default();
+        let slow = Arc::new(AtomicBool::new(true));
         let rng = StdRng::seed_from_u64(seed);
         let mut nodes = Nodes { wire, history, clock, rng, alive, addresses, slow };
         (0..NODE_COUNT).for_each(|index| nodes.boot(index));
@@ -119,7 +120,8 @@ impl Node {
         }
         loop {
             self.keep_alive().await;
-            let (pods, node) = (self.history.objects("Pod"), self.name.clone());
+            let pods = self.history.objects("Pod");
+            let node = self.name.clone();
             for (name, pod) in pods.iter().filter(|(_, p)| p["spec"]["nodeName"] == *node) {
                 self.step(name, pod).await;
                 // Renew the lease between pods, so that a busy node is not marked unreachable.

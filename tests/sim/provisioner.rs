@@ -28,8 +28,8 @@ pub async fn run(client: Client, history: Arc<History>) {
 }
 
 fn due(history: &History) -> Vec<http::Result<Request<Vec<u8>>>> {
-    let (claims, volumes) =
-        (history.objects("PersistentVolumeClaim"), history.objects("PersistentVolume"));
+    let claims = history.objects("PersistentVolumeClaim");
+    let volumes = history.objects("PersistentVolume");
     let waiting = claims.values().filter(|c| is_provided(c) && c["spec"]["volumeName"].is_null());
     let new = waiting.map(|claim| volume_for(claim));
     let new = new.filter(|volume| !volumes.contains_key(&name_of(volume))).map(|volume| {

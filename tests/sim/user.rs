@@ -288,12 +288,11 @@ impl User {
 
     fn on_set(&mut self, name: &Name) -> Option<UserRequest> {
         let path = format!("/apis/apps/v1/namespaces/{}/replicasets/{}", name.0, name.1);
-        match self.rng.random_bool(0.5) {
-            true => self.delete(path),
-            false => {
-                let scale = json!({"spec": {"replicas": self.rng.random_range(0..4)}});
-                Some(("PATCH", "", path, scale))
-            }
+        if self.rng.random_bool(0.5) {
+            self.delete(path)
+        } else {
+            let scale = json!({"spec": {"replicas": self.rng.random_range(0..4)}});
+            Some(("PATCH", "", path, scale))
         }
     }
 

@@ -116,7 +116,8 @@ impl Wire {
     fn note(&self, what: String, body: &[u8]) {
         let Ok(object) = serde_json::from_slice::<Value>(body) else { return };
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-        let (meta, kind) = (&object["metadata"], text(&object["kind"]));
+        let meta = &object["metadata"];
+        let kind = text(&object["kind"]);
         let Ok(revision) = text(&meta["resourceVersion"]).parse() else { return };
         let uid = text(&meta["uid"]);
         if !uid.is_empty() {
@@ -158,9 +159,10 @@ impl Link {
         if is_watch && self.touched {
             return Ok(response.map(|body| self.wire.lagging(body)));
         }
-        let response = match is_write && response.status().is_success() {
-            true => self.wire.read_noting(what, response).await?,
-            false => response,
+        let response = if is_write && response.status().is_success() {
+            self.wire.read_noting(what, response).await?
+        } else {
+            response
         };
         match fate {
             RequestFault::LosesResponse => Err("the response was lost".into()),

@@ -48,9 +48,10 @@ impl Inventory {
     pub fn passing(&self, cluster: &Cluster, node: &str, shims: bool) -> Vec<i32> {
         let socket = agent_dir(cluster, node).join("containerd/containerd.sock");
         let all = processes::all();
-        let wanted = all.iter().filter(|process| match shims {
-            true => process.shim_of(&socket).is_some(),
-            false => {
+        let wanted = all.iter().filter(|process| {
+            if shims {
+                process.shim_of(&socket).is_some()
+            } else {
                 cgroup_of(process.pid).is_some_and(|cgroup| cgroup.contains(&format!("/{node}/")))
             }
         });

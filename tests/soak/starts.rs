@@ -27,7 +27,8 @@ fn create(cluster: &Cluster, pods: &[Value]) {
 
 /// Waits until `path` yields `count` words for the pods of a group, and all of them are `word`.
 fn wait_for(cluster: &Cluster, group: &str, path: &str, count: usize, word: &str) {
-    let (selector, path) = (format!("group={group}"), format!("{{.items[*].status.{path}}}"));
+    let selector = format!("group={group}");
+    let path = format!("{{.items[*].status.{path}}}");
     eventually(&format!("{group}: {path} is {word}"), START_TIMEOUT_SECONDS, || {
         let found = cluster.get(&["-n", NS, "pods", "-l", &selector], &path);
         found.split_whitespace().eq(std::iter::repeat_n(word, count)).then_some(())
@@ -60,7 +61,8 @@ pub fn burst(cluster: &Cluster, number: u32) {
         wait_for(cluster, group, &format!("containerStatuses[*].{field}"), 2 * BURST_PODS, word);
     };
 
-    let (exiting, pulling) = (format!("exiting-{number}"), format!("pulling-{number}"));
+    let exiting = format!("exiting-{number}");
+    let pulling = format!("pulling-{number}");
     let signals = tempfile::tempdir_in(cluster.data_dir()).expect("a directory");
     let exits_after = |(name, delay): (&str, f32)| {
         let script = format!(

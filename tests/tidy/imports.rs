@@ -33,7 +33,8 @@ pub fn read(root: &Path) -> Imports {
 /// The groups of files that import each other, directly or indirectly; largest first.
 pub fn cycles(imports: &Imports) -> Vec<BTreeSet<PathBuf>> {
     let reached = |from: &PathBuf| {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![from]);
+        let mut seen = BTreeSet::new();
+        let mut open = vec![from];
         while let Some(file) = open.pop() {
             for next in imports.get(file).into_iter().flatten() {
                 if seen.insert(next) {
@@ -69,8 +70,11 @@ impl Crate {
     fn read_module(&mut self, file: &Path, place: ModulePath, tokens: TokenStream) {
         let mut module = Module { file: file.to_owned(), ..Module::default() };
         let tokens: Vec<TokenTree> = tokens.into_iter().collect();
-        let (mut at, mut plain) = (0, Vec::new());
-        let (mut is_test, mut own_path, mut is_public) = (false, None, false);
+        let mut at = 0;
+        let mut plain = Vec::new();
+        let mut is_test = false;
+        let mut own_path = None;
+        let mut is_public = false;
         while let Some(token) = tokens.get(at) {
             at += 1;
             match (token, word(tokens.get(at))) {
@@ -163,7 +167,9 @@ impl Crate {
                 (place, rest) = (inner, after);
             } else if module.defined.contains(name) {
                 break;
-            } else if let Some(alias) = module.aliases.get(name).filter(|_| depth < 8) {
+            } else if let Some(alias) = module.aliases.get(name)
+                && depth < 8
+            {
                 return self.find(&place, &[alias.clone(), after.to_vec()].concat(), depth + 1);
             } else {
                 let named = |glob: &Vec<String>| {
@@ -186,7 +192,8 @@ impl Crate {
 impl Module {
     fn look_into(&mut self, group: &Group) {
         let tokens: Vec<TokenTree> = group.stream().into_iter().collect();
-        let (mut at, mut plain) = (0, Vec::new());
+        let mut at = 0;
+        let mut plain = Vec::new();
         while let Some(token) = tokens.get(at) {
             at += 1;
             match token {
@@ -252,7 +259,8 @@ impl Module {
 fn leaves(tree: &[TokenTree], before: &[String], found: &mut Vec<(Vec<String>, Option<String>)>) {
     let parts = tree.split(|token| matches!(token, TokenTree::Punct(p) if p.as_char() == ','));
     for part in parts.filter(|part| !part.is_empty()) {
-        let (mut path, mut alias) = (before.to_vec(), None);
+        let mut path = before.to_vec();
+        let mut alias = None;
         let mut tokens = part.iter();
         while let Some(token) = tokens.next() {
             match token {

@@ -10,7 +10,8 @@ fn json_keys_are_in_the_type_table_or_listed() {
     let fields = BTreeSet::from_iter(fields);
     let others = include_str!("keys.txt").lines().filter(|line| !line.starts_with('#'));
     let others = BTreeSet::from_iter(others.flat_map(str::split_whitespace));
-    let (mut unused, mut unknown) = (others.clone(), BTreeSet::new());
+    let mut unused = others.clone();
+    let mut unknown = BTreeSet::new();
     // Compose files have their own schema.
     for (path, code) in product_sources().filter(|(path, _)| !path.starts_with("compose")) {
         let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));

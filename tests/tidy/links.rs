@@ -18,7 +18,8 @@ fn anchor(heading: &str) -> String {
 fn every_link_has_a_target() {
     let files = Command::new("git").args(["ls-files", "*.md"]).current_dir(root()).output();
     let files = String::from_utf8(files.expect("git").stdout).expect("UTF-8");
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     for file in files.lines() {
         let path = root().join(file);
         let document = std::fs::read_to_string(&path).expect("a document");

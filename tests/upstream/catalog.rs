@@ -60,7 +60,8 @@ pub async fn prepare(server: &Server) {
         let response = server.send("POST", path, "application/json", &definition).await;
         assert_eq!(response.code, 201, "{}", response.body);
         let spec = &definition["spec"];
-        let (group, plural) = (string(&spec["group"]), string(&spec["names"]["plural"]));
+        let group = string(&spec["group"]);
+        let plural = string(&spec["names"]["plural"]);
         server.wait_for(&format!("/apis/{group}/v1/{plural}")).await;
         server.wait_for(&format!("/openapi/v3/apis/{group}/v1")).await;
     }
@@ -155,9 +156,10 @@ impl Catalog {
             };
             let describes = |s: &&Value| s["x-kubernetes-group-version-kind"][0]["kind"] == kind;
             self.kinds.push(Kind {
-                path: match resource["namespaced"] == true {
-                    true => format!("{root}/namespaces/{plural}/{plural}"),
-                    false => format!("{root}/{plural}"),
+                path: if resource["namespaced"] == true {
+                    format!("{root}/namespaces/{plural}/{plural}")
+                } else {
+                    format!("{root}/{plural}")
                 },
                 subresources: resources.iter().filter_map(subresource).collect(),
                 dry_run,

@@ -63,7 +63,8 @@ pub fn normalize(outcome: &Outcome) -> Value {
 }
 
 pub fn compare(upstream: &Outcome, rkube: &Outcome) -> Vec<Difference> {
-    let (expected, actual) = (upstream.response.code, rkube.response.code);
+    let expected = upstream.response.code;
+    let actual = rkube.response.code;
     if expected != actual {
         let reasons = [upstream, rkube].map(|outcome| reason(&outcome.response.body));
         return vec![Difference {

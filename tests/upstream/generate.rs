@@ -122,7 +122,8 @@ impl<'a> Generator<'a> {
     }
 
     fn step(&self, verb: Verb, manager: &str, subresource: &str, body: Value) -> Step {
-        let (manager, subresource) = (manager.into(), subresource.into());
+        let manager = manager.into();
+        let subresource = subresource.into();
         Step { verb, manager, subresource, dry_run: self.kind.dry_run, body }
     }
 
@@ -130,7 +131,8 @@ impl<'a> Generator<'a> {
     fn variant(&mut self, sample: &Value, probability: f64) -> Value {
         let mut object = sample.clone();
         while self.rng.random_bool(probability) {
-            let (operation, value) = (self.rng.random_range(0..10), self.random_value(&object));
+            let operation = self.rng.random_range(0..10);
+            let value = self.random_value(&object);
             let change = match (operation, value) {
                 (0..3, Some((path, _))) => json!({"op": "remove", "path": path}),
                 (3, Some((path, v))) => json!({"op": "replace", "path": path, "value": zero_of(v)}),

@@ -60,7 +60,8 @@ struct Servers {
 impl Servers {
     /// Runs a sequence on both servers up to the first difference that is not listed.
     async fn run(&self, sequence: &Sequence) -> Report {
-        let (name, mut report) = (unique_name(sequence), Report::default());
+        let name = unique_name(sequence);
+        let mut report = Report::default();
         let mut upstream = Run::new(&self.upstream, sequence, &name);
         let mut rkube = Run::new(&self.rkube, sequence, &name);
         for (i, step) in sequence.steps.iter().enumerate() {
@@ -159,17 +160,21 @@ async fn responses_equal_those_of_kube_apiserver() {
         join!(create_namespace(&upstream, &kind.path), create_namespace(&rkube, &kind.path));
     }
 
-    let (catalog, known) = (Arc::new(catalog), Known::load());
+    let catalog = Arc::new(catalog);
+    let known = Known::load();
     let servers = Arc::new(Servers { upstream, rkube, known });
-    let (first, count) = (number("SEED", 0), number("SEQUENCES", 2000).max(samples as u64));
+    let first = number("SEED", 0);
+    let count = number("SEQUENCES", 2000).max(samples as u64);
     let runs = stream::iter(first..first + count).map(|seed| {
-        let (servers, catalog) = (Arc::clone(&servers), Arc::clone(&catalog));
+        let servers = Arc::clone(&servers);
+        let catalog = Arc::clone(&catalog);
         tokio::spawn(async move {
             servers.run(&Generator::sequence(&catalog, &servers.known, seed)).await
         })
     });
     let mut runs = runs.buffer_unordered(CONCURRENT_SEQUENCES).enumerate();
-    let (mut total, mut found) = (Report::default(), BTreeMap::<String, (u64, Case)>::new());
+    let mut total = Report::default();
+    let mut found = BTreeMap::<String, (u64, Case)>::new();
     while let Some((done, report)) = runs.next().await {
         if done > 0 && done % PROGRESS_INTERVAL == 0 {
             println!("{done} of {count} sequences done");
@@ -193,7 +198,8 @@ async fn responses_equal_those_of_kube_apiserver() {
          rejected {rejected}; {listed} responses had a listed difference"
     );
 
-    let (mut lines, limit) = (String::new(), number("MINIMIZE", MAX_MINIMIZED_CASES as u64));
+    let mut lines = String::new();
+    let limit = number("MINIMIZE", MAX_MINIMIZED_CASES as u64);
     for (i, (summary, (times, case))) in found.iter().enumerate() {
         let case =
             if i < limit as usize { servers.minimize(case.clone()).await } else { case.clone() };
@@ -219,18 +225,21 @@ async fn replay_recorded_cases(server: &Server) {
         let Case { difference, sequence } = serde_json::from_str(line).unwrap();
         create_namespace(server, &sequence.path).await;
         let name = unique_name(&sequence);
-        let (mut run, mut last) = (Run::new(server, &sequence, &name), None);
+        let mut run = Run::new(server, &sequence, &name);
+        let mut last = None;
         for step in &sequence.steps {
             if run.can_send(step) {
                 last = Some(run.step(step).await);
             }
         }
         run.finish().await;
-        let (last, Difference { pointer, expected, .. }) = (last.unwrap(), difference);
+        let last = last.unwrap();
+        let Difference { pointer, expected, .. } = difference;
         let actual = normalize(&last).pointer(&pointer).cloned().unwrap_or(Value::Null);
         let equal = actual == expected || expected.is_null() && actual == json!([]);
         if !equal || pointer != "/code" && !last.response.is_success() {
-            let (line, error) = (i + 1, &last.response.body["message"]);
+            let line = i + 1;
+            let error = &last.response.body["message"];
             failures.push(format!("line {line}: {pointer} is {actual}, not {expected} ({error})"));
         }
     }

@@ -58,10 +58,11 @@ impl Sequence {
 pub fn unique_name(sequence: &Sequence) -> String {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    match sequence.path.ends_with("/ipaddresses") {
+    if sequence.path.ends_with("/ipaddresses") {
         // The last two groups of an IPv6 address.
-        true => format!("f:{:x}", number % 0xf000 + 0x1000),
-        false => format!("n{number:07}"),
+        format!("f:{:x}", number % 0xf000 + 0x1000)
+    } else {
+        format!("n{number:07}")
     }
 }
 

@@ -130,7 +130,8 @@ fn undo(history: &History, change: &history::Change, object: &ObjectRef) -> Stri
     if [kinds::SECRET.name, kinds::CLAIM.name].contains(&object.kind.as_str()) {
         return String::new();
     }
-    let (namespace, target) = (&object.namespace, object.to_string());
+    let namespace = &object.namespace;
+    let target = object.to_string();
     let mut own = history.changes.iter().filter(|other| other.object == change.object);
     let has_later = own.clone().any(|o| o.revision > change.revision && o.origin == Origin::User);
     match own.find(|other| other.revision < change.revision) {
@@ -201,9 +202,10 @@ fn is_suspect(change: &history::Change, finding: &Finding, began: Timestamp) -> 
 
 /// Whether a path has a part. A part that ends in `[` stands for a whole item of that list.
 fn mentions(path: &str, part: &str) -> bool {
-    match part.ends_with('[') {
-        true => path.rsplit_once(part).is_some_and(|(_, item)| !item.contains("].")),
-        false => path.contains(part),
+    if part.ends_with('[') {
+        path.rsplit_once(part).is_some_and(|(_, item)| !item.contains("]."))
+    } else {
+        path.contains(part)
     }
 }
 

@@ -201,7 +201,9 @@ impl<'a> Cluster<'a> {
 
     /// The events of an object, newest first.
     pub fn events(&self, object: &Value) -> Vec<&'a Value> {
-        let (kind, name, namespace) = (text(&object["kind"]), name(object), namespace(object));
+        let kind = text(&object["kind"]);
+        let name = name(object);
+        let namespace = namespace(object);
         let all = match self.cache.collection(kinds::EVENT, namespace) {
             Some(all) => all.with_term(EVENT_SUBJECT, name).map(Item::value).collect(),
             None => {
@@ -210,7 +212,8 @@ impl<'a> Cluster<'a> {
             }
         };
         let is_about = |event: &&Value| {
-            let (about, uid) = (&event["involvedObject"], &object["metadata"]["uid"]);
+            let about = &event["involvedObject"];
+            let uid = &object["metadata"]["uid"];
             // A kubelet puts the node's name into `uid`.
             let is_same = about["uid"].is_null() || about["uid"] == *uid || about["uid"] == name;
             about["kind"] == kind && text(&about["namespace"]) == namespace && is_same

@@ -55,11 +55,13 @@ pub async fn survey(
 ) -> Report {
     let mut run = Run { source, options, cache: Cache::default() };
     run.preload(namespace).await;
-    let builtin =
-        rules::SURVEYED.iter().filter_map(|kind| match kind.namespaced || namespace.is_empty() {
-            true => Some(Group::Builtin(*kind)),
-            false => (*kind == kinds::NAMESPACE).then_some(Group::Namespace),
-        });
+    let builtin = rules::SURVEYED.iter().filter_map(|kind| {
+        if kind.namespaced || namespace.is_empty() {
+            Some(Group::Builtin(*kind))
+        } else {
+            (*kind == kinds::NAMESPACE).then_some(Group::Namespace)
+        }
+    });
     let custom = custom.iter().map(|(resource, path)| {
         Group::Custom(Request::other(path, Format::List, &format!("list {resource}")))
     });
@@ -67,7 +69,8 @@ pub async fn survey(
 
     // Each object is evaluated alone, so that the cache can release what the previous one has decoded.
     let count = |cluster: &Cluster, i: usize| groups[i].count(cluster, namespace);
-    let (mut outcomes, mut places) = (Vec::new(), Vec::new());
+    let mut outcomes = Vec::new();
+    let mut places = Vec::new();
     for (group, (count, hidden)) in run.evaluate(groups.len(), count).await.into_iter().enumerate()
     {
         outcomes.push((Vec::new(), hidden));
@@ -176,7 +179,8 @@ impl<S: Source> Run<'_, S> {
                 self.cache.trim();
                 let cluster = Cluster::new(&self.cache, self.options);
                 let result = rule(&cluster, i);
-                let (missing, mut failed) = (cluster.missing.take(), cluster.hidden.take());
+                let missing = cluster.missing.take();
+                let mut failed = cluster.hidden.take();
                 if missing.is_empty() || round == MAX_ROUNDS {
                     let error = || ReadError::Failed("too many dependent requests".into());
                     failed.extend(missing.into_iter().map(|request| (request, error())));
@@ -199,7 +203,8 @@ impl<S: Source> Run<'_, S> {
         scope: Option<String>,
     ) -> Report {
         let mut report = Report { time: self.options.now, scope, ..Report::default() };
-        let (mut findings, mut all_hidden) = (Vec::new(), BTreeSet::new());
+        let mut findings = Vec::new();
+        let mut all_hidden = BTreeSet::new();
         for (examined, hidden) in outcomes {
             let is_conclusive = !hidden.iter().any(|hidden| hidden.essential);
             for Examined(object, diagnosis) in examined {
@@ -248,7 +253,8 @@ fn hidden((request, error): (Request, ReadError)) -> Hidden {
 
 /// Merges the findings of one fault, and sorts the worst first: by severity, then by the number of affected objects.
 fn merge(findings: Vec<Finding>) -> Vec<Finding> {
-    let (mut merged, mut positions) = (Vec::<Finding>::new(), HashMap::new());
+    let mut merged = Vec::<Finding>::new();
+    let mut positions = HashMap::new();
     for finding in findings {
         match positions.entry((finding.code.clone(), finding.object.clone(), finding.part.clone()))
         {

@@ -121,8 +121,8 @@ impl Fake {
                 && fields.split(',').filter_map(|term| term.split_once('=')).all(holds)
         });
         let number = |key: &str| parameter(key)?.parse::<usize>().ok();
-        let (start, limit) =
-            (number("continue=").unwrap_or(0), number("limit=").unwrap_or(usize::MAX));
+        let start = number("continue=").unwrap_or(0);
+        let limit = number("limit=").unwrap_or(usize::MAX);
         let mut items = items.skip(start);
         let page = Vec::from_iter(items.by_ref().take(limit));
         let token = items.next().map(|_| (start + limit).to_string());

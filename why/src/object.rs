@@ -31,10 +31,12 @@ impl ObjectRef {
 
     /// The type as commands accept it. Only a kind that may be a custom resource has its group.
     pub fn type_name(&self) -> String {
-        let (kind, group) = (self.kind.to_lowercase(), group(&self.api_version));
-        match group.is_empty() || Kind::find(&self.api_version, &self.kind).is_some() {
-            true => kind,
-            false => format!("{kind}.{group}"),
+        let kind = self.kind.to_lowercase();
+        let group = group(&self.api_version);
+        if group.is_empty() || Kind::find(&self.api_version, &self.kind).is_some() {
+            kind
+        } else {
+            format!("{kind}.{group}")
         }
     }
 }

@@ -111,9 +111,10 @@ fn fill<'v>(word: &str, values: &mut impl Iterator<Item = &'v str>) -> String {
 /// Quotes a word for a POSIX shell.
 pub fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+%".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.into()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }
 
@@ -202,7 +203,8 @@ impl<'a> Workload<'a> {
 
     /// A remedy that applies a strategic merge patch to the pod spec, in the way that the kind requires.
     pub fn patch_spec(&self, action: impl Into<String>, spec: Value) -> Remedy {
-        let (remedy, target) = (Remedy::new(action), &self.reference);
+        let remedy = Remedy::new(action);
+        let target = &self.reference;
         let patch = json!({"template": {"spec": spec}});
         match target.kind.as_str() {
             _ if self.is_compose() => self.edit_compose_file(&remedy.action, &patch),
@@ -214,7 +216,8 @@ impl<'a> Workload<'a> {
 
     /// A remedy that patches the spec of a Job, which then runs again, or of a CronJob's future Jobs.
     pub fn patch_job(&self, action: impl Into<String>, mut spec: Value) -> Remedy {
-        let (remedy, target) = (Remedy::new(action), &self.reference);
+        let remedy = Remedy::new(action);
+        let target = &self.reference;
         if self.is_compose() {
             return self.edit_compose_file(&remedy.action, &spec);
         }
@@ -236,7 +239,8 @@ impl<'a> Workload<'a> {
         action: impl Into<String>,
         change: impl FnOnce(&mut Value),
     ) -> Option<Remedy> {
-        let (old, mut new) = (self.pod_spec(), self.pod_spec().clone());
+        let old = self.pod_spec();
+        let mut new = self.pod_spec().clone();
         change(&mut new);
         (new != *old).then(|| self.patch_spec(action, difference("", old, &new)))
     }
@@ -285,7 +289,8 @@ impl<'a> Workload<'a> {
         if self.reference.kind == "Job" || self.is_compose() {
             return self.patch_container(action, container, json!({"image": image}));
         }
-        let (target, assignment) = (self.reference.to_string(), format!("{container}={image}"));
+        let target = self.reference.to_string();
+        let assignment = format!("{container}={image}");
         self.replacing_pod(Remedy::new(action).run(
             self.namespace(),
             "set image {} {}",
@@ -295,7 +300,8 @@ impl<'a> Workload<'a> {
 
     /// A remedy for a change that only the user can specify.
     pub fn edit(&self, action: impl Into<String>) -> Remedy {
-        let (action, target) = (action.into(), self.reference.to_string());
+        let action = action.into();
+        let target = self.reference.to_string();
         match self.reference.kind.as_str() {
             _ if self.is_compose() => self.edit_compose_file(&action, &Value::Null),
             "Pod" | "Job" => Remedy::new(format!(
@@ -334,9 +340,10 @@ impl<'a> Workload<'a> {
             "StatefulSet" | "ReplicaSet" | "ReplicationController" => true,
             _ => self.object["spec"]["updateStrategy"]["type"] == "OnDelete",
         };
-        match keeps_pod && self.origin["kind"] == "Pod" {
-            true => remedy.run(self.namespace(), "delete pod {}", &[name(self.origin)]),
-            false => remedy,
+        if keeps_pod && self.origin["kind"] == "Pod" {
+            remedy.run(self.namespace(), "delete pod {}", &[name(self.origin)])
+        } else {
+            remedy
         }
     }
 }

@@ -26,8 +26,9 @@ pub fn rebind_patch() -> Value {
 
 /// Keeps the data of a terminating claim that `pods` still use, and creates the claim again.
 pub(crate) fn of_terminating(claim: &Value, workload: &Workload<'_>, pods: &[&str]) -> Remedy {
-    let (within, claim_name, owner) =
-        (namespace(claim), shown(claim), workload.reference.to_string());
+    let within = namespace(claim);
+    let claim_name = shown(claim);
+    let owner = workload.reference.to_string();
     let mut remedy = Remedy::new(
         "to keep the data, retain the volume before anything else, and create the claim again",
     );

@@ -23,9 +23,10 @@ pub async fn check(setup: &Setup) -> Finding {
         return Finding::ok(SUBJECT, "all nodes share this machine's clock");
     }
     let query = ["show", "--property=NTPSynchronized", "--value"];
-    let synchronized = match Path::new("/run/systemd/system").exists() {
-        true => programs::run(setup, "timedatectl", &query).await.unwrap_or_default(),
-        false => String::new(),
+    let synchronized = if Path::new("/run/systemd/system").exists() {
+        programs::run(setup, "timedatectl", &query).await.unwrap_or_default()
+    } else {
+        String::new()
     };
     match synchronized.trim() {
         "yes" => Finding::ok(SUBJECT, "synchronized"),

@@ -32,16 +32,18 @@ pub fn check(setup: &Setup) -> Vec<Finding> {
 }
 
 fn judge_space(setup: &Setup, free: u64, total: u64) -> Finding {
-    let (gib, percent) = (free as f64 / f64::from(1 << 30), free * 100 / total.max(1));
+    let gib = free as f64 / f64::from(1 << 30);
+    let percent = free * 100 / total.max(1);
     let detail = format!("{gib:.1} GiB ({percent}%) free for {}", setup.data_dir.display());
     let remedy = format!("delete files, or {OTHER_DIR}");
     if setup.runs_containers() && percent < MIN_FREE_PERCENT {
         let detail = format!("{detail}; by default, a node evicts pods below {MIN_FREE_PERCENT}%");
         return Finding::warning(SUBJECT, detail, remedy);
     }
-    match free < MIN_FREE_BYTES {
-        true => Finding::warning(SUBJECT, format!("only {detail}"), remedy),
-        false => Finding::ok(SUBJECT, detail),
+    if free < MIN_FREE_BYTES {
+        Finding::warning(SUBJECT, format!("only {detail}"), remedy)
+    } else {
+        Finding::ok(SUBJECT, detail)
     }
 }
 
@@ -71,7 +73,8 @@ fn judge_path(nodes: Nodes, dir: &Path) -> Option<Finding> {
         Nodes::Host { .. } => "/agent/containerd/containerd.sock.ttrpc",
         Nodes::Namespaces { .. } => "/nodes/node-1/agent/containerd/containerd.sock.ttrpc",
     };
-    let (length, max) = (dir.as_os_str().len(), MAX_SOCKET_PATH_BYTES - longest.len());
+    let length = dir.as_os_str().len();
+    let max = MAX_SOCKET_PATH_BYTES - longest.len();
     let detail =
         format!("the data directory's path has {length} bytes, and its sockets allow {max}");
     (length > max).then(|| Finding::error(SUBJECT, detail, "choose a shorter path with --data-dir"))

@@ -25,7 +25,8 @@ fn judge(chains: &Value, has_iptables: bool) -> Vec<Finding> {
     let chains = listed_chains(chains);
     let filters =
         chains.filter(|chain| matches!(chain["hook"].as_str(), Some("input" | "forward")));
-    let (mut managed, mut findings) = (Vec::new(), Vec::new());
+    let mut managed = Vec::new();
+    let mut findings = Vec::new();
     for chain in filters {
         let [family, table, name] = chain_name(chain);
         let is_iptables =

@@ -63,7 +63,8 @@ pub async fn features(setup: &Setup) -> Vec<Finding> {
         let outcome = programs::run(setup, "unshare", &[user, &["--net"], command].concat()).await;
         (module, is_optional, outcome)
     });
-    let (mut working, mut findings) = (Vec::new(), Vec::new());
+    let mut working = Vec::new();
+    let mut findings = Vec::new();
     for (module, is_optional, outcome) in futures::future::join_all(trials).await {
         let Err(error) = outcome else {
             working.push(module);
@@ -87,11 +88,10 @@ pub fn inotify() -> Option<Finding> {
     let limit: u32 = limit.trim().parse().ok()?;
     let detail = format!("{limit} inotify instances for each user");
     let remedy = "as root, run `sysctl fs.inotify.max_user_instances=1024`";
-    Some(match limit < MIN_INOTIFY_INSTANCES {
-        true => {
-            Finding::warning("limits", format!("{detail}, and each container uses one"), remedy)
-        }
-        false => Finding::ok("limits", detail),
+    Some(if limit < MIN_INOTIFY_INSTANCES {
+        Finding::warning("limits", format!("{detail}, and each container uses one"), remedy)
+    } else {
+        Finding::ok("limits", detail)
     })
 }
 

@@ -25,9 +25,10 @@ pub fn check(address: SocketAddr, flag: &str, may_be_running: bool) -> Finding {
         process.as_ref().map(|process| format!("{} (process {})", process.program(), process.pid));
     let detail =
         format!("TCP {port} is in use by {}", name.as_deref().unwrap_or("another process"));
-    match may_be_running && process.is_some_and(|process| process.program() == "rkube") {
-        true => Finding::ok(SUBJECT, detail),
-        false => Finding::error(SUBJECT, detail, format!("stop that process, or {other}")),
+    if may_be_running && process.is_some_and(|process| process.program() == "rkube") {
+        Finding::ok(SUBJECT, detail)
+    } else {
+        Finding::error(SUBJECT, detail, format!("stop that process, or {other}"))
     }
 }
 

@@ -112,9 +112,10 @@ async fn oci_runtime(setup: &Setup) -> Finding {
     let crun = async {
         let file = oci_runtime::find_crun(&setup.path).await?;
         // Rootless nodes see only the controllers that are delegated to them.
-        match !setup.is_rootless() && Cgroups::detect().is_hybrid_with_v2_controllers() {
-            true => Err(anyhow!("crun rejects hybrid cgroups with a controller in cgroup v2")),
-            false => Ok(file),
+        if !setup.is_rootless() && Cgroups::detect().is_hybrid_with_v2_controllers() {
+            Err(anyhow!("crun rejects hybrid cgroups with a controller in cgroup v2"))
+        } else {
+            Ok(file)
         }
     };
     let detail = match setup.oci_runtime.choose(crun).await {

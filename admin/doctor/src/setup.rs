@@ -39,7 +39,8 @@ impl Setup {
     pub fn new(nodes: Nodes, data_dir: &Path, ports: Vec<(SocketAddr, &'static str)>) -> Self {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = if geteuid().is_root() { path } else { with_system_dirs(&path) };
-        let (data_dir, oci_runtime) = (data_dir.to_owned(), OciRuntime::Auto);
+        let data_dir = data_dir.to_owned();
+        let oci_runtime = OciRuntime::Auto;
         Setup { nodes, data_dir, ports, may_be_running: false, path, oci_runtime }
     }
 

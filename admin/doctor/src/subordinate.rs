@@ -51,7 +51,8 @@ pub(crate) fn check(setup: &Setup) -> Option<Finding> {
     }
     let total = |ranges: Vec<IdRange>| ranges.iter().map(|r| u64::from(r.count)).sum::<u64>();
     let [users, groups] = ranges().map(total);
-    let (name, count) = (user_name(), users.min(groups));
+    let name = user_name();
+    let count = users.min(groups);
     let detail = format!("{name} has {count} subordinate IDs in /etc/subuid and /etc/subgid");
     if count >= MIN_COUNT {
         return Some(Finding::ok(SUBJECT, detail));

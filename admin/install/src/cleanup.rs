@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the cleanup and prints what it did.
 pub async fn run(args: CleanupArgs) -> Result<()> {
-    let (dir, user) = (absolute(&args.data.data_dir)?, nix::unistd::geteuid());
+    let dir = absolute(&args.data.data_dir)?;
+    let user = nix::unistd::geteuid();
     ensure!(
         user.is_root() || dir.metadata().is_ok_and(|dir| dir.uid() == user.as_raw()),
         "rkube cleanup must be run as root, because {} is not a directory of this user",

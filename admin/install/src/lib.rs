@@ -73,10 +73,13 @@ pub async fn install(args: &InstallArgs, parse: ParseService) -> Result<()> {
     let service = Service::new(args.role, &with_token(&args.flags)?, parse)?.validated()?;
     let setup = service.setup(installed.is_some());
     // Without a running systemd, this may be an image for other machines.
-    let report = match systemd::is_running() {
-        _ if args.skip_programs => rkube_doctor::examine(&setup).await.without_programs(),
-        true => rkube_doctor::examine(&setup).await,
-        false => rkube_doctor::examine_programs(&setup).await,
+    let has_systemd = systemd::is_running();
+    let report = if args.skip_programs {
+        rkube_doctor::examine(&setup).await.without_programs()
+    } else if has_systemd {
+        rkube_doctor::examine(&setup).await
+    } else {
+        rkube_doctor::examine_programs(&setup).await
     };
     report.ensure_no_errors(&format!("`rkube {}`", args.role.name()))?;
     report.print_warnings();
@@ -260,7 +263,8 @@ impl Service {
 
     /// What the service needs from the machine.
     pub fn setup(&self, may_be_running: bool) -> Setup {
-        let (mut nodes, kubelet) = (Nodes::None, &self.node.kubelet);
+        let mut nodes = Nodes::None;
+        let kubelet = &self.node.kubelet;
         let mut ports = Vec::from_iter(self.server.iter().map(|s| (s.address, "--secure-port")));
         if self.has_node() {
             nodes = Nodes::Host {

@@ -36,7 +36,8 @@ pub async fn backup(
     name: &str,
 ) -> Result<Summary> {
     let body = snapshot::download(client).await?.into_data_stream().map_err(std::io::Error::other);
-    let (snapshot, sealing) = (SyncIoBridge::new(StreamReader::new(body)), Arc::clone(&passphrase));
+    let snapshot = SyncIoBridge::new(StreamReader::new(body));
+    let sealing = Arc::clone(&passphrase);
     location
         .put(name, spawn_blocking(move || archive::seal(&head, snapshot, &sealing)).await??)
         .await?;

@@ -70,7 +70,8 @@ impl Bucket {
 
     /// Lists the objects and directories under the prefix.
     pub async fn list(&self) -> Result<Vec<String>> {
-        let (mut names, mut continuation) = (Vec::new(), String::new());
+        let mut names = Vec::new();
+        let mut continuation = String::new();
         loop {
             let target = format!(
                 "/{}?{continuation}delimiter=%2F&list-type=2&prefix={}",
@@ -120,8 +121,8 @@ impl Bucket {
         now: Timestamp,
     ) -> Result<Request<Vec<u8>>> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let (time, payload) =
-            (now.strftime("%Y%m%dT%H%M%SZ").to_string(), hex(&Sha256::digest(&body)));
+        let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
+        let payload = hex(&Sha256::digest(&body));
         // Buckets with Object Lock require a checksum, and not all object stores support `x-amz-checksum-*`.
         let md5 = (method == Method::PUT)
             .then(|| STANDARD.encode(<md5::Md5 as md5::Digest>::digest(&body)));

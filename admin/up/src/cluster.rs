@@ -82,7 +82,8 @@ impl Cluster {
             progress.step("network");
             self.set_up_host().await?;
             let rootless = if self.rootless.is_some() { " in a user namespace" } else { "" };
-            let (subnet, bridge) = (self.names.subnet, self.names.bridge());
+            let subnet = self.names.subnet;
+            let bridge = self.names.bridge();
             progress.done(&format!("network {subnet} on {bridge}{rootless}"));
         }
 
@@ -166,7 +167,8 @@ impl Cluster {
         let mut nodes = ListWatch::<NodeObject>::new(Api::all(client));
         let deadline = Instant::now() + START_TIMEOUT;
         let began = self.began;
-        let (mut pressed, mut causes) = (BTreeMap::new(), BTreeMap::new());
+        let mut pressed = BTreeMap::new();
+        let mut causes = BTreeMap::new();
         while ready.values().any(|is| !is) {
             tokio::select! {
                 event = nodes.next() => for node in event.applied().context("failed to watch nodes")? {
@@ -217,12 +219,13 @@ impl Cluster {
         let welcome = Welcome {
             programs: own_program().parent().filter(|_| !found).map(Path::to_owned),
             kubeconfig: (!is_kubeconfig_found(&self.names)).then(|| self.names.kubeconfig()),
-            workload: match self.args.simulate {
-                true => Workload::Simulated,
-                false => Workload::Real {
+            workload: if self.args.simulate {
+                Workload::Simulated
+            } else {
+                Workload::Real {
                     demo: demo.filter(|_| self.registry.is_some()),
                     port: self.publisher.local_port(80),
-                },
+                }
             },
             kill: self.names.command(&format!("node kill node-{count}")),
         };
@@ -282,8 +285,8 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
         if name == control_plane::NAME {
             return Ok(format!("{name} {}", self.control_plane.execute(*verb).await?));
         }
-        let (client, known) =
-            (self.client()?, Vec::from_iter(self.nodes.iter().map(|n| n.name.clone())));
+        let client = self.client()?;
+        let known = Vec::from_iter(self.nodes.iter().map(|n| n.name.clone()));
         let Some(node) = self.nodes.iter_mut().find(|n| n.name == *name) else {
             bail!(
                 "no node {name:?}; valid names are {} and {}",

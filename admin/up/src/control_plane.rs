@@ -66,7 +66,8 @@ impl ControlPlane {
 
     /// Starts the server, and returns once the API is ready.
     pub async fn start(&mut self) -> Result<()> {
-        let (log, signal) = (self.names.log(NAME), ParentDeathSignal::Terminate);
+        let log = self.names.log(NAME);
+        let signal = ParentDeathSignal::Terminate;
         let server = Process::start("the control plane", signal, &self.command, &[], &log, false)?;
         let server = self.process.insert(server);
         let deadline = Instant::now() + START_TIMEOUT;

@@ -47,10 +47,12 @@ pub fn prepare(args: &UpArgs) -> Result<()> {
         );
     }
     let marker = dir.join(SIMULATED);
-    let recorded = match args.simulate {
-        true => std::fs::write(&marker, ""),
-        false if marker.exists() => std::fs::remove_file(&marker),
-        false => Ok(()),
+    let recorded = if args.simulate {
+        std::fs::write(&marker, "")
+    } else if marker.exists() {
+        std::fs::remove_file(&marker)
+    } else {
+        Ok(())
     };
     recorded.with_context(|| format!("failed to update {}", marker.display()))
 }

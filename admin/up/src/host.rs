@@ -26,7 +26,8 @@ impl Host {
     pub async fn set_up(names: &Names, cluster_cidr: Dual<IpNet>) -> Result<Self> {
         ensure_subnet_is_free(names).await?;
         let bridge = names.bridge();
-        let (mark, families) = (names.table(), names.subnet.families());
+        let mark = names.table();
+        let families = names.subnet.families();
         let pass = Vec::from_iter(families.iter().map(|family| Allow::By(bridge.clone(), family)));
         firewall::allow(&mark, &pass).await.context("failed to configure the host firewall")?;
         let rules: String =
@@ -124,8 +125,10 @@ async fn maintain_rules(rules: &str, mut guard: Guard) -> Infallible {
 
 /// Returns the rules that masquerade outbound traffic from nodes and pods and allow it to be forwarded.
 fn rules(names: &Names, subnet: IpNet, cluster_cidr: Dual<IpNet>) -> String {
-    let (family, bridge) = (subnet.family(), names.bridge());
-    let (table, ip) = (family.table(&names.table()), family.word());
+    let family = subnet.family();
+    let bridge = names.bridge();
+    let table = family.table(&names.table());
+    let ip = family.word();
     let pods = cluster_cidr.get(family).map(|pods| format!(", {pods}")).unwrap_or_default();
     format!(
         "table {table} {{ }}

@@ -39,17 +39,19 @@ impl Launch {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let report = runtime.block_on(rkube_doctor::examine(&setup));
         report.ensure_no_errors("the cluster").map_err(|error| {
-            match report.prevents_containers() && !args.simulate {
-                true => anyhow!(
+            if report.prevents_containers() && !args.simulate {
+                anyhow!(
                     "{error}\n\n`rkube up --simulate` runs a cluster with simulated nodes, which needs \
                      no privileges and no container runtime."
-                ),
-                false => error,
+                )
+            } else {
+                error
             }
         })?;
-        let outside = match setup.is_rootless() {
-            true => rootless::enter(&rootless::restart_if_needed(&setup.path)?)?,
-            false => Outside::default(),
+        let outside = if setup.is_rootless() {
+            rootless::enter(&rootless::restart_if_needed(&setup.path)?)?
+        } else {
+            Outside::default()
         };
         report.print_warnings();
         Ok(Launch { args, outside, has_default_dir, _lock: lock })
@@ -57,9 +59,10 @@ impl Launch {
 }
 
 fn setup(args: &UpArgs) -> Setup {
-    let nodes = match args.simulate {
-        true => Nodes::Simulated,
-        false => Nodes::Namespaces { has_registry: args.registry_images.is_some() },
+    let nodes = if args.simulate {
+        Nodes::Simulated
+    } else {
+        Nodes::Namespaces { has_registry: args.registry_images.is_some() }
     };
     let is_local = !args.expose && (args.simulate || !nix::unistd::geteuid().is_root());
     let ip = if is_local { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };

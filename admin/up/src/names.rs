@@ -78,9 +78,10 @@ impl Names {
 
     /// Returns an rkube command line for this cluster that can be pasted into a shell.
     pub fn command(&self, words: &str) -> String {
-        match self.is_default {
-            true => format!("rkube {words}"),
-            false => format!("rkube {words} --data-dir {}", quoted(&self.data_dir)),
+        if self.is_default {
+            format!("rkube {words}")
+        } else {
+            format!("rkube {words} --data-dir {}", quoted(&self.data_dir))
         }
     }
 

@@ -29,7 +29,8 @@ impl Outside {
     /// Runs `work` in the context of the current tokio runtime. It must return quickly, because the caller blocks.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let Some(jobs) = &self.0 else { return work() };
-        let (runtime, (sender, result)) = (tokio::runtime::Handle::current(), mpsc::channel());
+        let runtime = tokio::runtime::Handle::current();
+        let (sender, result) = mpsc::channel();
         let _ = jobs.send(Box::new(move || {
             let _context = runtime.enter();
             let _ = sender.send(work());

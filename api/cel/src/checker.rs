@@ -107,7 +107,8 @@ impl Checker<'_> {
 
     /// Whether a value of type `from` is assignable to `to`. Binds type parameters.
     fn assign(&mut self, to: &Type, from: &Type) -> bool {
-        let (wanted, given) = (self.head(to), self.head(from));
+        let wanted = self.head(to);
+        let given = self.head(from);
         match (&wanted, &given) {
             (Type::Param(a), Type::Param(b)) if a == b => true,
             (Type::Param(number), other) | (other, Type::Param(number)) => {
@@ -242,7 +243,8 @@ impl Checker<'_> {
     }
 
     fn call(&mut self, expr: &mut Expr) -> Type {
-        let (position, id) = (expr.position, expr.id);
+        let position = expr.position;
+        let id = expr.id;
         let ExprKind::Call { function, target, args } = &mut expr.kind else { return Type::Dyn };
         let member = target.is_some();
         let mut types = Vec::with_capacity(args.len() + 1);
@@ -359,7 +361,8 @@ impl Checker<'_> {
             if self.formats > 0 {
                 return Type::Dyn;
             }
-            let (wanted, found) = (self.finalize(&so_far), self.finalize(&ty));
+            let wanted = self.finalize(&so_far);
+            let found = self.finalize(&ty);
             return self.report(position, format!("expected type '{wanted}' but found '{found}'"));
         }
         so_far
@@ -374,7 +377,8 @@ impl Checker<'_> {
     }
 
     fn map(&mut self, entries: &mut [Entry]) -> Type {
-        let (mut key, mut value) = (self.fresh(), self.fresh());
+        let mut key = self.fresh();
+        let mut value = self.fresh();
         for entry in entries {
             key = self.join(key, &mut entry.key, false);
             value = self.join(value, &mut entry.value, entry.optional);
@@ -399,7 +403,8 @@ impl Checker<'_> {
                 continue;
             };
             if !self.assign(&wanted, &given) {
-                let (wanted, given) = (self.finalize(&wanted), self.finalize(&given));
+                let wanted = self.finalize(&wanted);
+                let given = self.finalize(&given);
                 let name = &field.name;
                 let what = format!(
                     "expected type of field '{name}' is '{wanted}' but provided type is '{given}'"
@@ -441,7 +446,8 @@ impl Checker<'_> {
         self.expr(&mut c.condition);
         let step = self.expr(&mut c.step);
         if !self.assign(&accu, &step) {
-            let (wanted, found) = (self.finalize(&accu), self.finalize(&step));
+            let wanted = self.finalize(&accu);
+            let found = self.finalize(&step);
             let what = format!("expected type '{wanted}' but found '{found}'");
             self.report(c.step.position, what);
         }

@@ -34,8 +34,10 @@ pub fn overloads(name: &str) -> Option<&'static [Overload]> {
 
 fn parse(line: &str) -> Option<(String, Overload)> {
     let mut words = line.split(' ');
-    let (name, id, signature, result) =
-        (words.next()?, words.next()?, words.next()?, words.next()?);
+    let name = words.next()?;
+    let id = words.next()?;
+    let signature = words.next()?;
+    let result = words.next()?;
     let open = if signature.starts_with('(') { 0 } else { signature.find(".(")? + 1 };
     let target = &signature[..open];
     let inside = signature[open..].strip_prefix('(')?.strip_suffix(')')?;
@@ -71,7 +73,9 @@ fn param_count(ty: &Type) -> u32 {
 
 /// Splits at commas that are outside parentheses.
 fn split_top(text: &str) -> Vec<&str> {
-    let (mut depth, mut start, mut parts) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut start = 0;
+    let mut parts = Vec::new();
     for (i, c) in text.char_indices() {
         match c {
             '(' => depth += 1,

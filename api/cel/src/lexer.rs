@@ -63,7 +63,8 @@ pub fn lex(chars: &[char]) -> Result<Vec<Lexeme>, Issue> {
             }),
         })?;
         let done = token == Token::End;
-        let (position, end) = (Position(start as u32), Position(lexer.at as u32));
+        let position = Position(start as u32);
+        let end = Position(lexer.at as u32);
         all.push(Lexeme { token, position, end });
         if done {
             return Ok(all);
@@ -191,7 +192,9 @@ impl Lexer<'_> {
 
     /// Lexes a string or bytes literal, if one starts here.
     fn string(&mut self) -> Lexed<Option<Token>> {
-        let (mut raw, mut bytes, mut skip) = (false, false, 0);
+        let mut raw = false;
+        let mut bytes = false;
+        let mut skip = 0;
         loop {
             match self.peek(skip) {
                 Some('r' | 'R') if !raw => raw = true,

@@ -203,7 +203,8 @@ fn one_variable(
 ) -> Parsed<Expr> {
     let var = variable(&args[0])?;
     let mut rest = args.into_iter().skip(1);
-    let (first, second) = (rest.next(), rest.next());
+    let first = rest.next();
+    let second = rest.next();
     let Some(first) = first else { return Err(issue(at, "too few arguments")) };
     let made = match (name, second) {
         ("map", None) => collect(p, at, first, None),
@@ -224,7 +225,8 @@ fn two_variables(
     args: Vec<Expr>,
     at: Position,
 ) -> Parsed<Expr> {
-    let (key, value) = (variable(&args[0])?, variable(&args[1])?);
+    let key = variable(&args[0])?;
+    let value = variable(&args[1])?;
     if key == value {
         return Err(issue(args[1].position, format!("duplicate variable name: {key}")));
     }

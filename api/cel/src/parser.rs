@@ -358,7 +358,8 @@ impl Parser<'_> {
 
     fn list(&mut self) -> Parsed<Expr> {
         let at = self.expect("[")?;
-        let (mut items, mut optional) = (Vec::new(), Vec::new());
+        let mut items = Vec::new();
+        let mut optional = Vec::new();
         while self.accept("]").is_none() {
             optional.push(self.accept("?").is_some());
             items.push(self.expr()?);

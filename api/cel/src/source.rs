@@ -33,7 +33,8 @@ impl CompileError {
 
 /// Formats `ERROR: <input>:1:5: message`, the source line, and a caret below the position.
 fn show(source: &str, issue: &Issue) -> String {
-    let (mut number, mut column) = (1, issue.position.0 as usize);
+    let mut number = 1;
+    let mut column = issue.position.0 as usize;
     let mut snippet = "";
     for line in source.split('\n') {
         snippet = line;

@@ -10,7 +10,8 @@ pub fn timestamp_text(time: Timestamp) -> String {
 /// Formats a duration in seconds, as cel-go does.
 pub fn duration_text(nanos: i64) -> String {
     let magnitude = nanos.unsigned_abs();
-    let (seconds, fraction) = (magnitude / 1_000_000_000, magnitude % 1_000_000_000);
+    let seconds = magnitude / 1_000_000_000;
+    let fraction = magnitude % 1_000_000_000;
     let sign = if nanos < 0 { "-" } else { "" };
     if fraction == 0 {
         return format!("{sign}{seconds}s");

@@ -97,7 +97,8 @@ pub fn text(nanos: i64) -> String {
             return format!("{sign}{}{unit}", decimal(total, size));
         }
     }
-    let (minutes, rest) = (total / 60_000_000_000, total % 60_000_000_000);
+    let minutes = total / 60_000_000_000;
+    let rest = total % 60_000_000_000;
     let seconds = decimal(rest, 1_000_000_000);
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{sign}{seconds}s"),

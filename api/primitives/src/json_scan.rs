@@ -53,7 +53,8 @@ impl<'a> Scanner<'a> {
 
     /// Reads the text of a value.
     pub fn raw(&mut self) -> Result<&'a str> {
-        let (first, start) = (self.peek(), self.at);
+        let first = self.peek();
+        let start = self.at;
         let ends_scalar = |byte: &u8| matches!(byte, b',' | b']' | b'}' | ..=b' ');
         let length = match first {
             Some(b'{' | b'[') => reach_depth(self.rest(), 0),
@@ -173,7 +174,8 @@ pub fn is_deeper_than(json: &[u8], max_depth: u32) -> bool {
 
 /// The length of the string at the start of `json` with its quotes, and whether it has escape sequences.
 fn string_length(json: &[u8]) -> Option<(usize, bool)> {
-    let (mut at, mut has_escapes) = (1, false);
+    let mut at = 1;
+    let mut has_escapes = false;
     while at < json.len() {
         let bytes = u8x16::from(padded::<VECTOR_BYTES>(&json[at..]));
         let found = equal(bytes, b'"') | equal(bytes, b'\\');
@@ -192,7 +194,8 @@ fn string_length(json: &[u8]) -> Option<(usize, bool)> {
 
 /// The offset after the first bracket that brings the nesting depth to `wanted`.
 fn reach_depth(json: &[u8], wanted: i64) -> Option<usize> {
-    let (mut depth, mut strings) = (0, Strings::default());
+    let mut depth = 0;
+    let mut strings = Strings::default();
     for start in (0..json.len()).step_by(BLOCK_BYTES) {
         let [mut quotes, mut backslashes, mut opening, mut closing] = [0; 4];
         let block = padded::<BLOCK_BYTES>(&json[start..]);
@@ -206,8 +209,10 @@ fn reach_depth(json: &[u8], wanted: i64) -> Option<usize> {
             closing = closing << VECTOR_BYTES | equal(braces, b'}');
         }
         let outside = !strings.mask(quotes, backslashes);
-        let (opening, closing) = (opening & outside, closing & outside);
-        let (up, down) = (i64::from(opening.count_ones()), i64::from(closing.count_ones()));
+        let opening = opening & outside;
+        let closing = closing & outside;
+        let up = i64::from(opening.count_ones());
+        let down = i64::from(closing.count_ones());
         if wanted < depth - down || wanted > depth + up {
             depth += up - down;
             continue;
@@ -297,8 +302,10 @@ mod tests {
 
     /// Builds a value with the scanner, and checks that `raw` and `decode` agree at each level.
     fn build(json: &mut Scanner<'_>) -> Result<Value> {
-        let (mut skipping, mut decoding) = (json.clone(), json.clone());
-        let (mut fields, mut items) = (Map::new(), Vec::new());
+        let mut skipping = json.clone();
+        let mut decoding = json.clone();
+        let mut fields = Map::new();
+        let mut items = Vec::new();
         let value = match json.peek() {
             Some(b'{') => {
                 json.fields(|json, name| build(json).map(|v| _ = fields.insert(name.into(), v)))?;

@@ -332,7 +332,8 @@ fn wide(number: i128, two: u32, power: i64, remainder: bool) -> i128 {
         return MAX;
     }
     let divisor = 10_i128.pow(power.unsigned_abs() as u32);
-    let (quotient, rest) = (number / divisor, number % divisor);
+    let quotient = number / divisor;
+    let rest = number % divisor;
     let factor = 1_i128 << two;
     let Some(high) = quotient.checked_mul(factor) else { return MAX };
     let low = match rest.checked_mul(factor) {
@@ -478,7 +479,8 @@ mod tests {
 
         #[test]
         fn sums_are_exact(a in -1_000_000_i64..1_000_000, b in -1_000_000_i64..1_000_000) {
-            let (x, y) = (Quantity::from_milli(a), Quantity::from_milli(b));
+            let x = Quantity::from_milli(a);
+            let y = Quantity::from_milli(b);
             prop_assert_eq!((x + y).as_milli(), a + b);
             prop_assert_eq!(x.cmp(&y), a.cmp(&b));
         }

@@ -69,9 +69,12 @@ fn request_types() -> ObjectTable {
         let fields = fields.iter().map(|(name, ty)| ((*name).to_owned(), ty.clone()));
         table.0.insert(name.into(), fields.collect());
     };
-    let (kind, resource) = ("kubernetes.GroupVersionKind", "kubernetes.GroupVersionResource");
-    let (user, metadata) = ("kubernetes.UserInfo", "kubernetes.NamespaceMetadata");
-    let (spec, status) = ("kubernetes.NamespaceSpec", "kubernetes.NamespaceStatus");
+    let kind = "kubernetes.GroupVersionKind";
+    let resource = "kubernetes.GroupVersionResource";
+    let user = "kubernetes.UserInfo";
+    let metadata = "kubernetes.NamespaceMetadata";
+    let spec = "kubernetes.NamespaceSpec";
+    let status = "kubernetes.NamespaceStatus";
     let text = || Type::String;
     let texts = || Type::list(Type::String);
     add(kind, &[("group", text()), ("version", text()), ("kind", text())]);

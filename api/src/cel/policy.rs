@@ -234,9 +234,12 @@ impl Validating {
 
     /// Evaluates the policy and returns all denials.
     pub fn evaluate(&self, input: &Input) -> Vec<Denial> {
-        let failed = |message: String| match self.fails_open {
-            true => Vec::new(),
-            false => vec![Denial { message, reason: String::new(), always: false }],
+        let failed = |message: String| {
+            if self.fails_open {
+                Vec::new()
+            } else {
+                vec![Denial { message, reason: String::new(), always: false }]
+            }
         };
         match self.conditions.matches(input) {
             Ok(true) => {}
@@ -273,7 +276,9 @@ impl Validating {
                 Ok(program) => variables.run(program, budget).err().map(|f| f.message),
                 Err(why) => Some(why.clone()),
             };
-            if let Some(message) = failure.filter(|_| !self.fails_open) {
+            if let Some(message) = failure
+                && !self.fails_open
+            {
                 denials.push(Denial { message, reason: String::new(), always: true });
             }
         }

@@ -28,7 +28,8 @@ impl Custom {
 
     fn of(definition: &Json) -> Vec<Custom> {
         let text = |value: &Json| value.as_str().unwrap_or_default().to_owned();
-        let (spec, names) = (&definition["spec"], &definition["spec"]["names"]);
+        let spec = &definition["spec"];
+        let names = &definition["spec"]["names"];
         let versions = spec["versions"].as_array().into_iter().flatten();
         let served = versions.filter(|version| version["served"] == true).map(|version| Custom {
             gvk: (text(&spec["group"]), text(&version["name"]), text(&names["kind"])),
@@ -116,7 +117,8 @@ fn matched_kinds(spec: &Json, customs: &[Custom]) -> BTreeSet<Gvk> {
             words.sort_unstable();
             words
         };
-        let (groups, versions) = (words("apiGroups"), words("apiVersions"));
+        let groups = words("apiGroups");
+        let versions = words("apiVersions");
         if groups.iter().chain(&versions).any(|word| word.contains('*')) {
             continue;
         }

@@ -54,7 +54,8 @@ impl Settings {
             let (namespace, name) = SETTINGS;
             Err(Cause::InvalidSettings.with(format!("the ConfigMap {namespace}/{name} {what}")))
         };
-        let (mut settings, mut accepts) = (Settings::default(), false);
+        let mut settings = Settings::default();
+        let mut accepts = false;
         for (key, value) in data {
             let value = value.trim_start_matches('\u{feff}').trim();
             let text = (!value.is_empty()).then(|| value.to_owned());

@@ -131,9 +131,10 @@ impl Pool {
     fn read(text: &str, without: Option<Dual<IpAddr>>) -> Result<Self, String> {
         let parts = text.split([',', ' ', '\t', '\r', '\n']).filter(|part| !part.is_empty());
         let ranges = parts.map(range).collect::<Result<Vec<_>, _>>()?;
-        match ranges.is_empty() {
-            true => Err(format!("the key {ADDRESSES:?} lists no address")),
-            false => Ok(Pool { ranges, excluded: without }),
+        if ranges.is_empty() {
+            Err(format!("the key {ADDRESSES:?} lists no address"))
+        } else {
+            Ok(Pool { ranges, excluded: without })
         }
     }
 
@@ -171,9 +172,10 @@ fn address(text: &str) -> Result<IpAddr, String> {
         IpAddr::V4(ip) => ip.is_broadcast() || ip.octets()[0] == 0,
         IpAddr::V6(ip) => ip.is_unicast_link_local() || ip.octets()[0] == 0,
     };
-    match is_reserved || ip.is_loopback() || ip.is_multicast() {
-        true => Err(format!("{ip} is not a usable unicast address")),
-        false => Ok(ip),
+    if is_reserved || ip.is_loopback() || ip.is_multicast() {
+        Err(format!("{ip} is not a usable unicast address"))
+    } else {
+        Ok(ip)
     }
 }
 

@@ -190,7 +190,8 @@ fn directives<'a>(
     tokens: &mut dyn Iterator<Item = (usize, &'a str)>,
     depth: usize,
 ) -> Result<Vec<Directive<'a>>, String> {
-    let (mut all, mut current) = (Vec::new(), Directive::default());
+    let mut all = Vec::new();
+    let mut current = Directive::default();
     while let Some((line, word)) = tokens.next() {
         match word {
             "{" if depth < MAX_DEPTH && !current.words.is_empty() => {
@@ -238,9 +239,10 @@ impl Parser<'_> {
                 .report(block, Err("expected a server block for domain names on port 53".into()));
         };
         for zone in zones {
-            let server = match zone.is_empty() {
-                true => &mut custom.default,
-                false => custom.servers.entry(zone).or_default(),
+            let server = if zone.is_empty() {
+                &mut custom.default
+            } else {
+                custom.servers.entry(zone).or_default()
             };
             self.plugins(&block.block, server);
         }
@@ -310,7 +312,8 @@ fn rewrite(words: &[&str]) -> Result<Rewrite, String> {
         Some(["name", kind, from, to]) => (*kind, *from, *to),
         _ => return Err("only \"rewrite name [KIND] FROM TO\" is supported".into()),
     };
-    let (whole, part) = (regex::escape(&normalize(from)), regex::escape(&from.to_lowercase()));
+    let whole = regex::escape(&normalize(from));
+    let part = regex::escape(&from.to_lowercase());
     let (from, to) = match kind {
         "exact" => (format!(r"^{whole}\.$"), to.to_owned()),
         "prefix" => (format!("^{part}(.*)$"), format!("{to}{{1}}")),

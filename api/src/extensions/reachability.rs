@@ -41,8 +41,8 @@ pub fn witnesses<'a>(ring: &[&'a str], node: &str) -> Vec<&'a str> {
 
 /// The rest of the ring, from the successor of `node` to its predecessor.
 fn others<'a>(ring: &[&'a str], node: &str) -> impl DoubleEndedIterator<Item = &'a str> {
-    let (before, after) =
-        (ring.partition_point(|name| *name < node), ring.partition_point(|name| *name <= node));
+    let before = ring.partition_point(|name| *name < node);
+    let after = ring.partition_point(|name| *name <= node);
     ring[after..].iter().chain(&ring[..before]).copied()
 }
 

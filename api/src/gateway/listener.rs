@@ -133,12 +133,13 @@ fn check(spec: &Value) -> Result<(), ConditionError> {
     let is_any = |address: &Value| {
         matches!(text(&address["type"]), "" | "IPAddress") && text(&address["value"]).is_empty()
     };
-    match list(&spec["addresses"]).iter().all(is_any) {
-        true => Ok(()),
-        false => Err(ConditionError::new(
+    if list(&spec["addresses"]).iter().all(is_any) {
+        Ok(())
+    } else {
+        Err(ConditionError::new(
             "UnsupportedAddress",
             "requesting specific addresses in spec.addresses is not supported",
-        )),
+        ))
     }
 }
 
@@ -240,11 +241,17 @@ fn conflict(
 }
 
 fn clash(listener: &Listener, other: &Listener, who: &str) -> Option<ConditionError> {
-    let (ours, theirs) = (listener.protocol.as_ref().ok()?, other.protocol.as_ref().ok()?);
-    let (reason, what) = match listener.port == other.port {
-        true if ours.is_secure() != theirs.is_secure() => ("ProtocolConflict", "another protocol"),
-        true if listener.hostname == other.hostname => ("HostnameConflict", "the same hostname"),
-        _ => return None,
+    let ours = listener.protocol.as_ref().ok()?;
+    let theirs = other.protocol.as_ref().ok()?;
+    if listener.port != other.port {
+        return None;
+    }
+    let (reason, what) = if ours.is_secure() != theirs.is_secure() {
+        ("ProtocolConflict", "another protocol")
+    } else if listener.hostname == other.hostname {
+        ("HostnameConflict", "the same hostname")
+    } else {
+        return None;
     };
     Some(ConditionError::new(
         reason,

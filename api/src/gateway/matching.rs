@@ -78,7 +78,8 @@ impl Match {
             call if is_grpc && call.is_object() => (PathMatch::of_call(call)?, None),
             method => (PathMatch::read(&spec["path"])?, optional(method, |m| parse(m, "method"))?),
         };
-        let (headers, query) = (by_name(&spec["headers"])?, by_name(&spec["queryParams"])?);
+        let headers = by_name(&spec["headers"])?;
+        let query = by_name(&spec["queryParams"])?;
         Ok(Match { path, method, headers, query, is_grpc })
     }
 
@@ -114,7 +115,8 @@ impl Match {
 
 impl PathMatch {
     fn read(spec: &Value) -> Result<Self, ConditionError> {
-        let (kind, path) = (&spec["type"], spec["value"].as_str().unwrap_or("/"));
+        let kind = &spec["type"];
+        let path = spec["value"].as_str().unwrap_or("/");
         Ok(match text(kind) {
             "" | "PathPrefix" => PathMatch::Prefix(canonical(path).trim_end_matches('/').into()),
             "Exact" => PathMatch::Whole(Text::read(kind, &canonical(path))?),
@@ -169,7 +171,9 @@ fn by_name<N: FromStr + PartialEq>(entries: &Value) -> Result<Vec<(N, Text)>, Co
 
 /// The value of a header. Repeated headers are joined with commas (RFC 9110, 5.3).
 fn header<'a>(head: &'a request::Parts, name: &HeaderName) -> Option<Cow<'a, str>> {
-    if let Some(authority) = head.uri.authority().filter(|_| name == HOST) {
+    if let Some(authority) = head.uri.authority()
+        && name == HOST
+    {
         return Some(authority.as_str().into());
     }
     let lines = head.headers.get_all(name).into_iter();

@@ -237,7 +237,8 @@ impl Annotations {
                 found.report(Some(scope), format!("{PREFIX}{name} (it requires {required})"));
             }
         }
-        let (new, old) = ("allowlist-source-range", "whitelist-source-range");
+        let new = "allowlist-source-range";
+        let old = "whitelist-source-range";
         if get(new).zip(get(old)).is_some_and(|(new, old)| new != old) {
             found.report(Some(Scope::Paths), format!("{PREFIX}{new} (it differs from {old})"));
         }
@@ -318,7 +319,8 @@ mod tests {
 
     #[test]
     fn inconsistent_access_control_blocks() {
-        let (basic, range) = (("auth-type", "basic"), ("whitelist-source-range", "192.0.2.1"));
+        let basic = ("auth-type", "basic");
+        let range = ("whitelist-source-range", "192.0.2.1");
         for (annotations, path, is_blocked) in [
             (&[basic, ("auth-secret", "shop/users")][..], "/", false),
             (&[basic, ("auth-secret", "kube-system/users")], "/", true),
@@ -348,7 +350,8 @@ mod tests {
 
     #[test]
     fn access_control_blocks_and_other_annotations_only_warn() {
-        let (paths, hosts) = (Some(Scope::Paths), Some(Scope::Hosts));
+        let paths = Some(Scope::Paths);
+        let hosts = Some(Scope::Hosts);
         for (prefix, name, value, expected) in [
             (NGINX, "auth-type", "basic", paths),
             (NGINX, "auth-secret", "users", paths),

@@ -115,7 +115,9 @@ pub fn peak<T: Default>(
     add: impl Fn(&mut T, &T),
     raise: impl Fn(&mut T, &T),
 ) -> T {
-    let (mut sum, mut sidecars, mut starting) = (T::default(), T::default(), T::default());
+    let mut sum = T::default();
+    let mut sidecars = T::default();
+    let mut starting = T::default();
     containers.for_each(|own| add(&mut sum, &own));
     for (mut own, is_sidecar) in init {
         if is_sidecar {
@@ -153,10 +155,8 @@ mod tests {
             let pod = json!({"metadata": {"ownerReferences": owners}, "status": {"phase": phase}});
             let owner = controller(&pod).map(|owner| text(&owner["uid"]));
             assert_eq!((is_finished(&pod), is_sidecar(&init), owner), expected);
-            let (pod, init) = (
-                serde_json::from_value::<Pod>(pod).unwrap(),
-                serde_json::from_value(init).unwrap(),
-            );
+            let pod = serde_json::from_value::<Pod>(pod).unwrap();
+            let init = serde_json::from_value(init).unwrap();
             let owner = typed::controller_of(&pod.metadata).map(|owner| owner.uid.as_str());
             assert_eq!(
                 (typed::is_finished(pod.status.as_ref()), typed::is_sidecar(&init), owner),

@@ -89,8 +89,8 @@ pub fn of_pod<'a>(spec: &'a Value) -> Vec<Reference<'a>> {
                 let keys = items
                     .chain(source["key"].as_str().map(|key| (key, format!("{at}/{field}/key"))))
                     .collect();
-                let (is_optional, pointer) =
-                    (source["optional"] == true, format!("{at}/{field}/{name_field}"));
+                let is_optional = source["optional"] == true;
+                let pointer = format!("{at}/{field}/{name_field}");
                 found.push(Reference { target, name, is_optional, holder, pointer, keys });
             }
         };
@@ -139,10 +139,8 @@ pub fn of_pod<'a>(spec: &'a Value) -> Vec<Reference<'a>> {
                 );
             }
             for (j, variable) in list(&container["env"]).iter().enumerate() {
-                let (holder, fields) = (
-                    Holder::Variable(text(&variable["name"])),
-                    pair("configMapKeyRef", "secretKeyRef"),
-                );
+                let holder = Holder::Variable(text(&variable["name"]));
+                let fields = pair("configMapKeyRef", "secretKeyRef");
                 add(
                     holder,
                     &variable["valueFrom"],

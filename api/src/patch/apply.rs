@@ -122,7 +122,8 @@ pub fn ignore_new_times(new: &mut Value, old: &Value) {
         });
         new.eq(old)
     }
-    let (metadata, before) = (&new["metadata"], &old["metadata"]);
+    let metadata = &new["metadata"];
+    let before = &old["metadata"];
     if let (Some(entries), Some(stored)) =
         (metadata["managedFields"].as_array(), before["managedFields"].as_array())
         && entries != stored
@@ -423,9 +424,10 @@ fn encode(mut entries: Vec<LazyEntry>) -> Value {
     entries.retain(|e| !e.is_empty());
     fold_ancient(&mut entries);
     entries.sort_by(|a, b| a.key().cmp(&b.key()));
-    match entries.is_empty() {
-        true => Value::Null,
-        false => entries.into_iter().map(LazyEntry::encode).collect::<Vec<_>>().into(),
+    if entries.is_empty() {
+        Value::Null
+    } else {
+        entries.into_iter().map(LazyEntry::encode).collect::<Vec<_>>().into()
     }
 }
 
@@ -450,7 +452,8 @@ fn fold_ancient(entries: &mut Vec<LazyEntry>) {
             continue;
         };
         left -= 1;
-        let (gone, into) = (entry.read(), bucket.read());
+        let gone = entry.read();
+        let into = bucket.read();
         into.set.union(std::mem::take(&mut gone.set));
         into.time = into.time.take().max(gone.time.take());
         into.manager = ANCIENT_CHANGES_MANAGER.into();
@@ -526,9 +529,10 @@ pub fn check_types(
 
 /// Formats a kind as in `apps/v1, Kind=Deployment`.
 fn full_name(gvk: &GroupVersionKind) -> String {
-    match gvk.group.is_empty() {
-        true => format!("{}, Kind={}", gvk.version, gvk.kind),
-        false => format!("{}/{}, Kind={}", gvk.group, gvk.version, gvk.kind),
+    if gvk.group.is_empty() {
+        format!("{}, Kind={}", gvk.version, gvk.kind)
+    } else {
+        format!("{}/{}, Kind={}", gvk.group, gvk.version, gvk.kind)
     }
 }
 

@@ -93,7 +93,9 @@ impl FieldSet {
     /// # Errors
     /// If `fields` is not a tree of objects.
     pub fn count_in(&self, fields: &mut Scanner<'_>) -> serde_json::Result<usize> {
-        let (mut count, mut is_leaf, mut is_marked) = (0, true, false);
+        let mut count = 0;
+        let mut is_leaf = true;
+        let mut is_marked = false;
         fields.fields(|below, element| {
             (is_leaf, is_marked) = (false, is_marked || element == ".");
             match self.child(&element) {

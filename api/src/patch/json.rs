@@ -47,7 +47,8 @@ pub fn read(schema: &Schema, patch: &[u8]) -> Result<Operations, ApiError> {
             match (name.as_str(), value) {
                 ("value", _) | ("op" | "path" | "from", Value::String(_) | Value::Null) => {}
                 ("op" | "path" | "from", _) => {
-                    let (kind, field) = (super::go_kind(value), format!("jsonPatchOp.{name}"));
+                    let kind = super::go_kind(value);
+                    let field = format!("jsonPatchOp.{name}");
                     let to = format!("into Go struct field {field} of type string");
                     return Err(wrong(format!("json: cannot unmarshal {kind} {to}")));
                 }

@@ -367,7 +367,8 @@ fn order_list(
         }
         None => patch,
     };
-    let (wanted, before) = (Positions::of(order, key), Positions::of(original, key));
+    let wanted = Positions::of(order, key);
+    let before = Positions::of(original, key);
     let place = |places: &Positions, value: Value| (places.get(identity(&value, key)), value);
     let (mut named, others): (Vec<_>, Vec<_>) = merged
         .into_iter()
@@ -387,7 +388,8 @@ fn interleave(
     named: Vec<(Option<usize>, Value)>,
 ) -> Vec<Value> {
     let mut out = Vec::with_capacity(named.len() + others.len());
-    let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
+    let mut named = named.into_iter().peekable();
+    let mut others = others.into_iter().peekable();
     while let (Some((left, _)), Some((right, _))) = (others.peek(), named.peek()) {
         let before = left.is_some() && right.is_some() && left < right;
         out.extend(if before { others.next() } else { named.next() });

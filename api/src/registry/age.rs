@@ -11,7 +11,9 @@ const YEAR: i64 = 365 * DAY;
 /// Formats a duration in at most two units, coarser as it grows (upstream's `duration.HumanDuration`): `7s`, `3m5s`,
 /// `25m`, `4h2m`, `12h`, `3d4h`, `12d`, `2y5d`, `9y`. Less than two seconds in the future is `0s`; more is `<invalid>`.
 pub fn human_duration(seconds: i64) -> String {
-    let (minutes, hours, days) = (seconds / MINUTE, seconds / HOUR, seconds / DAY);
+    let minutes = seconds / MINUTE;
+    let hours = seconds / HOUR;
+    let days = seconds / DAY;
     match seconds {
         i64::MIN..-1 => "<invalid>".into(),
         -1 => "0s".into(),

@@ -33,8 +33,10 @@ struct ApiServiceRules;
 
 fn body(errors: &mut ErrorList, object: &Value) {
     let spec = get(object, "spec").cloned().unwrap_or_default();
-    let (group, version) = (text(&spec, "group"), text(&spec, "version"));
-    let (required, name) = (format!("{version}.{group}"), object::name(object));
+    let group = text(&spec, "group");
+    let version = text(&spec, "version");
+    let required = format!("{version}.{group}");
+    let name = object::name(object);
     if name != required {
         let root = Path::root("metadata");
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");
@@ -54,7 +56,8 @@ fn body(errors: &mut ErrorList, object: &Value) {
             errors.invalid(&SPEC.field(key), number, detail);
         }
     }
-    let (ca, insecure) = (text(&spec, "caBundle"), flag(&spec, "insecureSkipTLSVerify"));
+    let ca = text(&spec, "caBundle");
+    let insecure = flag(&spec, "insecureSkipTLSVerify");
     let Some(service) = get(&spec, "service") else {
         if !ca.is_empty() {
             let shown = format!("{} bytes", ca.len() / 4 * 3);

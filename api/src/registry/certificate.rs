@@ -155,7 +155,8 @@ fn validate_status_update(errors: &mut ErrorList, new: &Value, old: &Value) {
             }
         }
     }
-    let (had, has) = (status(old), status(new));
+    let had = status(old);
+    let has = status(new);
     if !text(&had, "certificate").is_empty()
         && text(&had, "certificate") != text(&has, "certificate")
     {

@@ -14,7 +14,8 @@ pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, status: &Value) {
     let mut seen = Vec::new();
     for (index, condition) in items(status, "conditions") {
         let path = path.index(index);
-        let (kind, reason) = (text(condition, "type"), text(condition, "reason"));
+        let kind = text(condition, "type");
+        let reason = text(condition, "reason");
         if seen.contains(&kind) {
             errors.duplicate(&path.field("type"), kind);
         }

@@ -76,7 +76,8 @@ impl ConfigMapRules {
     fn body(errors: &mut ErrorList, object: &Value) {
         let mut bytes = 0;
         let binary = object.get("binaryData");
-        let (data_path, binary_path) = (Path::root("data"), Path::root("binaryData"));
+        let data_path = Path::root("data");
+        let binary_path = Path::root("binaryData");
         for (key, value) in object.get("data").into_iter().flat_map(fields) {
             errors.each(&data_path.key(key), key, names::config_key(key));
             if binary.is_some_and(|b| b.get(key).is_some()) {

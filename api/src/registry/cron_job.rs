@@ -121,7 +121,8 @@ fn time_zone(errors: &mut ErrorList, spec: &Value) {
 }
 
 fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(object), status(object));
+    let spec = spec(object);
+    let status = status(object);
     let none = Value::Null;
     let pod_spec = spec.pointer("/jobTemplate/spec/template/spec").unwrap_or(&none);
     let (names, images) = containers(pod_spec);

@@ -150,7 +150,8 @@ fn rolling_update(errors: &mut ErrorList, path: &Path<'_>, rolling: &Value) {
 }
 
 fn cells(object: &Value, _now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(object), status(object));
+    let spec = spec(object);
+    let status = status(object);
     let keys = [
         "desiredNumberScheduled",
         "currentNumberScheduled",

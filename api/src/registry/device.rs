@@ -107,8 +107,10 @@ fn claim() -> Kind {
 
 fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
     let root = Path::root("status");
-    let (path, count) = (root.field("reservedFor"), len(status(new), "reservedFor"));
-    let (now, before) = (get(status(new), "allocation"), get(status(old), "allocation"));
+    let path = root.field("reservedFor");
+    let count = len(status(new), "reservedFor");
+    let now = get(status(new), "allocation");
+    let before = get(status(old), "allocation");
     if count > MAX_CONSUMERS {
         errors.too_many(&path, count, MAX_CONSUMERS);
     }
@@ -171,7 +173,8 @@ pub(super) fn unique_name<'a>(
     object: &'a Value,
     seen: &mut Vec<&'a str>,
 ) {
-    let (path, name) = (path.field("name"), text(object, "name"));
+    let path = path.field("name");
+    let name = text(object, "name");
     if name.is_empty() {
         errors.required(&path, "");
     } else {
@@ -205,7 +208,8 @@ fn check_claim(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
             }
             (Some(exact), 0) => check_request(errors, &path.field("exactly"), exact),
             (None, count) => {
-                let (list, mut seen) = (path.field("firstAvailable"), Vec::new());
+                let list = path.field("firstAvailable");
+                let mut seen = Vec::new();
                 if count > MAX_SUBREQUESTS {
                     errors.too_many(&list, count, MAX_SUBREQUESTS);
                 }
@@ -356,13 +360,15 @@ fn slice() -> Kind {
         .rules(Rules {
             check: check_slice,
             check_change: |errors, new, old| {
-                let (now, before) = (spec(new), spec(old));
+                let now = spec(new);
+                let before = spec(old);
                 for key in ["driver", "nodeName"] {
                     errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
                 }
                 let pool = |of: &Value| get(of, "pool").and_then(|p| get(p, "name")).cloned();
                 let path = SPEC.field("pool");
-                let (now, before) = (pool(now), pool(before));
+                let now = pool(now);
+                let before = pool(before);
                 errors.immutable(&path.field("name"), now.as_ref(), before.as_ref());
             },
             cells: |object, _| {

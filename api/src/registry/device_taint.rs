@@ -29,7 +29,8 @@ pub(super) fn entries() -> Vec<Kind> {
                 update: |new, old| set_time(new, added(old)),
                 check,
                 check_status: |errors, new, _| {
-                    let (path, count) = (Path::root("status"), len(status(new), "conditions"));
+                    let path = Path::root("status");
+                    let count = len(status(new), "conditions");
                     conditions::check(errors, &path.field("conditions"), status(new));
                     if count > MAX_CONDITIONS {
                         errors.too_many(&path.field("conditions"), count, MAX_CONDITIONS);
@@ -48,7 +49,9 @@ fn added(rule: &Value) -> &str {
 /// Sets `timeAdded` if the client did not.
 fn set_time(rule: &mut Value, time: &str) {
     let taint = existing(rule, "spec").and_then(|spec| existing(spec, "taint"));
-    if let Some(taint) = taint.filter(|_| !time.is_empty()) {
+    if let Some(taint) = taint
+        && !time.is_empty()
+    {
         default_to(taint, "timeAdded", time);
     }
 }
@@ -59,7 +62,9 @@ fn check(errors: &mut ErrorList, rule: &Value) {
     }
     let path = SPEC.field("taint");
     let taint = get(spec(rule), "taint").unwrap_or(&Value::Null);
-    let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
+    let key = text(taint, "key");
+    let value = text(taint, "value");
+    let effect = text(taint, "effect");
     errors.each(&path.field("key"), key, names::label_key(key));
     errors.each(&path.field("value"), value, names::label_value(value));
     match effect {
@@ -70,7 +75,8 @@ fn check(errors: &mut ErrorList, rule: &Value) {
 
 fn check_selector(errors: &mut ErrorList, path: &Path<'_>, selector: &Value) {
     if get(selector, "driver").is_some() {
-        let (path, driver) = (path.field("driver"), text(selector, "driver"));
+        let path = path.field("driver");
+        let driver = text(selector, "driver");
         match driver {
             "" => errors.required(&path, ""),
             _ if driver.len() > MAX_DRIVER_NAME_LEN => errors.too_long(&path, MAX_DRIVER_NAME_LEN),
@@ -78,7 +84,8 @@ fn check_selector(errors: &mut ErrorList, path: &Path<'_>, selector: &Value) {
         }
     }
     if get(selector, "pool").is_some() {
-        let (path, pool) = (path.field("pool"), text(selector, "pool"));
+        let path = path.field("pool");
+        let pool = text(selector, "pool");
         match pool {
             "" => errors.required(&path, ""),
             _ => pool

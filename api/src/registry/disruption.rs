@@ -48,7 +48,8 @@ pub(super) fn entries() -> Vec<Kind> {
 
 fn check(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
-    let (least, most) = (get(spec, "minAvailable"), get(spec, "maxUnavailable"));
+    let least = get(spec, "minAvailable");
+    let most = get(spec, "maxUnavailable");
     if least.is_some() && most.is_some() {
         let detail = "minAvailable and maxUnavailable cannot be both set";
         errors.invalid(&SPEC, spec.clone(), detail);

@@ -22,7 +22,8 @@ pub(super) fn pod(errors: &mut ErrorList, list: &Path<'_>, pod: &Value) {
     }
     controls(errors, list, pod);
     let all = parse::<BTreeMap<String, ContainerOptions>>(errors, list, pod, CONTAINER_OPTIONS);
-    let (path, spec) = (list.key(CONTAINER_OPTIONS), &pod["spec"]);
+    let path = list.key(CONTAINER_OPTIONS);
+    let spec = &pod["spec"];
     for (name, options) in all.iter().flatten() {
         let mut containers = items(spec, "containers").chain(items(spec, "initContainers"));
         match containers.find(|(_, container)| text(container, "name") == name) {
@@ -175,7 +176,8 @@ mod tests {
 
     /// The paths of the errors of a new object.
     fn error_paths(kind: &str, mut object: Value) -> Vec<String> {
-        let (kind, types) = (builtin().kind("", "v1", kind).unwrap(), schema::builtin());
+        let kind = builtin().kind("", "v1", kind).unwrap();
+        let types = schema::builtin();
         object["metadata"]["name"] = "x".into();
         schema::apply_defaults(types, types.id(&kind.type_name).unwrap(), &mut object);
         kind.strategy.default(&mut object);

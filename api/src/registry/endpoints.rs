@@ -126,9 +126,8 @@ fn shown(object: &Value) -> String {
         }
         for (_, port) in items(subset, "ports") {
             let number = int(port, "port").unwrap_or(0);
-            all.extend(ips().map(|ip| match ip.contains(':') {
-                true => format!("[{ip}]:{number}"),
-                false => format!("{ip}:{number}"),
+            all.extend(ips().map(|ip| {
+                if ip.contains(':') { format!("[{ip}]:{number}") } else { format!("{ip}:{number}") }
             }));
         }
     }

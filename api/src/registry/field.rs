@@ -182,7 +182,8 @@ impl ErrorList {
     /// Checks that a value has not changed.
     pub fn immutable(&mut self, path: &Path<'_>, new: Option<&Value>, old: Option<&Value>) {
         let unset = &Value::Null;
-        let (new, old) = (new.unwrap_or(unset), old.unwrap_or(unset));
+        let new = new.unwrap_or(unset);
+        let old = old.unwrap_or(unset);
         if !equivalent(new, old) {
             self.invalid(path, new.clone(), "field is immutable");
         }

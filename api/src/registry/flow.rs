@@ -215,7 +215,8 @@ fn default_level(object: &mut Value) {
 fn check_level(errors: &mut ErrorList, object: &Value) {
     let spec = spec(object);
     let name = object::name(object);
-    let (limited, exempt) = (get(spec, "limited"), get(spec, "exempt"));
+    let limited = get(spec, "limited");
+    let exempt = get(spec, "exempt");
     match text(spec, "type") {
         "Exempt" => {
             if name != "exempt" {
@@ -283,7 +284,8 @@ fn check_queuing(errors: &mut ErrorList, path: &Path<'_>, queuing: &Value) {
             errors.invalid(&path.field(key), value, "must be positive");
         }
     }
-    let (hand, queues) = (int(queuing, "handSize"), int(queuing, "queues"));
+    let hand = int(queuing, "handSize");
+    let queues = int(queuing, "queues");
     if hand > queues {
         let detail = format!("should not be greater than queues ({})", queues.unwrap_or(0));
         errors.invalid(&path.field("handSize"), hand.unwrap_or(0), detail);

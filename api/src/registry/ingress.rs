@@ -197,7 +197,8 @@ fn balancer(errors: &mut ErrorList, status: &Value) {
     let points = get(status, "loadBalancer").unwrap_or(&Value::Null);
     for (index, point) in items(points, "ingress") {
         let path = list.index(index);
-        let (ip, host) = (text(point, "ip"), text(point, "hostname"));
+        let ip = text(point, "ip");
+        let host = text(point, "hostname");
         if !ip.is_empty() {
             errors.each(&path.field("ip"), ip, names::ip(ip));
         }

@@ -101,7 +101,8 @@ fn default(job: &mut Value) {
 
 /// Adds the generated pod labels and selector that are unique to this Job.
 fn identify(job: &mut Value) {
-    let (name, uid) = (object::name(job).to_owned(), object::uid(job).to_owned());
+    let name = object::name(job).to_owned();
+    let uid = object::uid(job).to_owned();
     let Some(spec) = existing(job, "spec") else { return };
     if spec["manualSelector"] != true && !uid.is_empty() {
         let labels = child(spec, "template")
@@ -160,7 +161,8 @@ fn generated_selector(errors: &mut ErrorList, job: &Value) {
         return;
     }
     let Some(selector) = get(spec, "selector") else { return };
-    let (name, uid) = (object::name(job), object::uid(job));
+    let name = object::name(job);
+    let uid = object::uid(job);
     let metadata = Path::root("metadata");
     if uid.is_empty() {
         return errors.required(&metadata.field("uid"), "");
@@ -317,7 +319,8 @@ fn failure_policy(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
         }
         for (index, pattern) in items(rule, "onPodConditions") {
             let list = path.field("onPodConditions");
-            let (path, status) = (list.index(index), text(pattern, "status"));
+            let path = list.index(index);
+            let status = text(pattern, "status");
             errors.required_name(&path, pattern, "type", names::label_key);
             errors.one_of(&path.field("status"), status, &["False", "True", "Unknown"]);
         }
@@ -407,7 +410,9 @@ fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
         &counts,
         &[("ready", "active", "cannot set more ready pods than active")],
     );
-    let (root, now, before) = (Path::root("status"), status(new), status(old));
+    let root = Path::root("status");
+    let now = status(new);
+    let before = status(old);
     // An indexed job that is scaled down loses succeeded indexes.
     let is_elastic = spec(new)["completionMode"] == "Indexed"
         && spec(new)["completions"] == spec(new)["parallelism"];
@@ -430,7 +435,8 @@ fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
 }
 
 fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
-    let (now, before) = (spec(new), spec(old));
+    let now = spec(new);
+    let before = spec(old);
     completions(errors, now, before);
     for key in IMMUTABLE_FIELDS {
         errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
@@ -483,7 +489,8 @@ fn completions(errors: &mut ErrorList, now: &Value, before: &Value) {
 }
 
 fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(job), status(job));
+    let spec = spec(job);
+    let status = status(job);
     let succeeded = int(status, "succeeded").unwrap_or(0);
     let completions = match (int(spec, "completions"), int(spec, "parallelism").unwrap_or(0)) {
         (Some(all), _) => format!("{succeeded}/{all}"),

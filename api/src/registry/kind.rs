@@ -98,7 +98,8 @@ impl Kind {
 
     /// The warning on create for a kind without a controller.
     pub fn idle_warning(&self) -> Option<String> {
-        let (kind, what) = (&self.kind, self.idle?);
+        let kind = &self.kind;
+        let what = self.idle?;
         Some(format!(
             "this server has no controller for a {kind} yet: it is stored, but nothing will {what}"
         ))

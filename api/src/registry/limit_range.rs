@@ -93,7 +93,8 @@ fn bounds(errors: &mut ErrorList, path: &Path<'_>, item: &Value) {
                 errors.invalid(&map.key(name), shown(place), detail);
             }
         };
-        let (min, max) = (("min", "min"), ("max", "max"));
+        let min = ("min", "min");
+        let max = ("max", "max");
         let request = ("defaultRequest", "default request");
         greater(errors, min, max, "min");
         greater(errors, min, request, "defaultRequest");

@@ -32,7 +32,8 @@ struct MemberRules;
 
 impl Strategy for MemberRules {
     fn cells(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let (spec, status) = (&object["spec"], &object["status"]);
+        let spec = &object["spec"];
+        let status = &object["status"];
         // As in other columns, unknown values show `<unknown>`.
         let known = |text: &str| if text.is_empty() { "<unknown>".into() } else { text.into() };
         let number = |field: &str| match status[field].as_i64() {

@@ -22,7 +22,8 @@ pub(super) fn validate(object: &Value, rule: NameRule) -> ErrorList {
 }
 
 fn validate_name(errors: &mut ErrorList, metadata: &Value, rule: NameRule) {
-    let (name, prefix) = (text(metadata, "name"), text(metadata, "generateName"));
+    let name = text(metadata, "name");
+    let prefix = text(metadata, "generateName");
     if !prefix.is_empty() {
         // A trailing dash is valid, because a suffix is appended.
         let shown = prefix.strip_suffix('-').filter(|p| !p.is_empty()).unwrap_or(prefix);
@@ -46,7 +47,8 @@ fn common(errors: &mut ErrorList, metadata: &Value) {
 
 /// Validates the metadata of a template from which a controller creates objects: labels and annotations only.
 pub(super) fn template(errors: &mut ErrorList, path: &Path<'_>, template: &Value) {
-    let (path, metadata) = (path.field("metadata"), &template["metadata"]);
+    let path = path.field("metadata");
+    let metadata = &template["metadata"];
     labels(errors, &path.field("labels"), metadata.get("labels"));
     annotations(errors, &path.field("annotations"), metadata);
     for (key, _) in fields(metadata).filter(|(key, _)| *key != "labels" && *key != "annotations") {

@@ -62,8 +62,8 @@ fn resource(object: &Value) -> String {
 fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
     conditions::check(errors, &STATUS.field("conditions"), status(new));
     let path = STATUS.field("resourceVersion");
-    let (now, before) =
-        (text(status(new), "resourceVersion"), text(status(old), "resourceVersion"));
+    let now = text(status(new), "resourceVersion");
+    let before = text(status(old), "resourceVersion");
     if !now.bytes().all(|b| b.is_ascii_digit()) {
         errors.invalid(&path, now, format!("resource version is not well formed: {now}"));
     }
@@ -71,7 +71,8 @@ fn check_status(errors: &mut ErrorList, new: &Value, old: &Value) {
         errors.invalid(&path, now, "field is immutable");
     }
     let holds = |object: &Value, kind: &str| condition(object, kind) == "True";
-    let (done, failed) = (holds(new, "Succeeded"), holds(new, "Failed"));
+    let done = holds(new, "Succeeded");
+    let failed = holds(new, "Failed");
     let running = holds(new, "Running");
     for (wrong, detail) in [
         (done && failed, "Both success and failed conditions cannot be true at the same time"),

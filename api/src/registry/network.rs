@@ -89,7 +89,8 @@ fn policy_port(errors: &mut ErrorList, path: &Path<'_>, port: &Value) {
         errors.not_supported(&path.field("protocol"), protocol, PROTOCOLS);
     }
     let end = int(port, "endPort");
-    let (port_path, end_path) = (path.field("port"), path.field("endPort"));
+    let port_path = path.field("port");
+    let end_path = path.field("endPort");
     match get(port, "port") {
         Some(Value::String(name)) => {
             if let Some(end) = end {
@@ -228,7 +229,8 @@ fn service_range() -> Kind {
             },
             check_change: |errors, new, old| {
                 let list = SPEC.field("cidrs");
-                let (now, before) = (spec(new), spec(old));
+                let now = spec(new);
+                let before = spec(old);
                 // A CIDR of the second IP family may be added.
                 let kept = items(before, "cidrs").all(|(i, cidr)| now["cidrs"].get(i) == Some(cidr));
                 if !kept {

@@ -80,13 +80,15 @@ impl Strategy for NodeRules {
         body(&mut errors, new);
         unique_addresses(&mut errors, new);
         let none = Value::Null;
-        let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
+        let now = new.get("spec").unwrap_or(&none);
+        let before = old.get("spec").unwrap_or(&none);
         let root = Path::root("spec");
         if len(before, "podCIDRs") > 0 && now.get("podCIDRs") != before.get("podCIDRs") {
             let detail = "node updates may not change podCIDR except from \"\" to valid";
             errors.forbidden(&root.field("podCIDRs"), detail);
         }
-        let (provider, earlier) = (text(now, "providerID"), text(before, "providerID"));
+        let provider = text(now, "providerID");
+        let earlier = text(before, "providerID");
         if !earlier.is_empty() && provider != earlier {
             let detail = "node updates may not change providerID except from \"\" to valid";
             errors.forbidden(&root.field("providerID"), detail);

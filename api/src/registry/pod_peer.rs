@@ -36,7 +36,8 @@ fn of_pod(pod: &Value) -> Value {
         .into_iter()
         .filter_map(|key| Some((key.to_owned(), pod["metadata"].get(key)?.clone())))
         .collect();
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     // Sidecars can have named ports too.
     let containers = items(spec, "containers").chain(items(spec, "initContainers"));
     let ports = containers.flat_map(|(_, container)| items(container, "ports"));

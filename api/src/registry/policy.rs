@@ -113,9 +113,10 @@ impl Strategy for PolicyRules {
         let spec = &object["spec"];
         let list = if self.mutating { "mutations" } else { "validations" };
         let kind = &spec["paramKind"];
-        let param = match kind.is_object() {
-            true => format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind")),
-            false => "<unset>".into(),
+        let param = if kind.is_object() {
+            format!("{}/{}", text(kind, "apiVersion"), text(kind, "kind"))
+        } else {
+            "<unset>".into()
         };
         vec![name_cell(object), len(spec, list).into(), param.into(), age_cell(object, now)]
     }
@@ -400,7 +401,8 @@ impl BindingRules {
 
 fn param_ref(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     let Some(param) = get(spec, "paramRef") else { return };
-    let (name, selector) = (text(param, "name"), get(param, "selector"));
+    let name = text(param, "name");
+    let selector = get(param, "selector");
     let detail = "name and selector are mutually exclusive";
     match (name, selector) {
         ("", None) => errors.required(path, "one of name or selector must be specified"),

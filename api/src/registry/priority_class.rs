@@ -47,7 +47,8 @@ pub(super) fn entries() -> Vec<Kind> {
 struct PriorityClassRules;
 
 fn body(errors: &mut ErrorList, object: &Value) {
-    let (name, value) = (object::name(object), int(object, "value").unwrap_or(0));
+    let name = object::name(object);
+    let value = int(object, "value").unwrap_or(0);
     if name.starts_with("system-") {
         if let Some(why) = system_class_error(name, value, flag(object, "globalDefault")) {
             let root = Path::root("metadata");

@@ -133,11 +133,13 @@ fn fits(scope: &str, resource: &str) -> bool {
 
 fn selector(errors: &mut ErrorList, spec: &Value) {
     let Some(selector) = get(spec, "scopeSelector") else { return };
-    let (root, list) = (SPEC.field("scopeSelector"), "matchExpressions");
+    let root = SPEC.field("scopeSelector");
+    let list = "matchExpressions";
     let list_path = root.field(list);
     for (index, requirement) in items(selector, list) {
         let path = list_path.index(index);
-        let (scope, operator) = (text(requirement, "scopeName"), text(requirement, "operator"));
+        let scope = text(requirement, "scopeName");
+        let operator = text(requirement, "operator");
         let values = items(requirement, "values").count();
         if !SCOPES.contains(&scope) {
             errors.invalid(&path.field("scopeName"), scope, "unsupported scope");

@@ -151,7 +151,8 @@ impl BindingRules {
     }
 
     fn subject(&self, errors: &mut ErrorList, path: &Path<'_>, subject: &Value) {
-        let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+        let name = text(subject, "name");
+        let group = text(subject, "apiGroup");
         if name.is_empty() {
             errors.required(&path.field("name"), "");
         }

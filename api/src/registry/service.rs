@@ -149,7 +149,8 @@ impl Strategy for ServiceRules {
             return errors.0;
         }
         let none = Value::Null;
-        let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
+        let now = new.get("spec").unwrap_or(&none);
+        let before = old.get("spec").unwrap_or(&none);
         if has_cluster_ip(now) && has_cluster_ip(before) && !text(before, "clusterIP").is_empty() {
             let path = SPEC.field("clusterIPs");
             let first = |spec: &Value| spec.pointer("/clusterIPs/0").cloned();
@@ -547,11 +548,13 @@ fn outside(errors: &mut ErrorList, spec: &Value) {
 
 fn duplicates(errors: &mut ErrorList, spec: &Value) {
     let list = SPEC.field("ports");
-    let (mut node_ports, mut numbers) = (Vec::new(), Vec::new());
+    let mut node_ports = Vec::new();
+    let mut numbers = Vec::new();
     for (index, port) in items(spec, "ports") {
         let path = list.index(index);
         let protocol = text(port, "protocol");
-        let (node, number) = (node_port(port), int(port, "port").unwrap_or(0));
+        let node = node_port(port);
+        let number = int(port, "port").unwrap_or(0);
         if node != 0 && node_ports.contains(&(protocol, node)) {
             errors.duplicate(&path.field("nodePort"), node);
         }
@@ -605,7 +608,8 @@ fn load_balancer_status(errors: &mut ErrorList, object: &Value, old: &Value) {
     }
     for (index, entry) in ingress.into_iter().flat_map(|l| items(l, "ingress")) {
         let path = list.index(index);
-        let (ip, host) = (text(entry, "ip"), text(entry, "hostname"));
+        let ip = text(entry, "ip");
+        let host = text(entry, "hostname");
         if !ip.is_empty() {
             errors.each(&path.field("ip"), ip, names::ip(ip));
         }
@@ -628,7 +632,8 @@ fn load_balancer_status(errors: &mut ErrorList, object: &Value, old: &Value) {
 }
 
 fn shown_port(port: &Value) -> String {
-    let (number, protocol) = (int(port, "port").unwrap_or(0), text(port, "protocol"));
+    let number = int(port, "port").unwrap_or(0);
+    let protocol = text(port, "protocol");
     match node_port(port) {
         0 => format!("{number}/{protocol}"),
         node => format!("{number}:{node}/{protocol}"),

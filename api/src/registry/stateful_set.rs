@@ -264,7 +264,8 @@ fn check_change(errors: &mut ErrorList, new: &Value, old: &Value) {
 }
 
 fn cells(object: &Value, _now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(object), status(object));
+    let spec = spec(object);
+    let status = status(object);
     let (names, images) = containers(spec.pointer("/template/spec").unwrap_or(&Value::Null));
     let ready = int(status, "readyReplicas").unwrap_or(0);
     let wanted = int(spec, "replicas").unwrap_or(0);

@@ -221,7 +221,8 @@ fn csi_driver() -> Kind {
             check: check_driver,
             check_change: |errors, new, old| {
                 for key in ["attachRequired", "volumeLifecycleModes"] {
-                    let (new, old) = (get(spec(new), key), get(spec(old), key));
+                    let new = get(spec(new), key);
+                    let old = get(spec(old), key);
                     errors.immutable(&SPEC.field(key), new, old);
                 }
             },
@@ -444,7 +445,8 @@ fn volume_attachment() -> Kind {
                 }
             },
             check_change: |errors, new, old| {
-                let (new, old) = (get(new, "spec"), get(old, "spec"));
+                let new = get(new, "spec");
+                let old = get(old, "spec");
                 if !equivalent(new.unwrap_or(&Value::Null), old.unwrap_or(&Value::Null)) {
                     errors.invalid(&SPEC, new.cloned().unwrap_or_default(), "field is immutable");
                 }

@@ -99,7 +99,8 @@ fn check_controller(errors: &mut ErrorList, object: &Value) {
 }
 
 fn controller_cells(object: &Value, _now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(object), status(object));
+    let spec = spec(object);
+    let status = status(object);
     let (names, images) = containers(spec.pointer("/template/spec").unwrap_or(&Value::Null));
     vec![
         int(spec, "replicas").unwrap_or(0).into(),

@@ -192,7 +192,8 @@ fn load_balancer_status_requires_type_load_balancer() {
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
                 "spec": {"type": kind}, "status": {"loadBalancer": status}})
         };
-        let (new, old) = (service(json!({"ingress": [{"ip": "203.0.113.1"}]})), service(before));
+        let new = service(json!({"ingress": [{"ip": "203.0.113.1"}]}));
+        let old = service(before);
         let errors = kind_of(&new).strategy.validate_update(Target::Status, &new, &old);
         errors.iter().map(ToString::to_string).collect::<Vec<_>>()
     };

@@ -24,7 +24,8 @@ pub(super) fn entries() -> Vec<Kind> {
                 name: names::path_segment,
                 check,
                 check_change: |errors, new, old| {
-                    let (now, before) = (spec(new), spec(old));
+                    let now = spec(new);
+                    let before = spec(old);
                     let key = "signerName";
                     errors.immutable(&SPEC.field(key), get(now, key), get(before, key));
                 },
@@ -36,7 +37,8 @@ pub(super) fn entries() -> Vec<Kind> {
 }
 
 fn check(errors: &mut ErrorList, object: &Value) {
-    let (name, signer) = (object::name(object), text(spec(object), "signerName"));
+    let name = object::name(object);
+    let signer = text(spec(object), "signerName");
     errors.each(&Path::root("metadata").field("name"), name, name_errors(name, signer));
     if !signer.is_empty() {
         certificate::signer(errors, &SPEC.field("signerName"), signer);

@@ -55,7 +55,9 @@ fn volume() -> Kind {
             identify: |volume| {
                 // The first phase starts at creation.
                 let created = crate::meta::metadata_str(volume, "creationTimestamp").to_owned();
-                if let Some(status) = existing(volume, "status").filter(|_| !created.is_empty()) {
+                if let Some(status) = existing(volume, "status")
+                    && !created.is_empty()
+                {
                     status["lastPhaseTransitionTime"] = created.into();
                 }
             },
@@ -274,7 +276,8 @@ fn phase(object: &Value) -> &str {
 }
 
 fn volume_cells(volume: &Value, _now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(volume), status(volume));
+    let spec = spec(volume);
+    let status = status(volume);
     let claim = match get(spec, "claimRef") {
         Some(claim) => format!("{}/{}", text(claim, "namespace"), text(claim, "name")),
         None => String::new(),
@@ -379,7 +382,8 @@ pub(super) fn validate_claim_spec(errors: &mut ErrorList, path: &Path<'_>, spec:
 fn data_sources(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
     for key in ["dataSource", "dataSourceRef"] {
         let Some(source) = get(spec, key) else { continue };
-        let (path, kind) = (path.field(key), text(source, "kind"));
+        let path = path.field(key);
+        let kind = text(source, "kind");
         errors.required_fields(&path, source, &["name", "kind"]);
         if unset(source, "apiGroup") && kind != "PersistentVolumeClaim" {
             let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
@@ -395,7 +399,8 @@ fn data_sources(errors: &mut ErrorList, path: &Path<'_>, spec: &Value) {
 
 fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
     let bound = text(status(old), "phase") == "Bound";
-    let (mut now, mut before) = (spec(new).clone(), spec(old).clone());
+    let mut now = spec(new).clone();
+    let mut before = spec(old).clone();
     if text(&before, "volumeName").is_empty() {
         remove(&mut now, "volumeName");
         remove(&mut before, "volumeName");
@@ -441,7 +446,8 @@ fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
 }
 
 fn claim_cells(claim: &Value, _now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (spec(claim), status(claim));
+    let spec = spec(claim);
+    let status = status(claim);
     let volume = text(spec, "volumeName");
     let (capacity, modes) = match volume {
         "" => ("", String::new()),

@@ -306,8 +306,8 @@ impl Strategy for DeploymentRules {
     /// Upstream also counts annotation changes, because they are propagated to the ReplicaSets.
     fn desired_changed(&self, new: &Value, old: &Value) -> bool {
         let none = &Value::Null;
-        let (now, before) =
-            (new.get("metadata").unwrap_or(none), old.get("metadata").unwrap_or(none));
+        let now = new.get("metadata").unwrap_or(none);
+        let before = old.get("metadata").unwrap_or(none);
         index::differ_except_status(new, old) || !same_field(now, before, "annotations")
     }
 

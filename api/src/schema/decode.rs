@@ -186,15 +186,16 @@ pub fn expect_kind(value: &mut Value, expected: &crate::GroupVersionKind) -> Res
         return Ok(());
     }
     let (_, version) = crate::meta::split_api_version(&head.api_version);
-    let why = match head.kind == expected.kind {
-        true => format!("no kind {:?} is registered for version {:?}", head.kind, head.api_version),
-        false => format!(
+    let why = if head.kind == expected.kind {
+        format!("no kind {:?} is registered for version {:?}", head.kind, head.api_version)
+    } else {
+        format!(
             "converting ({version}.{}) to ({}.{}): unknown conversion",
             head.kind,
             // Upstream's internal packages are named after the group's first label.
             expected.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core"),
             expected.kind
-        ),
+        )
     };
     Err(ApiError::bad_request(format!(
         "{} in version {version:?} cannot be handled as a {}: {why}",
@@ -259,10 +260,8 @@ fn unhandled(def: &TypeDef, head: &Head, why: &str) -> ApiError {
     let expected = def.short_name();
     let own = def.name.rsplit('.').nth(1).unwrap_or_default();
     let (_, sent) = crate::meta::split_api_version(&head.api_version);
-    let (kind, version) = (
-        if head.kind.is_empty() { expected } else { &head.kind },
-        if sent.is_empty() { own } else { sent },
-    );
+    let kind = if head.kind.is_empty() { expected } else { &head.kind };
+    let version = if sent.is_empty() { own } else { sent };
     ApiError::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {expected}: {why}"
     ))
@@ -409,17 +408,19 @@ impl<'s> Context<'s> {
 
     fn enter_object<E: Error>(&mut self) -> Result<(), E> {
         self.objects += 1;
-        match self.objects > MAX_OBJECTS {
-            true => Err(self.fail(format!("more than {MAX_OBJECTS} objects in one body"))),
-            false => Ok(()),
+        if self.objects > MAX_OBJECTS {
+            Err(self.fail(format!("more than {MAX_OBJECTS} objects in one body")))
+        } else {
+            Ok(())
         }
     }
 
     fn push<E: Error>(&mut self, segment: Segment<'s>) -> Result<(), E> {
         self.path.push(segment);
-        match self.path.len() > MAX_DEPTH {
-            true => Err(self.fail("exceeded max depth".into())),
-            false => Ok(()),
+        if self.path.len() > MAX_DEPTH {
+            Err(self.fail("exceeded max depth".into()))
+        } else {
+            Ok(())
         }
     }
 }
@@ -485,7 +486,8 @@ impl<'s> Node<'_, 's> {
 
     fn mismatch<E: Error>(self, found: &str) -> E {
         let own = self.field.and_then(|f| f.go_name.as_deref());
-        let (place, ty) = (self.cx.go_place(), go_type(self.cx.schema, self.ty, own));
+        let place = self.cx.go_place();
+        let ty = go_type(self.cx.schema, self.ty, own);
         self.cx.fail(format!("json: cannot unmarshal {found} into Go {place} of type {ty}"))
     }
 
@@ -524,9 +526,10 @@ impl<'s> Node<'_, 's> {
             Scalar::Quantity => return self.text(number.to_string()),
             _ => return Err(self.not_fitting("number")),
         };
-        match fits {
-            true => Ok(Some(Value::Number(number))),
-            false => Err(self.not_fitting(&format!("number {number}"))),
+        if fits {
+            Ok(Some(Value::Number(number)))
+        } else {
+            Err(self.not_fitting(&format!("number {number}")))
         }
     }
 
@@ -632,9 +635,10 @@ impl<'s> Node<'_, 's> {
                 continue;
             }
             let value = value.unwrap_or(Value::Null);
-            match is_kept(field, &value) {
-                true => out.insert(field.name.to_string(), value),
-                false => out.remove(&*field.name),
+            if is_kept(field, &value) {
+                out.insert(field.name.to_string(), value)
+            } else {
+                out.remove(&*field.name)
             };
         }
         Ok(Some(Value::Object(out)))
@@ -647,7 +651,8 @@ struct Seen(Vec<u64>);
 
 impl Seen {
     fn again(&mut self, position: usize) -> bool {
-        let (word, bit) = (position / 64, 1u64 << (position % 64));
+        let word = position / 64;
+        let bit = 1u64 << (position % 64);
         if self.0.len() <= word {
             self.0.resize(word + 1, 0);
         }

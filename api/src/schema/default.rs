@@ -23,7 +23,9 @@ pub fn apply_defaults(schema: &Schema, id: TypeId, value: &mut Value) {
 /// Converts a stored object to the JSON that upstream applies a patch to.
 pub fn make_explicit(schema: &Schema, id: TypeId, value: &mut Value) {
     for_each_struct(schema, &FieldType::Struct(id), value, &|name, field, map| {
-        if let Some(implicit) = field.implicit().filter(|_| !map.contains_key(name)) {
+        if let Some(implicit) = field.implicit()
+            && !map.contains_key(name)
+        {
             map.insert(name.to_string(), implicit.clone());
         }
     });

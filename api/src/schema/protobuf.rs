@@ -127,12 +127,13 @@ pub fn decode(schema: &Schema, id: TypeId, body: &[u8]) -> Result<Decoded, ApiEr
         return super::decode::decode(schema, id, unknown.raw, FieldValidation::Ignore);
     }
     let value = Decoder { schema, objects: 0 }.enveloped(id, &unknown, 0).map_err(bad)?;
-    match schema.get(id).has_protobuf {
-        true => Ok(Decoded { value, warnings: Vec::new() }),
-        false => Err(ApiError::new(
+    if schema.get(id).has_protobuf {
+        Ok(Decoded { value, warnings: Vec::new() })
+    } else {
+        Err(ApiError::new(
             Reason::UnsupportedMediaType,
             format!("{} has no protobuf form", schema.get(id).name),
-        )),
+        ))
     }
 }
 
@@ -454,7 +455,8 @@ impl Decoder<'_> {
         message: &[u8],
         depth: usize,
     ) -> Result<(String, Value), WireError> {
-        let (mut key, mut value) = (String::new(), None);
+        let mut key = String::new();
+        let mut value = None;
         let mut reader = Reader::new(message);
         while let Some((number, raw)) = reader.next()? {
             match number {
@@ -502,7 +504,9 @@ impl Decoder<'_> {
         depth: usize,
     ) -> Result<Value, WireError> {
         let (structure, other) = either_numbers(both);
-        let (mut found, mut list, mut single) = (None, Vec::new(), Value::from(false));
+        let mut found = None;
+        let mut list = Vec::new();
+        let mut single = Value::from(false);
         let mut reader = Reader::new(message);
         while let Some((number, raw)) = reader.next()? {
             match &both.1 {
@@ -626,14 +630,17 @@ fn read_quantity(message: &[u8]) -> Result<Value, WireError> {
 fn double(value: f64) -> Value {
     // Every integer up to this value is exact as a double.
     const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;
-    match value.fract() == 0.0 && value.abs() < MAX_EXACT_INTEGER {
-        true => (value as i64).into(),
-        false => Number::from_f64(value).into(),
+    if value.fract() == 0.0 && value.abs() < MAX_EXACT_INTEGER {
+        (value as i64).into()
+    } else {
+        Number::from_f64(value).into()
     }
 }
 
 fn read_int_or_string(message: &[u8]) -> Result<Value, WireError> {
-    let (mut is_text, mut int, mut text) = (false, 0i32, String::new());
+    let mut is_text = false;
+    let mut int = 0i32;
+    let mut text = String::new();
     let mut reader = Reader::new(message);
     while let Some((number, raw)) = reader.next()? {
         match number {

@@ -64,10 +64,8 @@ pub(super) fn time_parts(text: &str) -> Option<(i64, i32)> {
 }
 
 fn base64_text(text: &str) -> Result<String, String> {
-    let clean: String = match text.contains(['\r', '\n']) {
-        true => text.replace(['\r', '\n'], ""),
-        false => text.to_string(),
-    };
+    let clean: String =
+        if text.contains(['\r', '\n']) { text.replace(['\r', '\n'], "") } else { text.to_string() };
     let offset = match STANDARD.decode(&clean) {
         Ok(_) => return Ok(clean),
         Err(

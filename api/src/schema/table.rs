@@ -134,7 +134,9 @@ fn parse_field(line: &str, names: &HashMap<String, TypeId>) -> Result<RawField, 
     };
     let mut words = line.split(' ');
     let mut word = |what| words.next().ok_or_else(|| format!("no {what}"));
-    let (name, ty, number) = (word("name")?, word("type")?, word("number")?);
+    let name = word("name")?;
+    let ty = word("type")?;
+    let number = word("number")?;
     let path: Vec<u32> = number
         .split('.')
         .map(|n| n.parse().map_err(|e| format!("number {n}: {e}")))

@@ -55,7 +55,9 @@ impl<'s> Transcoder<'s> {
 
     /// Writes the fields of a struct in input order, and then sorts them by number.
     fn structure(&mut self, id: TypeId, json: &mut Scanner<'_>, w: &mut Writer) -> Result<()> {
-        let (def, start, base) = (self.schema.get(id), w.len(), self.spans.len());
+        let def = self.schema.get(id);
+        let start = w.len();
+        let base = self.spans.len();
         self.spans.resize(base + def.fields.len(), 0..0);
         let mut next = 0;
         json.fields(|json, name| {
@@ -91,7 +93,8 @@ impl<'s> Transcoder<'s> {
         json: &mut Scanner<'_>,
         w: &mut Writer,
     ) -> Result<()> {
-        let (fields, index) = (&self.schema.get(id).fields, id.0 as usize);
+        let fields = &self.schema.get(id).fields;
+        let index = id.0 as usize;
         if self.recent.is_empty() || !matches!(json.peek(), Some(b'{' | b'[')) {
             return self.field(fields.at(position), json, w);
         }
@@ -101,7 +104,8 @@ impl<'s> Transcoder<'s> {
             w.append(&recent.encoded);
             return Ok(());
         }
-        let (before, from) = (json.clone(), w.len());
+        let before = json.clone();
+        let from = w.len();
         self.field(fields.at(position), json, w)?;
         let recent = &mut self.recent[index][position];
         json.text_since(&before).clone_into(&mut recent.json);

@@ -85,9 +85,10 @@ pub fn parse_documents(text: &str) -> Result<Vec<Document>, YamlError> {
             .or_else(|json| parse_yaml(text, Positions::Recorded).map_err(|_| json));
     }
     // kubectl reads line by line and terminates each, so a final block scalar ends with a line break.
-    match text.ends_with('\n') {
-        true => parse_yaml(text, Positions::Recorded),
-        false => parse_yaml(&format!("{text}\n"), Positions::Recorded),
+    if text.ends_with('\n') {
+        parse_yaml(text, Positions::Recorded)
+    } else {
+        parse_yaml(&format!("{text}\n"), Positions::Recorded)
     }
 }
 
@@ -138,7 +139,9 @@ pub fn parse_plain(text: &str) -> Result<Value, String> {
 
 /// Replaces each byte-order mark outside of JSON strings with the same number of bytes of spaces.
 fn blank_marks(json: &str) -> String {
-    let (mut out, mut in_string, mut escaped) = (String::with_capacity(json.len()), false, false);
+    let mut out = String::with_capacity(json.len());
+    let mut in_string = false;
+    let mut escaped = false;
     for c in json.chars() {
         in_string ^= c == '"' && !escaped;
         escaped = c == '\\' && !escaped;
@@ -171,7 +174,8 @@ fn parse_json(text: &str) -> Result<Vec<Document>, YamlError> {
             Some(Ok(Value::Null)) => {}
             Some(Ok(mut value)) => {
                 make_integers(&mut value);
-                let (positions, twice) = (HashMap::new(), Vec::new());
+                let positions = HashMap::new();
+                let twice = Vec::new();
                 documents.push(Document { value, line, positions, duplicate_keys: twice });
             }
             Some(Err(e)) => {

@@ -54,7 +54,8 @@ impl<'t> Parser<'t> {
             self.open = false;
         }
         let (token, at) = self.scanner.peek()?;
-        let (is_end, at) = (*token == Token::StreamEnd, *at);
+        let is_end = *token == Token::StreamEnd;
+        let at = *at;
         let is_marked = matches!(token, Token::Directive(_) | Token::DocumentStart);
         if is_end {
             return Ok(None);
@@ -135,20 +136,20 @@ impl<'t> Parser<'t> {
         block: bool,
         bare_items: bool,
     ) -> Parsed {
-        match self.is_next(tokens)? {
-            true => self.nothing(sink),
-            false => self.node(sink, block, bare_items),
-        }
+        if self.is_next(tokens)? { self.nothing(sink) } else { self.node(sink, block, bare_items) }
     }
 
     /// Parses the anchor and the tag before a node, in either order.
     fn node_properties(&mut self) -> Result<(Option<String>, Option<String>), YamlError> {
-        let (mut anchor, mut tag) = (None, None);
+        let mut anchor = None;
+        let mut tag = None;
         loop {
             match self.scanner.peek()? {
                 (Token::Anchor(name), _) if anchor.is_none() => anchor = Some(name.clone()),
                 (Token::Tag(handle, rest), at) if tag.is_none() => {
-                    let (handle, rest, at) = (handle.clone(), rest.clone(), *at);
+                    let handle = handle.clone();
+                    let rest = rest.clone();
+                    let at = *at;
                     tag = Some(self.whole_tag(&handle, &rest, at)?);
                 }
                 _ => return Ok((anchor, tag)),
@@ -232,9 +233,10 @@ impl<'t> Parser<'t> {
         sink.event(Event::Map(properties), at)?;
         while self.skip_if(&Key)? {
             self.node_unless(sink, &ends, true, true)?;
-            match self.skip_if(&Value)? {
-                true => self.node_unless(sink, &ends, true, true)?,
-                false => self.nothing(sink)?,
+            if self.skip_if(&Value)? {
+                self.node_unless(sink, &ends, true, true)?
+            } else {
+                self.nothing(sink)?
             }
         }
         if !self.is_next(&[BlockEnd])? {
@@ -286,9 +288,10 @@ impl<'t> Parser<'t> {
     }
 
     fn flow_value(&mut self, sink: &mut impl Sink, ends: &[Token]) -> Parsed {
-        match self.skip_if(&Token::Value)? {
-            true => self.node_unless(sink, ends, false, false),
-            false => self.nothing(sink),
+        if self.skip_if(&Token::Value)? {
+            self.node_unless(sink, ends, false, false)
+        } else {
+            self.nothing(sink)
         }
     }
 

@@ -65,7 +65,8 @@ pub(super) fn plain(
 ) -> Result<(String, bool), YamlError> {
     const CONTEXT: &str = "while scanning a plain scalar";
     let least = usize::try_from(indent + 1).unwrap_or(0);
-    let (mut text, mut gap) = (String::new(), Gap::default());
+    let mut text = String::new();
+    let mut gap = Gap::default();
     while !cursor.is_document_mark() && !cursor.is(b'#') {
         while !cursor.ends_word(0) {
             let ends_in_flow = in_flow && b",[]{}".contains(&cursor.byte(0));
@@ -89,7 +90,8 @@ pub(super) fn plain(
 
 /// Scans a single-quoted or double-quoted scalar.
 pub(super) fn quoted(cursor: &mut Cursor<'_>) -> Result<String, YamlError> {
-    let (start, quote) = (cursor.position(), cursor.byte(0));
+    let start = cursor.position();
+    let quote = cursor.byte(0);
     let fail = |problem| Err(error(start, format!("while scanning a quoted scalar, {problem}")));
     let mut text = String::new();
     cursor.skip();
@@ -199,7 +201,8 @@ pub(super) fn block(cursor: &mut Cursor<'_>, indent: isize) -> Result<String, Ya
     let (chomp, increment) = header(cursor).map_err(block_error)?;
     let outer = usize::try_from(indent).unwrap_or(0);
     let mut own = if increment > 0 { outer + increment } else { 0 };
-    let (mut text, mut last_break) = (String::new(), String::new());
+    let mut text = String::new();
+    let mut last_break = String::new();
     let mut empty = empty_lines(cursor, &mut own, indent)?;
     let mut was_blank = false;
     while cursor.column() == own && !cursor.is(0) {
@@ -231,7 +234,8 @@ pub(super) fn block(cursor: &mut Cursor<'_>, indent: isize) -> Result<String, Ya
 
 /// Scans a block scalar's header: the chomping and indentation indicators, in any order.
 fn header(cursor: &mut Cursor<'_>) -> Result<(Chomp, usize), &'static str> {
-    let (mut chomp, mut increment) = (None, 0);
+    let mut chomp = None;
+    let mut increment = 0;
     for _ in 0..2 {
         match cursor.byte(0) {
             b'+' if chomp.is_none() => chomp = Some(Chomp::Keep),
@@ -264,7 +268,8 @@ fn empty_lines(
     indent: isize,
 ) -> Result<String, YamlError> {
     const TAB_INDENT_ERROR: &str = "while scanning a block scalar, found a tab character where an indentation space is expected";
-    let (mut breaks, mut deepest) = (String::new(), 0);
+    let mut breaks = String::new();
+    let mut deepest = 0;
     loop {
         let is_indent = |cursor: &Cursor<'_>| *own == 0 || cursor.column() < *own;
         while is_indent(cursor) && cursor.is(b' ') {

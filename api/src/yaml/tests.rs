@@ -266,7 +266,8 @@ fn files_joined_with_cat_may_each_have_a_byte_order_mark() {
 
 #[test]
 fn whole_numbers_in_json_are_integers() {
-    let (text, expected) = (r#"{"a": [80.0, 8e1, 0.5]}"#, json!({"a": [80, 80, 0.5]}));
+    let text = r#"{"a": [80.0, 8e1, 0.5]}"#;
+    let expected = json!({"a": [80, 80, 0.5]});
     assert_eq!(parse_documents(text).unwrap()[0].value, expected);
     assert_eq!(parse_value(text).unwrap(), expected);
 }

@@ -68,7 +68,9 @@ impl PodDiagnostics {
     /// The path on the API server. Any error means that the facts are unavailable: the pod has no node, the node is
     /// unreachable, or the API server or the agent is of an earlier release.
     pub fn path(namespace: &str, pod: &str) -> String {
-        let (namespace, pod, segment) = (escape(namespace), escape(pod), Self::SEGMENT);
+        let namespace = escape(namespace);
+        let pod = escape(pod);
+        let segment = Self::SEGMENT;
         // No container has this name, so a server that ignores the segment rejects the request and sends no log.
         format!("/api/v1/namespaces/{namespace}/pods/{pod}/log/{segment}?container=-")
     }

@@ -128,7 +128,8 @@ struct Walk {
 
 impl Walk {
     fn value(&mut self, path: &str, old: Option<&Value>, new: Option<&Value>) {
-        let (old, new) = (old.filter(|v| !v.is_null()), new.filter(|v| !v.is_null()));
+        let old = old.filter(|v| !v.is_null());
+        let new = new.filter(|v| !v.is_null());
         if old == new {
             return;
         }
@@ -138,7 +139,8 @@ impl Walk {
         if present().all(Value::is_object) && !keys.is_empty() {
             for key in keys {
                 if !self.is_noise(path, key) {
-                    let (old, new) = (old.and_then(|v| v.get(key)), new.and_then(|v| v.get(key)));
+                    let old = old.and_then(|v| v.get(key));
+                    let new = new.and_then(|v| v.get(key));
                     self.value(&join(path, key), old, new);
                 }
             }
@@ -194,9 +196,10 @@ impl Walk {
 
     /// An item that was added or removed is one change.
     fn item(&mut self, path: &str, old: Option<&Value>, new: Option<&Value>) {
-        match old.is_some() && new.is_some() {
-            true => self.value(path, old, new),
-            false => self.leaf(path, old, new),
+        if old.is_some() && new.is_some() {
+            self.value(path, old, new)
+        } else {
+            self.leaf(path, old, new)
         }
     }
 
@@ -216,7 +219,8 @@ impl Walk {
             let [old, new] = [old, new].map(|value| value.map(text).unwrap_or_default());
             field.lines = changed_lines(&old, &new);
         } else {
-            let (old, new) = (old.map(text), new.map(text));
+            let old = old.map(text);
+            let new = new.map(text);
             let common = old.as_ref().zip(new.as_ref()).map_or(0, |(a, b)| common_chars(a, b));
             [field.old, field.new] = [old, new].map(|text| text.map(|text| shorten(&text, common)));
         }
@@ -268,7 +272,8 @@ fn shorten(text: &str, position: usize) -> String {
 /// Removes the common start and end. Also returns the length of the common start.
 fn trim<'a, T: PartialEq>(old: &'a [T], new: &'a [T]) -> (usize, &'a [T], &'a [T]) {
     let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let (old, new) = (&old[start..], &new[start..]);
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
     (start, &old[..old.len() - end], &new[..new.len() - end])
 }
@@ -282,14 +287,17 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     if old.len().saturating_mul(new.len()) <= MAX_LINE_PAIRS {
         common = vec![vec![0_u32; new.len() + 1]; old.len() + 1];
         for (i, j) in (0..old.len()).rev().flat_map(|i| (0..new.len()).rev().map(move |j| (i, j))) {
-            common[i][j] = match old[i] == new[j] {
-                true => common[i + 1][j + 1] + 1,
-                false => common[i + 1][j].max(common[i][j + 1]),
+            common[i][j] = if old[i] == new[j] {
+                common[i + 1][j + 1] + 1
+            } else {
+                common[i + 1][j].max(common[i][j + 1])
             };
         }
     }
     let length = |i: usize, j: usize| common.get(i).map_or(0, |row| row[j]);
-    let (mut i, mut j, mut changed) = (0, 0, Vec::new());
+    let mut i = 0;
+    let mut j = 0;
+    let mut changed = Vec::new();
     while i < old.len() || j < new.len() {
         if i < old.len() && old.get(i) == new.get(j) {
             (i, j) = (i + 1, j + 1);

@@ -60,7 +60,8 @@ pub(crate) fn same_cluster(own: Identity, caller: Identity) -> Result<(), Status
     if caller.cluster_id == own.cluster_id {
         return Ok(());
     }
-    let (theirs, ours) = (caller.cluster_id, own.cluster_id);
+    let theirs = caller.cluster_id;
+    let ours = own.cluster_id;
     Err(Status::permission_denied(format!(
         "member {:016x} belongs to cluster {theirs:016x}, this is cluster {ours:016x}",
         caller.member_id
@@ -95,8 +96,8 @@ pub(crate) fn check_hello(
         oldest: hello.oldest_frame_version,
         newest: hello.frame_version,
     };
-    let (newest, oldest) =
-        (supported.newest.min(theirs.newest), supported.oldest.max(theirs.oldest));
+    let newest = supported.newest.min(theirs.newest);
+    let oldest = supported.oldest.max(theirs.oldest);
     if newest < oldest {
         return Err(Status::failed_precondition(format!(
             "{theirs} and {supported}: no common version"

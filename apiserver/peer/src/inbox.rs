@@ -72,7 +72,8 @@ impl Inbox for Store {
     }
 
     fn status(&self) -> PeerStatus {
-        let (identity, status) = (Store::identity(self), Store::status(self));
+        let identity = Store::identity(self);
+        let status = Store::status(self);
         PeerStatus {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,

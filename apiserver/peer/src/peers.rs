@@ -175,7 +175,8 @@ impl<I: Inbox> Peers<I> {
         timeout: Duration,
     ) -> Vec<(u64, Result<PeerStatus, PeerError>)> {
         let query = |member: &Member| {
-            let (id, address) = (member.id, member.info.peer_address.clone());
+            let id = member.id;
+            let address = member.info.peer_address.clone();
             async move {
                 let call = self.status(id, &address, StatusRequest::default());
                 let result = tokio::time::timeout(timeout, call).await;
@@ -235,7 +236,8 @@ impl<I: Inbox> Links<I> {
     fn add(&mut self, id: u64, address: String) {
         let peer = self.shared.peer(id);
         let (address, changes) = watch::channel(address);
-        let (shared, to) = (Arc::clone(&self.shared), Arc::clone(&peer));
+        let shared = Arc::clone(&self.shared);
+        let to = Arc::clone(&peer);
         let task = async move {
             let keep = || link::run(Arc::clone(&shared), Arc::clone(&to), changes.clone());
             shared.tasks.finish("link", keep).await;

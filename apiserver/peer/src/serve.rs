@@ -47,7 +47,8 @@ pub(crate) async fn serve<I: Inbox>(
     let mut connections = JoinSet::new();
     while let Some((stream, address, permit)) = stop.run_until_cancelled(listener.next()).await {
         while connections.try_join_next().is_some() {}
-        let (shared, stop) = (Arc::clone(&shared), stop.clone());
+        let shared = Arc::clone(&shared);
+        let stop = stop.clone();
         connections.spawn(async move {
             tokio::select! {
                 () = connection(shared, stream, address, &permit, stop) => {}

@@ -124,14 +124,16 @@ impl<I: Inbox> IncomingLink<I> {
             peer = %format_args!("{:016x}", peer.id), version = hello.version,
             "peer connected"
         );
-        let (shared, stop) = (Arc::clone(shared), stop.clone());
+        let shared = Arc::clone(shared);
+        let stop = stop.clone();
         Ok(IncomingLink { shared, peer, end, stop, broken: true, _turn: turn })
     }
 
     /// Delivers frames until the link ends, and returns the status for the peer. A link that is dropped before that
     /// counts as failed.
     async fn run(mut self, requests: Streaming<LinkRequest>) -> Result<(), Status> {
-        let (end, stop) = (self.end.clone(), self.stop.clone());
+        let end = self.end.clone();
+        let stop = self.stop.clone();
         let result = tokio::select! {
             biased;
             () = end.cancelled() => Err(self.why_ended()),

@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn simultaneous_link_failures_count_as_one_break() {
-        let (peer, start) = (peer(), Instant::now());
+        let peer = peer();
+        let start = Instant::now();
         peer.sending();
         peer.receiving();
         assert!(peer.broke(start));
@@ -230,7 +231,8 @@ mod tests {
 
     #[test]
     fn failure_after_a_new_link_counts_again() {
-        let (peer, start) = (peer(), Instant::now());
+        let peer = peer();
+        let start = Instant::now();
         assert!(peer.broke(start));
         peer.receiving();
         assert!(peer.broke(start));

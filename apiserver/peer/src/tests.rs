@@ -131,7 +131,8 @@ impl Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let stop = CancellationToken::new();
-        let (serve, stopped) = (peers.clone(), stop.clone());
+        let serve = peers.clone();
+        let stopped = stop.clone();
         let serving = tokio::spawn(async move { serve.serve(listener, stopped).await });
         let serving = AbortOnDropHandle::new(serving);
         let links = peers.transport();
@@ -179,7 +180,8 @@ fn listed(id: u64, address: &str) -> Member {
 
 /// Starts two members and links them in both directions.
 async fn pair(ca: &Ca) -> (Node, Node) {
-    let (mut one, mut two) = (Node::start(ca, 1).await, Node::start(ca, 2).await);
+    let mut one = Node::start(ca, 1).await;
+    let mut two = Node::start(ca, 2).await;
     one.set_members(&[(1, &one.address.clone()), (2, &two.address)]);
     two.set_members(&[(1, &one.address), (2, &two.address.clone())]);
     one.linked(2).await;

@@ -81,7 +81,8 @@ impl PeerTls {
         client.resumption = Resumption::disabled();
         server.alpn_protocols = vec![b"h2".to_vec()];
         client.alpn_protocols = vec![b"h2".to_vec()];
-        let (server, client) = (Arc::new(server), Arc::new(client));
+        let server = Arc::new(server);
+        let client = Arc::new(client);
         let ends = TlsConfigs { server, client, roots, distrusted: CancellationToken::new() };
         Ok(PeerTls(Arc::new(Mutex::new(ends))))
     }
@@ -95,9 +96,10 @@ impl PeerTls {
     pub fn replace(&self, next: &PeerTls) {
         let mut next = next.ends();
         let mut ends = self.0.lock();
-        match ends.roots.roots.iter().all(|ca| next.roots.roots.contains(ca)) {
-            true => next.distrusted = ends.distrusted.clone(),
-            false => ends.distrusted.cancel(),
+        if ends.roots.roots.iter().all(|ca| next.roots.roots.contains(ca)) {
+            next.distrusted = ends.distrusted.clone();
+        } else {
+            ends.distrusted.cancel();
         }
         *ends = next;
     }
@@ -121,9 +123,10 @@ struct SniResolver {
 
 impl ResolvesServerCert for SniResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        match hello.server_name() == Some(&self.name) {
-            true => self.certificate.resolve(hello),
-            false => self.otherwise.resolve(hello),
+        if hello.server_name() == Some(&self.name) {
+            self.certificate.resolve(hello)
+        } else {
+            self.otherwise.resolve(hello)
         }
     }
 }

@@ -121,9 +121,10 @@ impl<'a> Attributes<'a> {
             version: kind.version.clone(),
             kind: kind.kind.clone(),
         };
-        let named = match cx.info.name.is_empty() || !cx.info.named {
-            true => object::name(&object),
-            false => cx.info.name.as_str(),
+        let named = if cx.info.name.is_empty() || !cx.info.named {
+            object::name(&object)
+        } else {
+            cx.info.name.as_str()
         };
         let name = named.to_owned();
         let is_namespace = kind.group.is_empty() && kind.plural == "namespaces";
@@ -210,7 +211,9 @@ fn options(cx: &Cx, operation: Operation, dry_run: bool) -> Value {
         options["dryRun"] = json!(["All"]);
     }
     for name in ["fieldManager", "fieldValidation"] {
-        if let Some(text) = cx.query.text(name).filter(|_| operation != Operation::Delete) {
+        if let Some(text) = cx.query.text(name)
+            && operation != Operation::Delete
+        {
             options[name] = text.into();
         }
     }

@@ -108,7 +108,8 @@ pub fn admit_bundle(
     if (kind.group.as_str(), kind.plural.as_str()) != (CERTIFICATES, BUNDLES) {
         return Ok(());
     }
-    let (name, signer) = (object::name(new), signer(new));
+    let name = object::name(new);
+    let signer = signer(new);
     let is_gc_update = old.is_some_and(|old| only_gc_fields_differ(new, old));
     if !signer.is_empty() && !is_gc_update && !may(authorizer, cx, "attest", signer) {
         let why = format!("user not permitted to attest for signerName {signer:?}");
@@ -119,8 +120,9 @@ pub fn admit_bundle(
         Some(old) if text(old) == text(new) => Vec::new(),
         _ => bundle::validate(&text(new)),
     };
-    match errors.is_empty() {
-        true => Ok(()),
-        false => Err(ApiError::invalid(CERTIFICATES, &kind.kind, name, &errors)),
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(ApiError::invalid(CERTIFICATES, &kind.kind, name, &errors))
     }
 }

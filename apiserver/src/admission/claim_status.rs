@@ -50,7 +50,9 @@ pub fn authorize(
         let detail = format!("changing {path} requires {permission} permission: {denial}");
         FieldError::Forbidden { path: path.into(), detail }
     };
-    let (now, before, verb) = (&new["status"], &old["status"], cx.info.verb);
+    let now = &new["status"];
+    let before = &old["status"];
+    let verb = cx.info.verb;
     let mut errors = Vec::new();
     for key in ["allocation", "reservedFor"] {
         if now[key] != before[key]

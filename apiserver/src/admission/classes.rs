@@ -146,7 +146,8 @@ fn select_nodes(spec: &mut Map<String, Value>, wanted: Map<String, Value>) -> Re
     for (key, value) in wanted {
         match own.get(&key) {
             Some(had) if *had != value => {
-                let (had, value) = (had.as_str().unwrap_or(""), value.as_str().unwrap_or(""));
+                let had = had.as_str().unwrap_or("");
+                let value = value.as_str().unwrap_or("");
                 return Err(format!(
                     "pod rejected: conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {had}"
                 ));

@@ -117,8 +117,8 @@ fn check(limit: &Value, is_pod: bool, spec: &Value, errors: &mut Vec<String>) {
         "Container" if is_pod => {
             let init = spec["initContainers"].as_array().into_iter().flatten();
             for container in containers().chain(init) {
-                let (requests, limits) =
-                    (resources(container, "requests"), resources(container, "limits"));
+                let requests = resources(container, "requests");
+                let limits = resources(container, "limits");
                 check_bounds(limit, &requests, &limits, errors);
             }
         }

@@ -133,12 +133,13 @@ pub fn node_restriction(
             }
         }
         ("", "persistentvolumeclaims") => {
-            match old.is_some_and(|old| is_resize_status_update(new, old)) {
-                true => Ok(()),
-                false => forbidden(format!(
+            if old.is_some_and(|old| is_resize_status_update(new, old)) {
+                Ok(())
+            } else {
+                forbidden(format!(
                     "node {node:?} is not allowed to update fields of a PersistentVolumeClaim other than its \
                  resize status"
-                )),
+                ))
             }
         }
         _ => Ok(()),
@@ -183,7 +184,8 @@ fn node_violation(new: &Value, old: Option<&Value>) -> Option<String> {
         return Some("is not allowed to set configSource".into());
     }
     let labels = |v: &'_ Value| v["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-    let (now, had) = (labels(new), labels(before));
+    let now = labels(new);
+    let had = labels(before);
     let mut changed: Vec<&String> = now
         .keys()
         .chain(had.keys())

@@ -48,9 +48,10 @@ impl Plugin for Priority {
 
     fn validate_now(&self, context: &PluginContext, a: &Attributes<'_>) -> Result<(), ApiError> {
         if a.operation == Operation::Delete {
-            return match SYSTEM_PRIORITY_CLASSES.iter().any(|(name, ..)| *name == a.name) {
-                true => Err(a.forbidden("this is a system priority class and cannot be deleted")),
-                false => Ok(()),
+            return if SYSTEM_PRIORITY_CLASSES.iter().any(|(name, ..)| *name == a.name) {
+                Err(a.forbidden("this is a system priority class and cannot be deleted"))
+            } else {
+                Ok(())
             };
         }
         if a.kind.plural == "pods" || a.object["globalDefault"] != Value::Bool(true) {
@@ -135,7 +136,9 @@ fn keep_priority(pod: &mut Value, old: &Value) {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return };
     for key in ["priority", "preemptionPolicy"] {
         let unset = spec.get(key).is_none_or(Value::is_null);
-        if let Some(had) = old["spec"].get(key).filter(|_| unset) {
+        if let Some(had) = old["spec"].get(key)
+            && unset
+        {
             spec.insert(key.into(), had.clone());
         }
     }

@@ -54,7 +54,9 @@ impl Plugin for StorageObjectInUseProtection {
 /// deleted. A provisioner relies on that if the claim was deleted meanwhile. In an export, the UID is merely stale.
 fn drop_stale_claim_uid(context: &PluginContext, a: &mut Attributes<'_>) {
     let field = |name| str_at(&a.object, &["spec", "claimRef", name]);
-    let (namespace, name, uid) = (field("namespace"), field("name"), field("uid"));
+    let namespace = field("namespace");
+    let name = field("name");
+    let uid = field("uid");
     let mut finalizers = a.object["metadata"]["finalizers"].as_array().into_iter().flatten();
     let is_export = !a.reinvocation.second && finalizers.any(|found| found == finalizer(VOLUMES));
     let is_provisioner = a.identity().user.starts_with("system:") && !is_export;

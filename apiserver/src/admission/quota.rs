@@ -187,7 +187,8 @@ fn hard(spec: &Value, name: &str) -> Quantity {
 /// The current usage of a quota: its status once the controller has computed it, and until then a count of the stored
 /// objects.
 fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
-    let (spec, status) = (&quota["spec"], &quota["status"]);
+    let spec = &quota["spec"];
+    let status = &quota["status"];
     let reported = status["used"].as_object();
     let known = reported.into_iter().flatten();
     let known: Usage =

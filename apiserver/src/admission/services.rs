@@ -160,9 +160,10 @@ fn check_address<R: Iterator<Item = Range>>(
         );
         return Err(address_error(requested, why));
     };
-    match free_address(view, &address.to_string()) {
-        true => Ok(address),
-        false => Err(address_error(requested, "provided IP is already allocated".into())),
+    if free_address(view, &address.to_string()) {
+        Ok(address)
+    } else {
+        Err(address_error(requested, "provided IP is already allocated".into()))
     }
 }
 
@@ -208,7 +209,9 @@ fn node_ports(
     for i in 0..ports.len() {
         let requested = ports[i]["nodePort"].as_u64().unwrap_or(0);
         if requested == 0 && allocates {
-            if let Some(shared) = shared_node_port(ports, &ports[i]).filter(|_| old.is_none()) {
+            if let Some(shared) = shared_node_port(ports, &ports[i])
+                && old.is_none()
+            {
                 ports[i]["nodePort"] = shared.into();
                 continue;
             }
@@ -299,7 +302,8 @@ fn allocate_port(
     attempt: usize,
 ) -> Result<u64, FieldError> {
     use rand::Rng;
-    let (first, last) = (u64::from(config.node_ports.0), u64::from(config.node_ports.1));
+    let first = u64::from(config.node_ports.0);
+    let last = u64::from(config.node_ports.1);
     let dynamic = first + static_band_size(last - first + 1)..=last;
     let is_free = |port: &u64| !own.contains(port) && free(view, &format!("nodePort={port}"));
     let mut rng = rand::rng();

@@ -31,7 +31,8 @@ impl Remote {
     /// Parses a stored APIService. Returns `None` if it is `Local`.
     pub fn read(object: &Object) -> Option<Self> {
         let value: Value = serde_json::from_slice(&object.json()).ok()?;
-        let (spec, service) = (&value["spec"], &value["spec"]["service"]);
+        let spec = &value["spec"];
+        let service = &value["spec"]["service"];
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
         service.is_object().then(|| Remote {
             name: object.key.name.to_string(),

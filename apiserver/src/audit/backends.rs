@@ -84,7 +84,8 @@ impl Backends {
     async fn to_log(&self) {
         let Some((file, backlog)) = &self.log else { return };
         while let Some(batch) = backlog.next_batch().await {
-            let (file, events) = (Arc::clone(file), batch.len());
+            let file = Arc::clone(file);
+            let events = batch.len();
             let write = move || file.lock().append(&(batch.join("\n") + "\n"), Timestamp::now());
             let written = tokio::task::spawn_blocking(write).await;
             if let Err(error) = written.unwrap_or_else(|panic| Err(panic.into())) {

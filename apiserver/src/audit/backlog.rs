@@ -60,7 +60,8 @@ impl Backlog {
     /// The oldest events, as soon as there is one. Returns `None` once the backlog is closed and empty.
     pub async fn next_batch(&self) -> Option<Vec<Line>> {
         self.until(|state| !state.lines.is_empty()).await;
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         self.0.send_modify(|state| {
             while batch.len() < MAX_BATCH_EVENTS
                 && bytes < MAX_BATCH_BYTES

@@ -65,7 +65,8 @@ impl BodyCopy {
 }
 
 fn from_protobuf(bytes: &[u8]) -> Option<Value> {
-    let (schema, gvk) = (schema::builtin(), protobuf::peek_kind(bytes).ok()?);
+    let schema = schema::builtin();
+    let gvk = protobuf::peek_kind(bytes).ok()?;
     let id = schema.id_of_kind(&gvk.group, &gvk.version, &gvk.kind);
     let id = id.or_else(|| schema.id(&format!("meta.v1.{}", gvk.kind)))?;
     Some(protobuf::decode(schema, id, bytes).ok()?.value)

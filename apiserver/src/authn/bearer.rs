@@ -118,9 +118,10 @@ impl Authenticator {
                 Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await;
             return Ok(user.map_err(|error| format!("{error:#}")));
         }
-        let view = match join_token::looks_like_token(token) && audiences.contains(&own[0]) {
-            true => self.storage.fresh_view().await?,
-            false => return Ok(Err("invalid bearer token".into())),
+        let view = if join_token::looks_like_token(token) && audiences.contains(&own[0]) {
+            self.storage.fresh_view().await?
+        } else {
+            return Ok(Err("invalid bearer token".into()));
         };
         let bearer = join_token::bearer_of(&view, token, Timestamp::now());
         Ok(bearer.map(|identity| (identity, own.to_vec())).ok_or("invalid bearer token".into()))

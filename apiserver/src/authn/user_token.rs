@@ -52,7 +52,8 @@ impl Accepted {
         let _ = accepted.wait_for(|all| !all.is_empty()).await;
         loop {
             let (left, revision) = {
-                let (all, view) = (accepted.borrow_and_update(), storage.view());
+                let all = accepted.borrow_and_update();
+                let view = storage.view();
                 (all.iter().map(|one| one.time_left(&view)).min().flatten(), view.revision())
             };
             let Some(left) = left else { return };

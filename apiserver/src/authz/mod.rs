@@ -158,9 +158,10 @@ fn referenced(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Re
     let token = (request.resource, request.subresource) == ("serviceaccounts", "token");
     if token && request.verb == "create" && !request.name.is_empty() {
         // The handler checks that the body binds the token to a pod on this node.
-        return match graph.is_referenced(node, request.resource, request.namespace, request.name) {
-            true => Ok(()),
-            false => Err(format!("no relationship found between node {node:?} and this object")),
+        return if graph.is_referenced(node, request.resource, request.namespace, request.name) {
+            Ok(())
+        } else {
+            Err(format!("no relationship found between node {node:?} and this object"))
         };
     }
     let verb_fits =
@@ -196,9 +197,10 @@ fn mounted(node: &str, request: &Attributes<'_>, graph: &dyn NodeGraph) -> Resul
     if !verb_fits {
         return Err("can only get individual resources of this type".into());
     }
-    match graph.is_referenced(node, request.resource, request.namespace, request.name) {
-        true => Ok(()),
-        false => Err(format!("no relationship found between node {node:?} and this object")),
+    if graph.is_referenced(node, request.resource, request.namespace, request.name) {
+        Ok(())
+    } else {
+        Err(format!("no relationship found between node {node:?} and this object"))
     }
 }
 
@@ -374,7 +376,8 @@ mod tests {
 
     #[test]
     fn node_can_read_shared_images_and_nothing_else_of_an_agent() {
-        let (node, digest) = (Identity::node("n1"), format!("sha256:{}", "0".repeat(64)));
+        let node = Identity::node("n1");
+        let digest = format!("sha256:{}", "0".repeat(64));
         let copy = images::copy_path("n2", &digest);
         let blob = format!("{copy}/{digest}");
         assert!(allowed(&node, Method::GET, &blob));

@@ -60,7 +60,9 @@ mod tests {
 
     #[test]
     fn bundle_must_contain_only_distinct_ca_certificates() {
-        let (one, other, leaf) = (certificate(true), certificate(true), certificate(false));
+        let one = certificate(true);
+        let other = certificate(true);
+        let leaf = certificate(false);
         let key = private_key::generate().unwrap().serialize_pem();
         for (text, expected) in [
             (format!("text before\n{one}{other}"), ""),

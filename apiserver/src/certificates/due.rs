@@ -24,7 +24,8 @@ pub fn next_action(csr: &Value) -> CsrAction {
         Err(why) if approved => return CsrAction::Fail(why),
         Err(_) => return CsrAction::Nothing,
     };
-    let (signer, usages) = (signer(csr), usages(csr));
+    let signer = signer(csr);
+    let usages = usages(csr);
     if !approved {
         let user = text(&csr["spec"]["username"]);
         return rules::approved_by(signer, &request, &usages, user)

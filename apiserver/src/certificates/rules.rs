@@ -21,9 +21,10 @@ fn usages_within(usages: &[&str], needed: &str, others: &[&str]) -> Result<(), S
     if let Some(other) = usages.iter().find(|u| **u != needed && !others.contains(u)) {
         return Err(format!("usages did not match: {other:?} is not allowed"));
     }
-    match usages.contains(&needed) {
-        true => Ok(()),
-        false => Err(format!("usages did not match: {needed:?} is required")),
+    if usages.contains(&needed) {
+        Ok(())
+    } else {
+        Err(format!("usages did not match: {needed:?} is required"))
     }
 }
 
@@ -69,9 +70,10 @@ fn kubelet_serving(request: &Request, usages: &[&str]) -> Result<(), String> {
 }
 
 fn must_sign(usages: &[&str]) -> Result<(), String> {
-    match usages.contains(&"digital signature") {
-        true => Ok(()),
-        false => Err("usages did not match: \"digital signature\" is required".into()),
+    if usages.contains(&"digital signature") {
+        Ok(())
+    } else {
+        Err("usages did not match: \"digital signature\" is required".into())
     }
 }
 

@@ -79,7 +79,8 @@ pub async fn convert(
 
 /// Formats an object's group, version and kind as `stable.example.com/v1, Kind=CronTab`.
 fn gvk(object: &Value) -> String {
-    let (api_version, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
+    let api_version = object["apiVersion"].as_str();
+    let kind = object["kind"].as_str();
     let (group, version) = split_api_version(api_version.unwrap_or(""));
     format!("{group}/{version}, Kind={}", kind.unwrap_or(""))
 }
@@ -132,7 +133,8 @@ fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value> {
         bail!("invalid kind (expected {}, received {})", kind(old), kind(&new));
     }
     for key in ["name", "namespace", "uid"] {
-        let (before, after) = (metadata_str(old, key), metadata_str(&new, key));
+        let before = metadata_str(old, key);
+        let after = metadata_str(&new, key);
         if before != after {
             bail!("must have the same {key}: {before} != {after}");
         }

@@ -121,10 +121,8 @@ impl Served {
         let object = storage.view().get(&Key::new(DEFINITIONS, "", &name));
         let snapshot = self.now();
         let known = snapshot.definitions.get(name.as_str()).map(|d| d.revision);
-        let snapshot = match object.map(|o| o.revision) == known {
-            true => snapshot,
-            false => self.refresh(storage),
-        };
+        let snapshot =
+            if object.map(|o| o.revision) == known { snapshot } else { self.refresh(storage) };
         snapshot.registry.resource(group, version, plural).cloned()
     }
 
@@ -151,7 +149,8 @@ impl Served {
             return now;
         }
         let _guard = self.rebuilding.lock();
-        let (before, view) = (self.now(), storage.view());
+        let before = self.now();
+        let view = storage.view();
         if before.is_of(&view) {
             return before;
         }
@@ -165,7 +164,8 @@ impl Served {
         };
         let definitions = view.range(&Scope::all(DEFINITIONS), None).map(read).collect();
         if same_kinds(&before.definitions, &definitions) {
-            let (registry, discovery) = (before.registry.clone(), before.discovery.clone());
+            let registry = before.registry.clone();
+            let discovery = before.discovery.clone();
             let next = Arc::new(Snapshot { registry, discovery, definitions });
             *self.current.write() = Arc::clone(&next);
             return next;

@@ -43,7 +43,8 @@ pub async fn to_served(
         kind.strategy.default(&mut value);
         let stored = &objects[place];
         let new = as_seen(kind, &value, stored)?;
-        let (key, created) = (stored.key.clone(), stored.created_revision);
+        let key = stored.key.clone();
+        let created = stored.created_revision;
         objects[place] = Arc::new(Object::place(key, &new, created, stored.revision));
     }
     Ok(objects)

@@ -75,9 +75,10 @@ pub fn is_heartbeat(info: &RequestInfo) -> bool {
 /// The user as whom flow control counts a request. A node's renewals count as a separate user, so that they wait
 /// neither for a seat nor at the gate behind the node's other requests.
 pub fn flow<'a>(identity: &'a Identity, info: &RequestInfo) -> Cow<'a, str> {
-    match is_heartbeat(info) && identity.node_name() == Some(&info.name) {
-        true => format!("{}\0lease", identity.user).into(),
-        false => identity.user.as_str().into(),
+    if is_heartbeat(info) && identity.node_name() == Some(&info.name) {
+        format!("{}\0lease", identity.user).into()
+    } else {
+        identity.user.as_str().into()
     }
 }
 
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn batch_grows_with_the_cluster() {
         let size = |nodes| {
-            let (heartbeats, now) = (Heartbeats::default(), Instant::now());
+            let heartbeats = Heartbeats::default();
+            let now = Instant::now();
             (1..1000).find(|_| heartbeats.join(nodes, now).1.is_cancelled())
         };
         assert_eq!([1000, 20_000, 100_000].map(size), [32, 80, 128].map(Some));
@@ -128,7 +130,8 @@ mod tests {
 
     #[test]
     fn batch_is_released_when_full_or_after_the_maximum_delay() {
-        let (heartbeats, start) = (Heartbeats::default(), Instant::now());
+        let heartbeats = Heartbeats::default();
+        let start = Instant::now();
         let (until, full) = heartbeats.join(MIN_NODES, start);
         assert_eq!(until, start + MAX_DELAY);
         let later = start + MAX_DELAY / 2;

@@ -148,7 +148,8 @@ mod tests {
         let seats = Seats::new(12, 20);
         let flood = |user| std::iter::from_fn(|| seats.arrive(user)).collect::<Vec<_>>();
         let seated = |all: &[Arrival]| all.iter().take_while(|a| is_seated(a)).count();
-        let (mut first, second) = (flood("first"), flood("second"));
+        let mut first = flood("first");
+        let second = flood("second");
         assert_eq!((first.len(), seated(&first), seated(&second)), (20, 6, 3));
         first.drain(..6);
         assert_eq!((seated(&first), seated(&second)), (4, 4));
@@ -160,7 +161,8 @@ mod tests {
         fn requests_never_wait_needlessly_and_seats_never_leak(
             steps in prop::collection::vec((0..4, 0..60usize), 0..80),
         ) {
-            let (seats, mut here) = (Seats::new(5, 8), Vec::<Arrival>::new());
+            let seats = Seats::new(5, 8);
+            let mut here = Vec::<Arrival>::new();
             for (step, n) in steps {
                 match (step, n.checked_rem(here.len())) {
                     (0, Some(at)) => drop(here.remove(at)),

@@ -116,7 +116,8 @@ mod tests {
     /// Runs on one thread, where the order is deterministic.
     #[tokio::test]
     async fn request_runs_before_earlier_requests_of_a_throttled_user() {
-        let (turns, order) = (Arc::new(Semaphore::new(1)), Arc::new(Mutex::new(Vec::new())));
+        let turns = Arc::new(Semaphore::new(1));
+        let order = Arc::new(Mutex::new(Vec::new()));
         let flood = (0..50).map(|_| ("flood", Gate(Some(Arc::clone(&turns)))));
         let requests = flood.chain([("jane", Gate(None))]).map(|(user, gate)| {
             let order = Arc::clone(&order);
@@ -129,7 +130,8 @@ mod tests {
 
     #[tokio::test]
     async fn pending_request_holds_no_turn() {
-        let (gate, both) = (Gate(Some(Arc::new(Semaphore::new(1)))), Barrier::new(2));
+        let gate = Gate(Some(Arc::new(Semaphore::new(1))));
+        let both = Barrier::new(2);
         let meet = || gate.pass(Box::pin(both.wait()));
         let met = futures::future::join(meet(), meet());
         tokio::time::timeout(Duration::from_secs(60), met).await.unwrap();

@@ -31,7 +31,8 @@ async fn permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 
 impl Turns {
     pub fn new(slots: usize) -> Self {
-        let (shared, reserved) = (Arc::new(Semaphore::new(slots)), Arc::new(Semaphore::new(1)));
+        let shared = Arc::new(Semaphore::new(slots));
+        let reserved = Arc::new(Semaphore::new(1));
         Turns { shared, reserved, by_user: Mutex::default() }
     }
 
@@ -81,7 +82,8 @@ mod tests {
             turns.queue(&user).await.turn(name == "ops:admin").await
         };
         let running = take("a:one").await;
-        let (mut second, mut other) = (pin!(take("a:two")), pin!(take("b:one")));
+        let mut second = pin!(take("a:two"));
+        let mut other = pin!(take("b:one"));
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_pending());
         assert!(poll!(pin!(take("ops:admin"))).is_ready());
         drop(running);

@@ -38,8 +38,10 @@ impl Access {
     /// 503 without a leader.
     pub async fn new(api: &Core, identity: &Identity) -> Result<Self, ApiError> {
         let view = api.storage.fresh_view().await?;
-        let (authorizer, storage) = (api.authorizer.clone(), api.storage.clone());
-        let (identity, turns) = (identity.clone(), Arc::clone(&api.history_turns));
+        let authorizer = api.authorizer.clone();
+        let storage = api.storage.clone();
+        let identity = identity.clone();
+        let turns = Arc::clone(&api.history_turns);
         let is_administrator = authorizer.is_administrator(&identity);
         Ok(Access { authorizer, storage, identity, is_administrator, turns, view })
     }
@@ -53,7 +55,8 @@ impl Access {
         &self,
         query: impl FnOnce(&JournalReader, &Access) -> Result<T, JournalError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let (access, place) = (self.clone(), self.turns.queue(&self.identity).await);
+        let access = self.clone();
+        let place = self.turns.queue(&self.identity).await;
         let turn = place.turn(self.is_administrator).await;
         let read = self.storage.store().read_journal(move |journal: &JournalReader| {
             let _turn = turn;
@@ -146,7 +149,8 @@ impl Access {
     /// Whether the user may read the history of the object with this key.
     pub(super) fn allows(&self, key: &Key) -> bool {
         let (resource, group) = key.resource.split_once('.').unwrap_or((&key.resource, ""));
-        let (namespace, name) = (namespace_of(key), &*key.name);
+        let namespace = namespace_of(key);
+        let name = &*key.name;
         let object = Attributes {
             is_resource: true,
             group,

@@ -140,8 +140,8 @@ pub async fn versions(
         change.map(|change| journal.versions(&change?)).transpose()
     });
     let found = read.await?.ok_or_else(|| ApiError::new(Reason::NotFound, missing))?;
-    let (before, after) =
-        (served(api, kind, found.before).await?, served(api, kind, found.after).await?);
+    let before = served(api, kind, found.before).await?;
+    let after = served(api, kind, found.after).await?;
     Ok(Versions { before, after })
 }
 
@@ -162,7 +162,8 @@ async fn served(
 ///
 /// 403 without the verb `history` on the resource, 404 if the history has no such deletion.
 pub async fn last_deleted(api: &Core, cx: &Cx) -> Result<Value, ApiError> {
-    let (info, kind) = (&cx.info, cx.kind.as_ref().ok_or_else(ApiError::no_route)?);
+    let info = &cx.info;
+    let kind = cx.kind.as_ref().ok_or_else(ApiError::no_route)?;
     let access = Access::new(api, &cx.identity).await?;
     access.authorize_verb(info)?;
     let key = key_of(kind, &info.namespace, &info.name);

@@ -57,9 +57,10 @@ pub fn parse_time(text: &str) -> Result<Timestamp, ApiError> {
 
 fn object(path: &str, query: &Query) -> Result<Target, ApiError> {
     let info = request_info::parse(&Method::GET, path, query)?;
-    match info.named && info.verb == "get" && info.subresource.is_empty() {
-        true => Ok(Target::Object(info)),
-        false => Err(ApiError::bad_request(format!("{PATH} must be followed by an object's path"))),
+    if info.named && info.verb == "get" && info.subresource.is_empty() {
+        Ok(Target::Object(info))
+    } else {
+        Err(ApiError::bad_request(format!("{PATH} must be followed by an object's path")))
     }
 }
 

@@ -155,7 +155,8 @@ impl Scan<'_> {
         self.followed_owners.insert(uid.into());
         self.add_source(&Selector::Owner(uid.into()), Some(root))?;
         // A dependent that has no changes of its own may still own objects that have some.
-        let (present, term) = (self.journal.current(), format!("owner={uid}"));
+        let present = self.journal.current();
+        let term = format!("owner={uid}");
         for (resource, _) in present.resources().iter().filter(|(name, _)| &**name != "pods") {
             for dependent in present.indexed(resource, &term).take(MAX_SOURCES) {
                 self.follow_owner(&dependent.header.uid, root)?;
@@ -166,7 +167,9 @@ impl Scan<'_> {
 
     /// Reads until `wanted` entries are certain, or the work is used up. Stops only between revisions.
     fn read(&mut self, wanted: usize) -> Result<()> {
-        let (mut read, mut entries, mut lowest) = (0, 0, u64::MAX);
+        let mut read = 0;
+        let mut entries = 0;
+        let mut lowest = u64::MAX;
         while let Some(newest) =
             (0..self.sources.len()).max_by_key(|i| self.sources[*i].next.revision)
         {
@@ -201,7 +204,8 @@ impl Scan<'_> {
 
     /// Checks the user's access to a change, and counts it if it is hidden.
     fn is_shown(&mut self, change: &store::Change, is_dependent: bool) -> bool {
-        let (key, access) = (&change.key, self.access);
+        let key = &change.key;
+        let access = self.access;
         let is_unrelated = match self.object {
             None => &*key.resource == "events",
             // An owner reference across namespaces is invalid.
@@ -261,9 +265,10 @@ impl Scan<'_> {
         });
         let (writes, stored): (Vec<Write>, Vec<_>) =
             found.into_iter().map(|found| (found.write, (found.stored, found.has_fields))).unzip();
-        let entries = match query.unfold {
-            true => (0..writes.len()).map(|index| (index, Vec::new())).collect(),
-            false => fold(&writes),
+        let entries = if query.unfold {
+            (0..writes.len()).map(|index| (index, Vec::new())).collect()
+        } else {
+            fold(&writes)
         };
         for (index, effects) in entries {
             let mut change = Change { effects, ..writes[index].change.clone() };

@@ -22,9 +22,10 @@ pub struct Past {
 
 fn reject_future(time: Timestamp) -> Result<(), ApiError> {
     let now = Timestamp::now();
-    match time.duration_since(now) > MAX_CLOCK_SKEW {
-        true => Err(ApiError::bad_request(format!("{time:.0} is in the future: it is {now:.0}"))),
-        false => Ok(()),
+    if time.duration_since(now) > MAX_CLOCK_SKEW {
+        Err(ApiError::bad_request(format!("{time:.0} is in the future: it is {now:.0}")))
+    } else {
+        Ok(())
     }
 }
 
@@ -45,16 +46,17 @@ pub async fn check_time(access: &Access, time: Timestamp) -> Result<(), ApiError
 /// As [`check_time`], and 410 for a time before the creation of the scope's namespace.
 pub async fn objects_at(access: &Access, scope: Scope, time: Timestamp) -> Result<Past, ApiError> {
     reject_future(time)?;
-    let (namespace, name) = (scope.namespace.as_deref(), scope.name.as_deref());
+    let namespace = scope.namespace.as_deref();
+    let name = scope.name.as_deref();
     let key = Key::new(&scope.resource, namespace.unwrap_or(""), name.unwrap_or(""));
     let namespace = namespace_of(&key).to_owned();
     let read = access.read(move |journal, access| {
         let revision = journal.revision_at(time.as_microsecond())?;
-        let mut objects: Vec<Arc<Object>> = match scope.namespace.is_some() && scope.name.is_some()
-        {
+        let mut objects: Vec<Arc<Object>> = if scope.namespace.is_some() && scope.name.is_some() {
             // A single object can often be read from before a gap.
-            true => journal.object_at(&key, revision)?.into_iter().collect(),
-            false => journal.view_at(&scope, revision)?.range(&scope, None).collect(),
+            journal.object_at(&key, revision)?.into_iter().collect()
+        } else {
+            journal.view_at(&scope, revision)?.range(&scope, None).collect()
         };
         let all = objects.len();
         objects.retain(|object| access.first_revision(namespace_of(&object.key)) <= revision);

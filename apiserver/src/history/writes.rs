@@ -72,8 +72,8 @@ pub fn add_fields(
     change: &mut Change,
 ) -> Result<[Value; 2], JournalError> {
     let versions = journal.versions(stored)?;
-    let (before, mut after) =
-        (decode(versions.before.as_deref())?, decode(versions.after.as_deref())?);
+    let before = decode(versions.before.as_deref())?;
+    let mut after = decode(versions.after.as_deref())?;
     if change.operation != Operation::Update {
         return Ok([before, after]);
     }

@@ -61,9 +61,10 @@ impl Socket {
         if !is_log && !is_watch || !is_websocket(&parts.headers) {
             return None;
         }
-        let (protocol, framing) = match is_log {
-            true => log_protocol(&parts.headers)?,
-            false => (offered(&parts.headers).next().map(str::to_owned), Framing::Lines),
+        let (protocol, framing) = if is_log {
+            log_protocol(&parts.headers)?
+        } else {
+            (offered(&parts.headers).next().map(str::to_owned), Framing::Lines)
         };
         let key = parts.headers.get(header::SEC_WEBSOCKET_KEY)?;
         let accept = websocket::derive_accept_key(key.as_bytes());
@@ -85,7 +86,8 @@ impl Socket {
             return response;
         }
         let pieces = pieces(self.framing, response.into_body());
-        let (on_upgrade, stopping) = (self.on_upgrade, stopping.clone());
+        let on_upgrade = self.on_upgrade;
+        let stopping = stopping.clone();
         tokio::spawn(async move {
             let client: Stream = match on_upgrade.await {
                 Ok(client) => TokioIo::new(client),

@@ -93,7 +93,8 @@ pub struct NewToken {
 impl NewToken {
     /// A token for any node name, for use by this process.
     pub fn trusted(life: Duration) -> Self {
-        let (role, node) = (TokenRole::Node, ANY_NODE.into());
+        let role = TokenRole::Node;
+        let node = ANY_NODE.into();
         NewToken { ttl: Some(life), description: String::new(), role, node }
     }
 
@@ -116,7 +117,8 @@ pub async fn create_token(
     requester: Option<&Identity>,
 ) -> Result<String, ApiError> {
     let now = Timestamp::now();
-    let (id, secret) = (ids::token_part(ID_LENGTH), ids::token_part(SECRET_LENGTH));
+    let id = ids::token_part(ID_LENGTH);
+    let secret = ids::token_part(SECRET_LENGTH);
     let b64 = |text: &str| STANDARD.encode(text);
     let mut object = json!({
         "apiVersion": "v1", "kind": "Secret", "type": TOKEN_TYPE,

@@ -17,7 +17,8 @@ pub async fn run(api: &Arc<Core>, term: u64) {
     let secret =
         Scope { name: Some(CA_SECRET_NAME.into()), ..Scope::namespace("secrets", NAMESPACE) };
     loop {
-        let (rotated, revision) = (api.keys.changed(), api.storage.view().revision());
+        let rotated = api.keys.changed();
+        let revision = api.storage.view().revision();
         if let Err(error) = publish(api, term).await {
             tracing::warn!(%error, "failed to publish the cluster CA bundle");
             tokio::time::sleep(RETRY_DELAY).await;

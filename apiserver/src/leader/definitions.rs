@@ -50,14 +50,16 @@ struct Round<'a> {
 impl Round<'_> {
     /// Returns the resources whose objects are still being deleted, and whether a retry is needed.
     async fn run(&self) -> (Vec<String>, bool) {
-        let (mut draining, mut failed) = (Vec::new(), false);
+        let mut draining = Vec::new();
+        let mut failed = false;
         let all = definitions(self.view);
         for definition in &all {
             let name = object::name(definition);
             let terminating = !metadata_str(definition, "deletionTimestamp").is_empty();
-            let done = match terminating {
-                true => self.finalize(definition).await,
-                false => self.accept_names(definition, &all).await.map(|()| true),
+            let done = if terminating {
+                self.finalize(definition).await
+            } else {
+                self.accept_names(definition, &all).await.map(|()| true)
             };
             match done {
                 Ok(true) => {}

@@ -62,7 +62,8 @@ pub async fn establish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
 async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
     let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
     let resource = (RBAC, "v1", plural.as_str());
-    let (namespace, name) = (rkube_api::object::namespace(wanted), rkube_api::object::name(wanted));
+    let namespace = rkube_api::object::namespace(wanted);
+    let name = rkube_api::object::name(wanted);
     let kind = api.kind((RBAC, "v1", &plural))?;
     let key = object::key_of(kind, namespace, name);
     let Some(object) = api.storage.view().get(&key) else {

@@ -33,7 +33,8 @@ struct ClusterState {
 /// Lists the members as API objects.
 pub async fn list(api: &Core) -> Vec<Value> {
     let storage = &api.storage;
-    let (own, members) = (storage.identity().member_id, storage.members());
+    let own = storage.identity().member_id;
+    let members = storage.members();
     let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
     let ids: Vec<u64> = others.iter().map(|m| m.id).collect();
     let statuses = match api.peers.get() {

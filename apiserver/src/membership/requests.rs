@@ -292,7 +292,8 @@ pub async fn remove(
         active = active_within(api, &members, PEER_TIMEOUT * 4).await;
     }
     let member = removable(&members, target, &active, force)?;
-    let (name, id) = (&member.info.name, HexId(member.id));
+    let name = &member.info.name;
+    let id = HexId(member.id);
     let is_own = member.id == api.storage.identity().member_id;
     if active.contains(&member.id) {
         drain(api, member).await;

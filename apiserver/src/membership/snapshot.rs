@@ -51,7 +51,8 @@ async fn save(api: &Core) -> Result<Response<Body>, ApiError> {
     // This member may be behind, and the snapshot must include every acknowledged write.
     api.storage.fresh_view().await?;
     let snapshot = api.storage.store().snapshot().await.map_err(ApiError::internal)?;
-    let (info, dir) = (snapshot.info, staging_dir(&api.config));
+    let info = snapshot.info;
+    let dir = staging_dir(&api.config);
     let written = tokio::task::spawn_blocking(move || {
         write(snapshot, &dir).map_err(|error| failed(&dir, &error))
     });

@@ -58,7 +58,8 @@ pub fn member_in(config: &ApiServerConfig) -> Result<Option<Identity>, StartErro
     let dir = config.store_dir();
     if let Some(member) = MemberFile::load(&dir)? {
         if member.state == State::Removed {
-            let (id, dir) = (member.member_id, config.data_dir.clone());
+            let id = member.member_id;
+            let dir = config.data_dir.clone();
             return Err(StartError::Removed { id, dir });
         }
         return Ok(Some(member.identity()));

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn repeated_denial_is_queued_once_per_interval() {
-        let (denials, now) = (Denials::default(), Instant::now());
+        let denials = Denials::default();
+        let now = Instant::now();
         (0..5).for_each(|_| denials.enqueue(get("u", "a"), now));
         denials.enqueue(get("u", "a"), now + REPEAT_INTERVAL);
         assert_eq!(counts(&denials), [1, 5]);
@@ -149,7 +150,8 @@ mod tests {
 
     #[test]
     fn one_pod_cannot_fill_the_queue() {
-        let (denials, now) = (Denials::default(), Instant::now());
+        let denials = Denials::default();
+        let now = Instant::now();
         (0..1000).for_each(|name| denials.enqueue(get("noisy", &name.to_string()), now));
         denials.enqueue(get("quiet", "a"), now);
         assert_eq!(counts(&denials).len(), MAX_DENIALS_PER_POD + 1);

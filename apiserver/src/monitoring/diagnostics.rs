@@ -18,7 +18,8 @@ pub struct Diagnostics {
 
 impl Default for Diagnostics {
     fn default() -> Self {
-        let (tasks, mut registry) = (Tasks::default(), Registry::default());
+        let tasks = Tasks::default();
+        let mut registry = Registry::default();
         tasks.register(&mut registry);
         Diagnostics { tasks, registries: Mutex::new(vec![registry]), checks: Mutex::default() }
     }

@@ -55,8 +55,10 @@ mod tests {
 
     #[test]
     fn only_lasting_failures_are_recorded_and_not_every_time() {
-        let (failures, start) = (StatusFailures::default(), Instant::now());
-        let (invalid, conflict) = (Some(Reason::Invalid), Some(Reason::Conflict));
+        let failures = StatusFailures::default();
+        let start = Instant::now();
+        let invalid = Some(Reason::Invalid);
+        let conflict = Some(Reason::Conflict);
         let steps = [
             (0, invalid),
             (9, None),

@@ -255,7 +255,8 @@ async fn first_success<T, F>(attempts: Vec<F>) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
-    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut error = anyhow!("no address to connect to");
     loop {
         running.extend(waiting.next());

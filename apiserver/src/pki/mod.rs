@@ -116,7 +116,8 @@ impl Pki {
         others: &[String],
     ) -> Result<(), PkiError> {
         let url = |address| format!("https://{}", authority(address, config.secure_port));
-        let (own, admin) = (url(reachable(config)), self.admin.pair());
+        let own = url(reachable(config));
+        let admin = self.admin.pair();
         let text = match config.api_address {
             Some(shared) => self.kubeconfig(&url(shared), &[&[own], others].concat(), &admin),
             None => self.kubeconfig(&own, others, &admin),
@@ -472,8 +473,10 @@ fn leaf(
     subject: Subject<'static>,
     now: SystemTime,
 ) -> Result<Arc<Renewing>, PkiError> {
-    let (ca, cross) = (&shared.ca(), shared.rotation.cross_certificate.clone());
-    let (issuer, sans) = (issuer(ca)?, subject.sans.clone());
+    let ca = &shared.ca();
+    let cross = shared.rotation.cross_certificate.clone();
+    let issuer = issuer(ca)?;
+    let sans = subject.sans.clone();
     let make = move |now| {
         let own = issue(&issuer, &subject, now)?;
         Ok(Pair { certificate: own.certificate + &cross, ..own })
@@ -550,7 +553,8 @@ mod tests {
 
     #[test]
     fn certificates_are_renewed_without_a_restart() {
-        let (dir, now) = (tempfile::tempdir().unwrap(), SystemTime::now());
+        let dir = tempfile::tempdir().unwrap();
+        let now = SystemTime::now();
         let pki = Pki::open(&config(dir.path()), now).unwrap();
         let at = |days: u32| pki.admin.pair_at(now + days * DAY);
         assert_eq!(at(0).certificate, at(300).certificate);
@@ -564,7 +568,8 @@ mod tests {
 
     /// The directories of a founding member and of a member that has just received its keys.
     fn joined() -> (tempfile::TempDir, tempfile::TempDir, SharedKeys) {
-        let (founder, joiner) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let founder = tempfile::tempdir().unwrap();
+        let joiner = tempfile::tempdir().unwrap();
         let keys = Pki::open(&config(founder.path()), SystemTime::now()).unwrap().shared_keys();
         let identity = rkube_store::Identity { cluster_id: 1, member_id: 2 };
         let file = MemberFile::joined(identity, keys.clone(), Vec::new());
@@ -621,7 +626,8 @@ mod tests {
     #[test]
     fn peer_certificate_identifies_the_member() {
         let dir = tempfile::tempdir().unwrap();
-        let (config, now) = (config(dir.path()), SystemTime::now());
+        let config = config(dir.path());
+        let now = SystemTime::now();
         let name = |id: u32| format!("member-{id}.cluster-2.rkube.internal");
         let error = peer(&config, &name(1), now).err().unwrap().to_string();
         assert!(error.contains("ca.crt"), "{error}");

@@ -46,7 +46,8 @@ pub struct Access {
 
 impl Access {
     pub fn new(real: &Core, user: Identity, sandbox: Arc<Sandbox>) -> Self {
-        let (real_authorizer, real_storage) = (real.authorizer.clone(), real.storage.clone());
+        let real_authorizer = real.authorizer.clone();
+        let real_storage = real.storage.clone();
         Access { user, real_authorizer, real_storage, sandbox }
     }
 

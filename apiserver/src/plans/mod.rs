@@ -52,7 +52,8 @@ const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
 impl ApiServer {
     /// Starts to serve plans. Until then, their requests get 403. Call it once.
     pub fn enable_plans(&self, simulator: Arc<dyn Simulator>, limits: PlanLimits) {
-        let (slots, tasks) = (Turns::new(limits.concurrent), self.tasks.clone());
+        let slots = Turns::new(limits.concurrent);
+        let tasks = self.tasks.clone();
         let plans = Plans { simulator, limits, slots, tasks, running: Arc::default() };
         if self.core.plans.set(Box::new(plans)).is_err() {
             tracing::warn!("plans are already enabled, ignoring the new simulator");

@@ -181,8 +181,9 @@ fn container(cx: &Cx, pod: &Value) -> Result<String, ApiError> {
         let list = pod["spec"][field].as_array();
         list.into_iter().flatten().filter_map(|c| c["name"].as_str()).collect()
     };
-    let (main, init, ephemeral) =
-        (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    let main = names("containers");
+    let init = names("initContainers");
+    let ephemeral = names("ephemeralContainers");
     let Some(requested) = cx.query.text("container") else {
         let default = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str();
         return match (default.filter(|d| main.contains(d)), main.as_slice()) {

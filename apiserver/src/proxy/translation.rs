@@ -85,9 +85,10 @@ impl Translation {
         };
         let is_process = self.protocol == websocket::V5;
         let joined = move |client: Stream, kubelet: Stream| async move {
-            match is_process {
-                true => websocket::serve_process(client, spdy::open(kubelet, wanted)).await,
-                false => websocket::tunnel(client, kubelet).await,
+            if is_process {
+                websocket::serve_process(client, spdy::open(kubelet, wanted)).await
+            } else {
+                websocket::tunnel(client, kubelet).await
             }
         };
         forward::upgrade(stopping, on_upgrade, &mut backend, joined)?;

@@ -50,10 +50,11 @@ pub async fn objects(api: &Core, cx: &Cx, kind: &Kind) -> Result<Vec<Arc<Object>
 /// 404 if it does not exist.
 pub async fn object(api: &Core, cx: &Cx, kind: &Kind) -> Result<Arc<Object>, ApiError> {
     let name = cx.info.name.as_str();
-    let missing = match kind.namespaced {
+    let missing = if kind.namespaced {
         // The same format as upstream's metrics-server.
-        true => format!("{}/{name}", cx.info.namespace),
-        false => name.to_owned(),
+        format!("{}/{name}", cx.info.namespace)
+    } else {
+        name.to_owned()
     };
     let mut all = objects(api, cx, kind).await?.into_iter();
     all.find(|o| *o.key.name == *name)

@@ -263,7 +263,8 @@ impl Conditions {
 impl FailedPrecondition {
     /// The error for the client. `exists` is whether an object exists at the precondition's key.
     fn error(self, kind: &Kind, key: &Key, generated: bool, exists: bool) -> ApiError {
-        let (group, plural) = (&kind.group, &kind.plural);
+        let group = &kind.group;
+        let plural = &kind.plural;
         match self {
             FailedPrecondition::Name if generated => {
                 ApiError::generated_name_taken(group, plural, &key.name)
@@ -283,7 +284,8 @@ impl FailedPrecondition {
 
 /// Records the creator as the manager of the object's fields.
 fn track(cx: &Cx, kind: &Kind, id: TypeId, value: &mut Value) {
-    let (manager, api_version) = (cx.field_manager(), kind.api_version());
+    let manager = cx.field_manager();
+    let api_version = kind.api_version();
     let writer = Writer {
         manager: &manager,
         api_version: &api_version,

@@ -166,10 +166,7 @@ fn check_verb(kind: &Kind, cx: &Cx) -> Result<(), ApiError> {
 /// Rejects creates of a custom kind whose definition is terminating.
 fn check_custom(kind: &Kind, cx: &Cx) -> Result<(), ApiError> {
     let Some(custom) = &kind.custom else { return Ok(()) };
-    match custom.terminating && cx.info.verb == "create" {
-        true => Err(create::terminating()),
-        false => Ok(()),
-    }
+    if custom.terminating && cx.info.verb == "create" { Err(create::terminating()) } else { Ok(()) }
 }
 
 async fn subresource(

@@ -161,10 +161,8 @@ impl ListOptions {
                 .filter(|s| *s > 0)
                 .map(|s| Duration::from_secs(s.min(i64::from(u32::MAX)) as u64)),
         };
-        let errors = match watching {
-            true => options.watch_errors(matching),
-            false => options.list_errors(matching),
-        };
+        let errors =
+            if watching { options.watch_errors(matching) } else { options.list_errors(matching) };
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
@@ -326,7 +324,8 @@ fn allows_stale(cx: &Cx) -> Result<bool, ApiError> {
 
 /// Adds a warning that reports how stale the read may be.
 pub fn warn_stale(api: &Core, cx: &Cx) {
-    let (name, silence) = (api.storage.own_name(), api.storage.leader_contact().as_secs());
+    let name = api.storage.own_name();
+    let silence = api.storage.leader_contact().as_secs();
     cx.warn([format!(
         "may be stale: member {name} has had no contact with a leader for {silence} s"
     )]);

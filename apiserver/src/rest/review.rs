@@ -105,7 +105,8 @@ fn check(entry: &VirtualResource, cx: &Cx, spec: &Value) -> Result<(), ApiError>
             return Err(invalid(entry, path, namespace.clone(), "must match metadata.namespace"));
         }
         if other {
-            let (path, value) = ("spec.nonResourceAttributes", &spec["nonResourceAttributes"]);
+            let path = "spec.nonResourceAttributes";
+            let value = &spec["nonResourceAttributes"];
             return Err(invalid(entry, path, value.clone(), "disallowed on this kind of request"));
         }
     }
@@ -129,7 +130,8 @@ fn check(entry: &VirtualResource, cx: &Cx, spec: &Value) -> Result<(), ApiError>
 /// The subject of a SubjectAccessReview.
 fn subject(entry: &VirtualResource, spec: &Value) -> Result<Identity, ApiError> {
     let text = |key: &str| spec[key].as_str().unwrap_or("").to_owned();
-    let (user, groups) = (text("user"), strings(&spec["groups"]));
+    let user = text("user");
+    let groups = strings(&spec["groups"]);
     if user.is_empty() && groups.is_empty() {
         let detail = "at least one of user or group must be specified";
         return Err(invalid(entry, "spec.user", "".into(), detail));

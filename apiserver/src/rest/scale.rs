@@ -22,7 +22,9 @@ use std::sync::Arc;
 fn respond(cx: &Cx, kind: &Kind, value: &Value) -> Result<Response<Body>, ApiError> {
     let scale = scale_of(kind, value);
     let custom = kind.custom.as_ref().and_then(|c| c.scale.as_ref());
-    if let Some(paths) = custom.filter(|_| scale["spec"]["replicas"].is_null()) {
+    if let Some(paths) = custom
+        && scale["spec"]["replicas"].is_null()
+    {
         let path = paths.spec_replicas.join(".");
         let why = format!("the spec replicas field \".{path}\" does not exist");
         return Err(ApiError::internal(why));

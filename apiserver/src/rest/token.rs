@@ -114,7 +114,8 @@ fn strings(list: &Value) -> Vec<String> {
 
 /// Builds the token claims for the requested service account, bound to the object in `bound` if one is specified.
 fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
-    let (namespace, name) = (cx.info.namespace.as_str(), cx.info.name.as_str());
+    let namespace = cx.info.namespace.as_str();
+    let name = cx.info.name.as_str();
     let find = |resource: &str, namespace: &str, name: &str| {
         let object = view.get(&Key::new(resource, namespace, name));
         object.ok_or_else(|| ApiError::not_found("", resource, name))
@@ -131,7 +132,9 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
         return Ok(claims);
     }
     let text = |key: &str| bound[key].as_str().unwrap_or("");
-    let (version, kind, target) = (text("apiVersion"), text("kind"), text("name"));
+    let version = text("apiVersion");
+    let kind = text("kind");
+    let target = text("name");
     let wanted = |object: &Object| match text("uid") {
         "" => Ok(named(object)),
         uid if uid == &*object.header.uid => Ok(named(object)),

@@ -73,9 +73,8 @@ pub async fn put(
     let change = Change::plain(target, target.subresource(), dry);
     let named = !matches!(rkube_api::meta::metadata_str(&value, "resourceVersion"), "" | "0");
     let conditional = kind.needs_revision && !named;
-    let changed = modify_value(api, cx, kind, &change, |_| match conditional {
-        true => Err(no_revision(kind, &cx.info.name)),
-        false => Ok(value.clone()),
+    let changed = modify_value(api, cx, kind, &change, |_| {
+        if conditional { Err(no_revision(kind, &cx.info.name)) } else { Ok(value.clone()) }
     });
     match changed.await {
         Err(error) if error.reason == Reason::NotFound && kind.created_by_update => {
@@ -173,9 +172,10 @@ pub fn precondition_failed(
     expected: &str,
     found: &str,
 ) -> ApiError {
-    let place = match key.namespace.is_empty() {
-        true => format!("/registry/{}/{}", kind.plural, key.name),
-        false => format!("/registry/{}/{}/{}", kind.plural, key.namespace, key.name),
+    let place = if key.namespace.is_empty() {
+        format!("/registry/{}/{}", kind.plural, key.name)
+    } else {
+        format!("/registry/{}/{}/{}", kind.plural, key.namespace, key.name)
     };
     let why = format!(
         "StorageError: invalid object, Code: 4, Key: {place}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {what} in precondition: {expected}, {what} in object meta: {found}"
@@ -320,17 +320,13 @@ async fn try_modify(
     preconditions.extend(prepared.wanted);
     let write = Write::Put(key.clone(), new);
     let settled =
-        match quota::measures(&api.admission.context, kind, change.subresource, &key.namespace) {
-            false => {
-                drop((old, prepared.value));
-                api.storage.propose(cx.origin(), preconditions, vec![write]).await?
-            }
-            true => {
-                let operation = (Operation::Update, change.subresource);
-                let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);
-                quota::propose(&api.admission, &charged.with_old(&old), preconditions, write)
-                    .await?
-            }
+        if quota::measures(&api.admission.context, kind, change.subresource, &key.namespace) {
+            let operation = (Operation::Update, change.subresource);
+            let charged = Attributes::of(cx, kind, None, operation, prepared.value, false);
+            quota::propose(&api.admission, &charged.with_old(&old), preconditions, write).await?
+        } else {
+            drop((old, prepared.value));
+            api.storage.propose(cx.origin(), preconditions, vec![write]).await?
         };
     match settled {
         Proposed::Applied(objects) => {
@@ -486,7 +482,8 @@ fn track(
     if change.managed {
         return Ok(());
     }
-    let (manager, api_version) = (cx.field_manager(), kind.api_version());
+    let manager = cx.field_manager();
+    let api_version = kind.api_version();
     let writer = Writer {
         manager: &manager,
         api_version: &api_version,

@@ -367,7 +367,8 @@ impl Stream {
     }
 
     fn change(&mut self, piece: &mut Vec<u8>, event: &Event) -> Result<(), ApiError> {
-        let (kind, selection) = (&self.writer.kind, &self.options.selection);
+        let kind = &self.writer.kind;
+        let selection = &self.options.selection;
         let is_selected =
             |object: &Object| selection.is_everything() || selection.matches(kind, object);
         let before = event.previous.as_deref().is_some_and(&is_selected);
@@ -407,7 +408,8 @@ fn json_line_with(
     len: usize,
     write: impl FnOnce(&mut Vec<u8>),
 ) {
-    let (head, tail) = ([b"{\"type\":\"", event_type.as_bytes(), b"\",\"object\":"], b"}\n");
+    let head = [b"{\"type\":\"", event_type.as_bytes(), b"\",\"object\":"];
+    let tail = b"}\n";
     piece.reserve(head.iter().map(|part| part.len()).sum::<usize>() + len + tail.len());
     head.iter().for_each(|part| piece.extend_from_slice(part));
     write(piece);

@@ -103,7 +103,8 @@ async fn update_admin_kubeconfig(api: &Core) {
         let own = api.storage.identity().member_id;
         let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
         let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
-        let (rotated, keys) = (api.keys.changed(), api.keys.now());
+        let rotated = api.keys.changed();
+        let keys = api.keys.now();
         let current = Some((others.clone(), keys.generation, keys.pki.admin.pair().certificate));
         if current != written {
             match keys.pki.write_admin_kubeconfig(&api.config, &others) {

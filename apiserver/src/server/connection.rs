@@ -50,7 +50,8 @@ pub async fn accept(
     tracker: &TaskTracker,
 ) {
     while let Some((stream, peer, permit)) = shutdown.run_until_cancelled(listener.next()).await {
-        let (api, shutdown) = (Arc::clone(api), shutdown.clone());
+        let api = Arc::clone(api);
+        let shutdown = shutdown.clone();
         tracker.spawn(async move {
             tokio::select! {
                 () = serve_one(api, stream, peer, &permit, shutdown) => {}
@@ -70,8 +71,8 @@ async fn serve_one(
     let _ = stream.set_nodelay(true);
     let keys = api.keys.now();
     let accepted = Accepted::default();
-    let (user, key) =
-        (accepted.clone().revocation(api.storage.clone()), keys.distrusted.child_token());
+    let user = accepted.clone().revocation(api.storage.clone());
+    let key = keys.distrusted.child_token();
     let stream = Revocable::until(stream, async move {
         key.run_until_cancelled(user).await;
     });

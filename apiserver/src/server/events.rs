@@ -60,7 +60,8 @@ pub async fn observe_status_update(api: &Arc<Core>, cx: &Cx, error: Option<&ApiE
     else {
         return;
     };
-    let (Key { namespace, name, .. }, uid) = (&object.key, &*object.header.uid);
+    let Key { namespace, name, .. } = &object.key;
+    let uid = &*object.header.uid;
     let message = format!("Status updates by {} are rejected: {}", cx.identity.user, error.message);
     let event = json!({
         "metadata": {"name": event_name(name, uid, STATUS_FAILURE_REASON)},
@@ -83,8 +84,10 @@ async fn record(
     count: u32,
 ) -> Result<(), ApiError> {
     let name = object::name(&event).to_owned();
-    let (kind, mut cx) = (api.kind(EVENTS)?, Cx::own(EVENTS, namespace)?);
-    let (now, count) = (metadata::time(cx.now), i64::from(count).min(i32::MAX.into()));
+    let kind = api.kind(EVENTS)?;
+    let mut cx = Cx::own(EVENTS, namespace)?;
+    let now = metadata::time(cx.now);
+    let count = i64::from(count).min(i32::MAX.into());
     if api.storage.view().get(&Key::new("events", namespace, &name)).is_some() {
         cx.info.name.clone_from(&name);
         let repeat = |old: &Value| {

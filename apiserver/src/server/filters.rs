@@ -95,9 +95,10 @@ pub async fn handle(
         });
         // Unauthenticated clients are limited by the listener instead. As one user they could starve probes and joining
         // nodes.
-        match is_remote && identity.is_authenticated() && !info.is_long_running() {
-            true => api.fairness.serve(&heartbeats::flow(&identity, &info), handler).await,
-            false => Ok(handler.await),
+        if is_remote && identity.is_authenticated() && !info.is_long_running() {
+            api.fairness.serve(&heartbeats::flow(&identity, &info), handler).await
+        } else {
+            Ok(handler.await)
         }
     };
     let outcome = AssertUnwindSafe(work.instrument(span)).catch_unwind().await;

@@ -26,7 +26,8 @@ pub async fn route(
     query: Query,
     parts: Parts,
 ) -> Result<Response<Body>, ApiError> {
-    let (target, access) = (target?, Access::new(api, identity).await?);
+    let target = target?;
+    let access = Access::new(api, identity).await?;
     let authorized = match &target {
         Target::Timeline => access.authorize_timeline(query.text("namespace")),
         Target::At(_, info) if !info.is_resource => access.authorize_present(info),
@@ -70,7 +71,8 @@ async fn object(
     let kind = kind_of(api, info).await?;
     // The stored objects may have fields that this resource hides.
     if kind.stored_as.is_some() {
-        let (resource, stored) = (format!("{}.{}", kind.plural, kind.group), kind.store_resource());
+        let resource = format!("{}.{}", kind.plural, kind.group);
+        let stored = kind.store_resource();
         return Err(ApiError::bad_request(format!(
             "the history of {resource} is that of {stored}"
         )));
@@ -89,9 +91,10 @@ async fn kind_of(api: &Core, info: &RequestInfo) -> Result<Arc<Kind>, ApiError> 
         return Err(ApiError::new(Reason::NotFound, why));
     };
     rest::check_scope(&kind, info)?;
-    match kind.verbs.iter().any(|verb| verb == info.verb) {
-        true => Ok(kind),
-        false => Err(response::method_not_allowed()),
+    if kind.verbs.iter().any(|verb| verb == info.verb) {
+        Ok(kind)
+    } else {
+        Err(response::method_not_allowed())
     }
 }
 

@@ -15,7 +15,8 @@ pub const JWKS_PATH: &str = "/openid/v1/jwks";
 
 /// Serves the two issuer discovery paths. Returns `None` for any other path.
 pub fn respond(api: &Core, path: &str) -> Option<Response<Body>> {
-    let (config, keys) = (&api.config, api.keys.now());
+    let config = &api.config;
+    let keys = api.keys.now();
     let (value, content_type) = match path {
         CONFIGURATION_PATH => {
             let address = crate::pki::authority(config.advertise_address, config.secure_port);

@@ -355,7 +355,8 @@ impl ApiServer {
         if let Err(error) = MemberFile::mark_removed(&self.core.config.store_dir(), identity) {
             tracing::error!(%error, "failed to persist the removal of this member");
         }
-        let (id, dir) = (HexId(identity.member_id), self.core.config.data_dir.clone());
+        let id = HexId(identity.member_id);
+        let dir = self.core.config.data_dir.clone();
         StartError::Removed { id, dir }
     }
 }

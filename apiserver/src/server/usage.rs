@@ -37,7 +37,9 @@ pub async fn day(
     }
     LabelSelector::parse(selector).map_err(|error| ApiError::bad_request(error.0))?;
     let may_list = async |resource| {
-        let (is_resource, verb, group) = (true, "list", GROUP);
+        let is_resource = true;
+        let verb = "list";
+        let group = GROUP;
         let wanted =
             Attributes { is_resource, verb, group, resource, namespace, ..Attributes::default() };
         api.authorizer.authorize(identity, &wanted).await
@@ -59,7 +61,8 @@ pub async fn day(
         &format!("{AGENT_PATH}?namespace={}&labelSelector={}", escape(namespace), escape(selector));
     let fetches = Vec::from_iter(nodes.iter().map(|node| fetch(api, node, path)));
     let mut results = futures::stream::iter(fetches).buffered(MAX_CONCURRENT_FETCHES);
-    let (mut day, mut samples) = (Day::default(), 0);
+    let mut day = Day::default();
+    let mut samples = 0;
     while let Some((name, all)) = results.next().await {
         day.silent.extend(all.is_none().then_some(name));
         for series in all.into_iter().flatten() {

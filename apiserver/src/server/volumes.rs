@@ -70,8 +70,10 @@ fn permissions(
         name,
         ..Attributes::default()
     };
-    let (read, write) = (may("get", CLAIMS, source.as_str()), may("patch", CLAIMS, claim));
-    let (mount, stop) = (may("create", "pods", ""), may("delete", "pods", ""));
+    let read = may("get", CLAIMS, source.as_str());
+    let write = may("patch", CLAIMS, claim);
+    let mount = may("create", "pods", "");
+    let stop = may("delete", "pods", "");
     Ok(match action {
         Action::List => vec![may("list", CLAIMS, ""), may("list", "pods", "")],
         Action::Backups | Action::ListPrevious | Action::ListUnclaimed => {

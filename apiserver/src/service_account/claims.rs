@@ -146,10 +146,11 @@ pub fn identify(
     if claims.not_before > now + CLOCK_SKEW_SECONDS {
         return Err("service account token is not valid yet".into());
     }
-    let valid_for: Vec<String> = match legacy {
+    let valid_for: Vec<String> = if legacy {
         // Legacy tokens predate audiences and are valid only for this cluster's API.
-        true => audiences.iter().filter(|a| *a == issuer).cloned().collect(),
-        false => audiences.iter().filter(|a| claims.audiences.contains(a)).cloned().collect(),
+        audiences.iter().filter(|a| *a == issuer).cloned().collect()
+    } else {
+        audiences.iter().filter(|a| claims.audiences.contains(a)).cloned().collect()
     };
     if valid_for.is_empty() {
         return Err(format!(

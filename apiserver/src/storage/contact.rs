@@ -93,7 +93,8 @@ mod tests {
         let start = Instant::now();
         let last_contact = Arc::new(Mutex::new(start));
         let contact = Arc::new(Contact::within(timeout));
-        let (kept, last) = (Arc::clone(&contact), Arc::clone(&last_contact));
+        let kept = Arc::clone(&contact);
+        let last = Arc::clone(&last_contact);
         let starved = watch::Sender::new(false);
         let rejects_clients = starved.subscribe();
         let keeper = tokio::spawn(async move {
@@ -108,7 +109,8 @@ mod tests {
         // A full disk counts as lost contact at once, even while the leader is reachable.
         let long_timeout = Duration::from_secs(3600);
         let kept = Arc::new(Contact::within(long_timeout));
-        let (contact, rejects_clients) = (Arc::clone(&kept), starved.subscribe());
+        let contact = Arc::clone(&kept);
+        let rejects_clients = starved.subscribe();
         let other =
             tokio::spawn(async move { kept.follow(|| Duration::ZERO, rejects_clients).await });
         tokio::task::yield_now().await;

@@ -42,7 +42,8 @@ impl Collector for History {
             let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             gauge.encode_gauge(&(value as i64))?;
         }
-        let (name, help) = ("rkube_history_gaps", "Gaps that the history has recorded");
+        let name = "rkube_history_gaps";
+        let help = "Gaps that the history has recorded";
         let gaps = ConstCounter::new(metrics.journal_gaps.load(Relaxed));
         gaps.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)
     }

@@ -31,7 +31,8 @@ impl Origin {
 
     /// A write of one of the server's own tasks.
     pub fn task(name: &str, verb: &str) -> Self {
-        let (user, client) = (SERVER_USER.into(), name.into());
+        let user = SERVER_USER.into();
+        let client = name.into();
         Self { term: None, author: Author { user, client, verb: verb.into(), ..Author::default() } }
     }
 

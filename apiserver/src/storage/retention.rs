@@ -104,7 +104,8 @@ impl Retention {
         let time = SystemTime::now();
         let revision = storage.fresh_view().await?.revision();
         let Some(checkpoints) = self.add(Checkpoint { time, revision }) else { return Ok(()) };
-        let (path, file) = (self.path.clone(), File { version: FILE_VERSION, checkpoints });
+        let path = self.path.clone();
+        let file = File { version: FILE_VERSION, checkpoints };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_json(&path, &file)).await
         {
             tracing::warn!(%error, "failed to persist revision times");

@@ -93,7 +93,8 @@ async fn concurrent(store: &Store, tasks: u64, time: Duration) {
     let done = Arc::new(AtomicU64::new(0));
     let mut running = Vec::new();
     for task in 0..tasks {
-        let (store, done) = (store.clone(), done.clone());
+        let store = store.clone();
+        let done = done.clone();
         running.push(tokio::spawn(async move {
             let mut n = 0;
             while begun.elapsed() < time {

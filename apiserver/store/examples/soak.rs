@@ -24,8 +24,10 @@ fn main() {
     let mut args = std::env::args().skip(1);
     let minutes: f64 = args.next().map_or(1.0, |text| text.parse().expect("minutes"));
     let from: u64 = args.next().map_or(1_000, |text| text.parse().expect("the first seed"));
-    let (begun, limit) = (Instant::now(), Duration::from_secs_f64(minutes * 60.0));
-    let (next, sum) = (AtomicU64::new(from), Mutex::new(Totals::default()));
+    let begun = Instant::now();
+    let limit = Duration::from_secs_f64(minutes * 60.0);
+    let next = AtomicU64::new(from);
+    let sum = Mutex::new(Totals::default());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {

@@ -223,7 +223,8 @@ pub fn recover(dir: &Path, key: Option<PathBuf>) -> Result<Identity, StoreError>
     let _lock = DirLock::take(dir)?;
     finish_recovery(dir)?;
     let opened = open(dir, Bootstrap::Existing, key.clone())?;
-    let (old, identity) = (opened.core.identity, new_identity());
+    let old = opened.core.identity;
+    let identity = new_identity();
     let (mut state, _) = state_at_end(&opened.core)?;
     opened.wal.close()?;
     state.roster = state.roster.single_member(old.member_id, identity.member_id, None);
@@ -253,7 +254,8 @@ pub(crate) fn finish_recovery(dir: &Path) -> Result<(), StoreError> {
     let Some(name) = names.iter().find(|name| name.starts_with(RECOVERED_DIR_PREFIX)) else {
         return Ok(());
     };
-    let (from, old) = (dir.join(name), name.replacen(RECOVERED_DIR_PREFIX, "before-", 1));
+    let from = dir.join(name);
+    let old = name.replacen(RECOVERED_DIR_PREFIX, "before-", 1);
     let aside = dir.join(old);
     RealDisk
         .create_dir(&aside)
@@ -272,7 +274,8 @@ pub(crate) fn finish_recovery(dir: &Path) -> Result<(), StoreError> {
 
 /// Returns the state and conf state after the last log entry, even if that entry is not committed.
 fn state_at_end(core: &CoreConfig) -> Result<(State, ConfState), StoreError> {
-    let (mut state, mut conf_state) = (core.state.clone(), core.conf_state.clone());
+    let mut state = core.state.clone();
+    let mut conf_state = core.conf_state.clone();
     let mut names = Interner::default();
     for entry in &core.entries {
         state.begin_entry(entry.index, entry.term, core.remember);

@@ -396,7 +396,9 @@ impl<'a> Reader<'a> {
 
     /// Reads one complete item.
     pub(crate) fn item(&mut self, names: &mut Interner) -> Read<Item> {
-        let (kind, request_id, since) = (self.u8()?, self.u128()?, self.u64()?);
+        let kind = self.u8()?;
+        let request_id = self.u128()?;
+        let since = self.u64()?;
         let item = match kind {
             ITEM_COMMAND => Item::Command { since, command: self.command(request_id, names)? },
             ITEM_STAMPED_COMMAND => {
@@ -421,7 +423,9 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn author(&mut self) -> Read<Author> {
         let mut text = || self.text().map(str::to_owned);
-        let (user, impersonator, client) = (text()?, text()?, text()?);
+        let user = text()?;
+        let impersonator = text()?;
+        let client = text()?;
         Ok(Author { user, impersonator, client, verb: text()?, subresource: text()? })
     }
 
@@ -433,7 +437,8 @@ impl<'a> Reader<'a> {
     }
 
     fn change(&mut self) -> Read<MemberChange> {
-        let (tag, id) = (self.u8()?, self.u64()?);
+        let tag = self.u8()?;
+        let id = self.u64()?;
         Ok(match tag {
             1 => MemberChange::Add { id, info: self.info()? },
             2 => MemberChange::Update { id, info: self.info()? },
@@ -445,7 +450,10 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn info(&mut self) -> Read<MemberInfo> {
         let mut text = || self.text().map(str::to_owned);
-        let (name, peer_address, api_url, version) = (text()?, text()?, text()?, text()?);
+        let name = text()?;
+        let peer_address = text()?;
+        let api_url = text()?;
+        let version = text()?;
         Ok(MemberInfo { name, peer_address, api_url, version, level: self.u8()? })
     }
 
@@ -488,7 +496,8 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn object(&mut self, names: &mut Interner) -> Read<Object> {
         let key = self.key(names)?;
-        let (revision, created) = (self.u64()?, self.u64()?);
+        let revision = self.u64()?;
+        let created = self.u64()?;
         let splice_at = self.splice_at()?;
         let header = self.header()?;
         let json = Bytes::copy_from_slice(self.bytes()?);
@@ -497,8 +506,10 @@ impl<'a> Reader<'a> {
 
     /// Reads a remembered request: index, id and outcome.
     pub(crate) fn remembered(&mut self) -> Read<(u64, u128, StoredOutcome)> {
-        let (index, id) = (self.u64()?, self.u128()?);
-        let (tag, number) = (self.u8()?, self.u64()?);
+        let index = self.u64()?;
+        let id = self.u128()?;
+        let tag = self.u8()?;
+        let number = self.u64()?;
         let outcome = match tag {
             1 => StoredOutcome::Applied { revision: number },
             2 => StoredOutcome::Rejected { precondition: number as u32 },
@@ -626,7 +637,8 @@ pub(crate) mod tests {
         fn version_2_entries_have_no_stamps(command in command()) {
             let unstamped = Command { stamp: None, ..command.clone() };
             let [data, expected] = [&command, &unstamped].map(|command| {
-                let (mut item, mut data) = (Vec::new(), Vec::new());
+                let mut item = Vec::new();
+                let mut data = Vec::new();
                 write_command(&mut item, command);
                 put_item(&mut data, OLDEST_ENTRY_VERSION, &item);
                 data

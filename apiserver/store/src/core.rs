@@ -400,9 +400,10 @@ impl Core {
         let mut ready = self.raw.ready();
         let reads = ready.take_read_states().into_iter();
         let reads = reads.map(|read| (read.request_ctx, read.index)).collect();
-        let reset = match ready.snapshot().is_empty() {
-            true => None,
-            false => Some(self.install(ready.snapshot().get_metadata())?),
+        let reset = if ready.snapshot().is_empty() {
+            None
+        } else {
+            Some(self.install(ready.snapshot().get_metadata())?)
         };
         self.committed.extend(ready.take_committed_entries());
         if let Some(hard_state) = ready.hs() {
@@ -451,7 +452,8 @@ impl Core {
 
     /// Replaces the state with the snapshot's. The log restarts after the snapshot's index.
     fn install(&mut self, metadata: &SnapshotMetadata) -> Result<Reset, StoreError> {
-        let (index, term) = (metadata.index, metadata.term);
+        let index = metadata.index;
+        let term = metadata.term;
         let state = self.incoming.take().filter(|state| state.applied_index == index);
         let lost = || StoreError::Entry { index, reason: "its snapshot is not there".into() };
         self.state = *state.ok_or_else(lost)?;

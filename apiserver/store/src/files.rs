@@ -101,7 +101,8 @@ pub(crate) fn open(disk: Arc<dyn Disk>, config: OpenConfig<'_>) -> Result<Opened
         let snapshot = snapshot::load(&*disk, &dirs.snap, &key, &mut Interner::default());
         (scanning.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)), snapshot)
     });
-    let (mut log, snapshot) = (log?, snapshot?);
+    let mut log = log?;
+    let snapshot = snapshot?;
     let (start, identity) = check(&config, &log.recovered, snapshot.as_ref())?;
     let cipher = match key.cipher {
         Some(cipher) => cipher,
@@ -177,8 +178,8 @@ fn check(
 fn first_identity(config: &OpenConfig<'_>) -> Result<Identity, StoreError> {
     match config.bootstrap {
         Bootstrap::NewCluster => {
-            let (cluster_id, member_id) =
-                (splitmix::derive_id(config.nonce, 1), splitmix::derive_id(config.nonce, 2));
+            let cluster_id = splitmix::derive_id(config.nonce, 1);
+            let member_id = splitmix::derive_id(config.nonce, 2);
             Ok(Identity { cluster_id, member_id })
         }
         Bootstrap::Join(identity) => Ok(identity),

@@ -120,12 +120,14 @@ impl Frame {
                 Self::Snapshot { transfer: reader.u64()?, message: message(reader.rest())? }
             }
             CHUNK => {
-                let (transfer, number) = (reader.u64()?, reader.u64()?);
+                let transfer = reader.u64()?;
+                let number = reader.u64()?;
                 let last = reader.u8()? != 0;
                 Self::Chunk { transfer, number, last, bytes: frame.slice_ref(reader.rest()) }
             }
             ACK => {
-                let (transfer, number) = (reader.u64()?, reader.u64()?);
+                let transfer = reader.u64()?;
+                let number = reader.u64()?;
                 Self::Ack { transfer, number, failed: reader.u8()? != 0 }
             }
             tag => return Err(CodecError::Tag(tag).into()),

@@ -54,9 +54,10 @@ pub struct Member {
 
 impl std::fmt::Display for Member {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.info.name.is_empty() {
-            true => write!(f, "{:x}", self.id),
-            false => write!(f, "{} ({})", self.info.name, self.info.peer_address),
+        if self.info.name.is_empty() {
+            write!(f, "{:x}", self.id)
+        } else {
+            write!(f, "{} ({})", self.info.name, self.info.peer_address)
         }
     }
 }

@@ -233,7 +233,8 @@ impl Object {
     ) -> Option<Self> {
         let behind = (splice_at as usize).checked_add(spliced_len(revision))?;
         json.get(splice_at as usize..behind)?.starts_with(SPLICE_OPEN).then_some(())?;
-        let (json, encodings) = (key.text(json), OnceLock::new());
+        let json = key.text(json);
+        let encodings = OnceLock::new();
         Some(Self { key, revision, created_revision, json, splice_at, header, encodings })
     }
 

@@ -427,7 +427,9 @@ impl<T> Replica<T> {
         let report = self.core.apply(&mut |id, result| results.push((id, result)))?;
         let applied = self.core.state().applied_index;
         if !report.revisions.is_empty() || report.items > 0 {
-            let (revisions, batches, items) = (report.revisions, report.batches, report.items);
+            let revisions = report.revisions;
+            let batches = report.batches;
+            let items = report.items;
             self.effects.push_back(Effect::Publish { revisions, batches, items });
         }
         if report.members_changed {
@@ -708,7 +710,8 @@ impl<T> Replica<T> {
     /// Fails requests that have timed out, and retries writes.
     fn expire(&mut self) {
         let leaderless = !self.has_leader();
-        let (mut expired, mut retries) = (Vec::new(), Vec::new());
+        let mut expired = Vec::new();
+        let mut retries = Vec::new();
         for (key, write) in &mut self.pending_writes {
             let age = self.now - write.received;
             match write.sent {

@@ -68,7 +68,9 @@ fn write_file(
     let io = |operation| move |source| StoreError::io(operation, path, source);
     let file = disk.create(path, 0).map_err(io("create"))?;
     let mut records = Records::new(snapshot);
-    let (mut at, mut payload, mut buffer) = (0, Vec::new(), Vec::new());
+    let mut at = 0;
+    let mut payload = Vec::new();
+    let mut buffer = Vec::new();
     while let Some((kind, number)) = records.next(&mut payload) {
         buffer.clear();
         let place = (snapshot.state.applied_index, number);
@@ -262,7 +264,8 @@ impl Records {
 
 /// Encodes the head. It must start with the member's id, which [`stream::Receiver`] replaces.
 fn encode_head(out: &mut Vec<u8>, snapshot: &Snapshot) {
-    let (state, identity) = (&snapshot.state, snapshot.identity);
+    let state = &snapshot.state;
+    let identity = snapshot.identity;
     for number in [
         identity.member_id,
         identity.cluster_id,
@@ -335,9 +338,10 @@ impl Decoder {
             },
             (Some(_), _) => return Err("the kind of the record is unknown".into()),
         }
-        match record.file == self.index {
-            true => Ok(()),
-            false => Err("the record belongs to another snapshot".into()),
+        if record.file == self.index {
+            Ok(())
+        } else {
+            Err("the record belongs to another snapshot".into())
         }
     }
 }
@@ -419,7 +423,8 @@ impl<'a> RecordReader<'a> {
                 Err(OpenError::Forged) => return Err(self.damaged("the record can't be decrypted")),
                 Ok(payload) => payload.into_owned(),
             };
-            let (header, at) = (record.header(), self.at);
+            let header = record.header();
+            let at = self.at;
             self.at += length as u64;
             if to.send(PlainRecord { header, payload, at }).is_err() || header.kind == KIND_END {
                 return Ok(self);

@@ -417,7 +417,8 @@ mod tests {
         fn apply_matches_the_model(
             commands in prop::collection::vec((command(), 1..3u64), 1..40),
         ) {
-            let (mut state, mut model) = (State::default(), Model::default());
+            let mut state = State::default();
+            let mut model = Model::default();
             let mut watched = State::default();
             for (index, (command, term)) in commands.into_iter().enumerate() {
                 state.begin_entry(index as u64 + 1, term, u64::MAX);

@@ -148,7 +148,8 @@ impl Store {
         let mut encoded = Vec::with_capacity(encoded_len(&command));
         write_command(&mut encoded, &command);
         if encoded.len() > handle.command_bytes {
-            let (bytes, limit) = (encoded.len(), handle.command_bytes);
+            let bytes = encoded.len();
+            let limit = handle.command_bytes;
             return Err(StoreError::TooLarge { bytes, limit });
         }
         if let Some(fork) = &handle.fork {
@@ -403,7 +404,8 @@ fn start(
     let is_restored = opened.snapshot_index == 1 && base > 0;
     let reason = if is_restored { GapReason::Restored } else { GapReason::NotRecorded };
     let mut replayed = Queue::new(base, reason);
-    let (identity, nonce) = (opened.core.identity, opened.core.nonce);
+    let identity = opened.core.identity;
+    let nonce = opened.core.nonce;
     // An entry must fit into one log file after the file's head.
     let command_bytes = (config.segment_bytes / 2) as usize;
     config.entry_bytes = config.entry_bytes.min(command_bytes / 2);
@@ -419,7 +421,8 @@ fn start(
     };
     let mut replica = Replica::new(Core::new(opened.core)?, replica_config);
     recover_and_campaign(&mut replica, &mut wal, &shared, &mut replayed)?;
-    let (watched, views) = (shared.clone(), view_cache.clone());
+    let watched = shared.clone();
+    let views = view_cache.clone();
     let expire = move || {
         watched.history.trim(Instant::now());
         views.expire();

@@ -42,7 +42,8 @@ impl Outbound {
         identity: Identity,
         now: u64,
     ) -> Self {
-        let (state, conf_state) = (outgoing.state.clone(), outgoing.conf_state.clone());
+        let state = outgoing.state.clone();
+        let conf_state = outgoing.conf_state.clone();
         let chunks = Chunks::new(&Snapshot { state, conf_state, identity });
         Self {
             transfer,

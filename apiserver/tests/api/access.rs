@@ -48,7 +48,8 @@ async fn a_user_without_permissions_gets_403() {
 async fn a_node_is_restricted_to_its_own_objects() {
     let h = Harness::start().await;
     let admin = h.admin();
-    let (n1, n2) = (h.node("n1"), h.node("n2"));
+    let n1 = h.node("n1");
+    let n2 = h.node("n2");
     n1.post("/api/v1/nodes", &node("n2")).await.rejected(403, "Forbidden");
     n1.post("/api/v1/nodes", &node("n1")).await.expect(201);
     let secret =
@@ -101,7 +102,8 @@ async fn a_node_is_restricted_to_its_own_objects() {
 #[tokio::test]
 async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
     let h = Harness::start().await;
-    let (admin, n1) = (h.admin(), h.node("n1"));
+    let admin = h.admin();
+    let n1 = h.node("n1");
     let networking = "/apis/networking.k8s.io/v1";
     let secrets = "/api/v1/namespaces/default/secrets";
     let ingresses = format!("{networking}/namespaces/default/ingresses");
@@ -154,13 +156,13 @@ async fn a_node_reads_the_certificates_of_ingresses_that_it_serves() {
 async fn a_node_accesses_only_the_objects_of_its_volumes() {
     let h = Harness::start().await;
     let admin = h.admin();
-    let (n1, n2) = (h.node("n1"), h.node("n2"));
-    let (storage, merge) = ("/apis/storage.k8s.io/v1", "application/merge-patch+json");
+    let n1 = h.node("n1");
+    let n2 = h.node("n2");
+    let storage = "/apis/storage.k8s.io/v1";
+    let merge = "application/merge-patch+json";
     let named = |name: &str, spec: Value| json!({"metadata": {"name": name}, "spec": spec});
-    let (claims, secrets) = (
-        "/api/v1/namespaces/default/persistentvolumeclaims",
-        "/api/v1/namespaces/kube-system/secrets",
-    );
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    let secrets = "/api/v1/namespaces/kube-system/secrets";
     let source = json!({"driver": "d.example.com", "volumeHandle": "h",
         "nodeStageSecretRef": {"name": "key", "namespace": "kube-system"}});
     let volume = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},

@@ -106,7 +106,9 @@ async fn bodies_are_logged_as_json_for_every_encoding() {
     let policy = "omitStages: [RequestReceived]\nomitManagedFields: true\nrules:\n\
         - {level: Request, verbs: [update], omitManagedFields: false}\n- {level: RequestResponse}";
     let harness = audited(policy, None).await;
-    let (admin, path, large) = (harness.admin(), format!("{MAPS}/a"), "x".repeat(140_000));
+    let admin = harness.admin();
+    let path = format!("{MAPS}/a");
+    let large = "x".repeat(140_000);
     let yaml =
         format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: a}}\ndata: {{a: {large}}}");
     let headers = [("content-type", "application/apply-patch+yaml"), ("accept", PROTOBUF)];
@@ -186,7 +188,8 @@ async fn admission_adds_audit_annotations() {
     admin.post(PODS, &pod).await.expect(201);
 
     let events = events(harness).await;
-    let (map, pod) = (&events[4]["annotations"], &events[5]["annotations"]);
+    let map = &events[4]["annotations"];
+    let pod = &events[5]["annotations"];
     assert_eq!(map["a.rkube.test/seen"], "yes");
     let failures = map["validation.policy.admission.k8s.io/validation_failure"].as_str().unwrap();
     assert_eq!(serde_json::from_str::<Value>(failures).unwrap()[0]["message"], "never");

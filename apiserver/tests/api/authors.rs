@@ -23,7 +23,8 @@ fn author(user: &str, impersonator: &str, client: &str, verb: &str) -> Option<Au
 async fn writes_record_user_impersonator_client_and_verb() {
     let h = Harness::start().await;
     let ada = h.user("ada", Some("system:masters"));
-    let (path, body) = (format!("{MAPS}?fieldManager=deploy"), config_map("a").to_string());
+    let path = format!("{MAPS}?fieldManager=deploy");
+    let body = config_map("a").to_string();
     ada.send(Method::POST, &path, &[], body).await.expect(201);
     let as_joe = [
         ("impersonate-user", "joe"),

@@ -80,7 +80,8 @@ async fn local_traffic_policy_allocates_a_health_check_node_port() {
 #[tokio::test]
 async fn load_balancer_without_node_port_allocation_keeps_and_validates_its_node_ports() {
     let h = Harness::start().await;
-    let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
+    let admin = h.admin();
+    let path = format!("{SERVICES}/web");
     let created = admin.post(SERVICES, &balancer("web", json!({}))).await.expect(201);
     let port = created["spec"]["ports"][0]["nodePort"].as_u64().expect("a node port");
     let off = json!({"spec": {"allocateLoadBalancerNodePorts": false}});

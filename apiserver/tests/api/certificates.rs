@@ -159,7 +159,8 @@ async fn certificates_of_the_cluster_ca_are_accepted() {
 async fn invalid_certificates_get_401_on_every_path() {
     let h = Harness::start().await;
     let namesake = Harness::start().await;
-    let (pki, now) = (h.server.pki(), SystemTime::now());
+    let pki = h.server.pki();
+    let now = SystemTime::now();
     let client_use = || vec![ExtendedKeyUsagePurpose::ClientAuth];
     let own = make_ca("other-ca", SystemTime::now()).unwrap();
     let cases = [

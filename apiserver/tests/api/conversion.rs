@@ -66,7 +66,8 @@ async fn conversion_webhook_is_called_on_reads_and_writes() {
     let admin = h.admin();
     admin.post(DEFINITIONS, &definition(&hook.by_url("/convert"))).await.expect(201);
     established(&admin).await;
-    let (one, two) = ("/apis/net.example.com/v1/ends", "/apis/net.example.com/v2/ends");
+    let one = "/apis/net.example.com/v1/ends";
+    let two = "/apis/net.example.com/v2/ends";
     let first = json!({"apiVersion": "net.example.com/v1", "kind": "End",
         "metadata": {"name": "a", "labels": {"x": "y"}}, "host": "a:1"});
     admin.post(one, &first).await.expect(201);
@@ -103,13 +104,17 @@ async fn conversion_webhook_is_called_on_reads_and_writes() {
 
 #[tokio::test]
 async fn admission_webhook_receives_objects_in_its_registered_version() {
-    let hook = HookServer::start(|review| match review["kind"] == "ConversionReview" {
-        true => convert(&review),
-        false if review["request"]["operation"] == "CREATE" => common::hooks::patched(
-            &review,
-            &json!([{"op": "replace", "path": "/port", "value": "2"}]),
-        ),
-        false => common::hooks::allowed(&review, &[]),
+    let hook = HookServer::start(|review| {
+        if review["kind"] == "ConversionReview" {
+            convert(&review)
+        } else if review["request"]["operation"] == "CREATE" {
+            common::hooks::patched(
+                &review,
+                &json!([{"op": "replace", "path": "/port", "value": "2"}]),
+            )
+        } else {
+            common::hooks::allowed(&review, &[])
+        }
     })
     .await;
     let h = Harness::start().await;

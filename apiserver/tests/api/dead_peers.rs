@@ -29,8 +29,8 @@ impl Fixture {
         unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
         sh("ip link set lo up; ip route add local 192.0.2.0/24 dev lo
             nft 'add table ip test; add chain ip test in { type filter hook input priority 0; }'");
-        let (harness, hook) =
-            (Harness::start().await, HookServer::on_all_addresses(protocol).await);
+        let harness = Harness::start().await;
+        let hook = HookServer::on_all_addresses(protocol).await;
         let admin = harness.admin();
         let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
         admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
@@ -53,7 +53,8 @@ impl Fixture {
 
     async fn set_endpoints(&self, addresses: &[&str]) {
         let endpoints: Vec<Value> = addresses.iter().map(|ip| json!({"addresses": [ip]})).collect();
-        let (path, patch) = (format!("{SLICES}/hook"), json!({"endpoints": endpoints}));
+        let path = format!("{SLICES}/hook");
+        let patch = json!({"endpoints": endpoints});
         self.admin.patch(&path, "application/merge-patch+json", &patch).await.expect(200);
     }
 

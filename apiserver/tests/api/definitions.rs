@@ -139,7 +139,8 @@ async fn a_definition_is_served_until_it_is_deleted() {
         "create not allowed while custom resource definition is terminating"
     );
     let mut events = admin.watch(&format!("{CRONTABS}?watch=1"), "application/json").await;
-    let (mut free, mut marked) = (false, false);
+    let mut free = false;
+    let mut marked = false;
     while !(free && marked) {
         let list = admin.get(CRONTABS).await.expect(200);
         free = names(&list) == ["held"];
@@ -678,15 +679,18 @@ async fn definitions_round_trip_as_protobuf() {
 #[tokio::test(flavor = "multi_thread")]
 async fn webhooks_see_definitions_and_their_patches_are_pruned() {
     let (_h, admin) = with_tabs(json!([version("v1", true, spec())])).await;
-    let server = HookServer::start(|review| match review["request"]["kind"]["kind"] == "CronTab" {
-        true => patched(
-            &review,
-            &json!([
-                {"op": "add", "path": "/spec/cron", "value": "x"},
-                {"op": "add", "path": "/spec/unknown", "value": 1},
-            ]),
-        ),
-        false => denied(&review, json!({"message": "no more definitions", "code": 403})),
+    let server = HookServer::start(|review| {
+        if review["request"]["kind"]["kind"] == "CronTab" {
+            patched(
+                &review,
+                &json!([
+                    {"op": "add", "path": "/spec/cron", "value": "x"},
+                    {"op": "add", "path": "/spec/unknown", "value": 1},
+                ]),
+            )
+        } else {
+            denied(&review, json!({"message": "no more definitions", "code": 403}))
+        }
     })
     .await;
     let rules = [rule(&["CREATE"], "crontabs"), rule(&["UPDATE"], "customresourcedefinitions")];

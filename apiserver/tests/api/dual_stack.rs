@@ -94,7 +94,8 @@ async fn a_dual_stack_cluster_honors_the_requested_ip_families() {
 }
 
 async fn change(admin: &Client, spec: Value, wanted: &str) {
-    let (path, patch) = (format!("{SERVICES}/web"), json!({"spec": spec}));
+    let path = format!("{SERVICES}/web");
+    let patch = json!({"spec": spec});
     let found = outcome(admin.patch(&path, "application/merge-patch+json", &patch).await);
     assert!(found.contains(wanted), "{patch}: {found}");
 }
@@ -102,7 +103,8 @@ async fn change(admin: &Client, spec: Value, wanted: &str) {
 #[tokio::test]
 async fn ip_family_policy_adds_and_removes_the_secondary_ip() {
     let h = cluster(DUAL_STACK).await;
-    let (admin, path) = (h.admin(), format!("{SERVICES}/web"));
+    let admin = h.admin();
+    let path = format!("{SERVICES}/web");
     let plain = service("web", json!({"clusterIP": "10.43.0.5"}));
     admin.post(SERVICES, &plain).await.expect(201);
     change(&admin, policy("PreferDualStack"), "[IPv4 IPv6 10.4 fd00]").await;
@@ -120,7 +122,8 @@ async fn ip_family_policy_adds_and_removes_the_secondary_ip() {
 #[tokio::test(flavor = "multi_thread")]
 async fn additional_service_cidr_is_not_deleted_while_in_use() {
     let h = Harness::with_controllers(&["service-cidr"]).await;
-    let (admin, cidrs) = (h.admin(), "/apis/networking.k8s.io/v1/servicecidrs");
+    let admin = h.admin();
+    let cidrs = "/apis/networking.k8s.io/v1/servicecidrs";
     let create =
         async |name, ip: &str| admin.post(SERVICES, &service(name, json!({"clusterIP": ip}))).await;
     let ready = |all: &[Value]| {

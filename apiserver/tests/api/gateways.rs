@@ -51,7 +51,8 @@ async fn the_controller_follows_crd_installation_and_removal() {
 #[tokio::test]
 async fn node_reads_only_certificates_that_built_in_gateways_may_use() {
     let h = Harness::with_controllers(&["gateway"]).await;
-    let (admin, n1) = (h.admin(), h.node("n1"));
+    let admin = h.admin();
+    let n1 = h.node("n1");
     admin.post("/api/v1/nodes", &node("n1")).await.expect(201);
     install(&admin, &Kind::ALL).await;
     for (name, class, namespace, code) in [

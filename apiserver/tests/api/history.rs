@@ -51,7 +51,8 @@ async fn bind(admin: &Client, namespace: &str, user: &str, role: &str) {
 #[tokio::test]
 async fn changes_have_authors_and_fields_and_are_paged() {
     let h = Harness::start().await;
-    let (admin, path) = (h.admin(), format!("{MAPS}/a"));
+    let admin = h.admin();
+    let path = format!("{MAPS}/a");
     let ann = h.user("ann", Some("system:masters"));
     ann.post(MAPS, &config_map("a")).await.expect(201);
     let as_bob = [
@@ -91,7 +92,8 @@ async fn changes_have_authors_and_fields_and_are_paged() {
 #[tokio::test]
 async fn workload_includes_what_it_owns_and_uses() {
     let h = Harness::with_controllers(&["deployment", "replicaset"]).await;
-    let (admin, path) = (h.admin(), format!("{DEPLOYMENTS}/web"));
+    let admin = h.admin();
+    let path = format!("{DEPLOYMENTS}/web");
     let mut web = deployment("web");
     web["spec"]["replicas"] = 3.into();
     web["spec"]["template"]["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "a"}}]);
@@ -174,7 +176,8 @@ async fn reading_takes_present_access_and_the_history_verb() {
     let admin = h.admin();
     admin.post(MAPS, &config_map("a")).await.expect(201);
     admin.post(SECRETS, &json!({"metadata": {"name": "s"}})).await.expect(201);
-    let (at, map) = (mark(), format!("{MAPS}/a"));
+    let at = mark();
+    let map = format!("{MAPS}/a");
     for (user, role) in
         [("admin", "admin"), ("past", "rkube:history"), ("both", "view"), ("both", "rkube:history")]
     {
@@ -207,8 +210,10 @@ async fn reading_takes_present_access_and_the_history_verb() {
 #[tokio::test]
 async fn history_stops_at_the_creation_of_the_namespace() {
     let h = Harness::with_controllers(&["namespace"]).await;
-    let (admin, maps) = (h.admin(), format!("{NAMESPACES}/tenant/configmaps"));
-    let (tenant, map) = (json!({"metadata": {"name": "tenant"}}), format!("{maps}/old"));
+    let admin = h.admin();
+    let maps = format!("{NAMESPACES}/tenant/configmaps");
+    let tenant = json!({"metadata": {"name": "tenant"}});
+    let map = format!("{maps}/old");
     admin.post(NAMESPACES, &tenant).await.expect(201);
     admin.post(&maps, &config_map("old")).await.expect(201);
     let at = mark();
@@ -248,7 +253,8 @@ async fn history_stops_at_the_creation_of_the_namespace() {
 #[tokio::test]
 async fn secrets_of_the_past_have_keys_but_no_values() {
     let h = Harness::start().await;
-    let (admin, path) = (h.admin(), format!("{SECRETS}/s"));
+    let admin = h.admin();
+    let path = format!("{SECRETS}/s");
     let annotations = json!({rkube_api::meta::LAST_APPLIED: "c2VjcmV0"});
     let metadata = json!({"name": "s", "annotations": annotations});
     let secret = json!({"metadata": metadata, "data": {"a": "c2VjcmV0", "b": "c2VjcmV0"}});

@@ -20,7 +20,8 @@ async fn only_the_user_with_too_many_requests_gets_429() {
         config.limits.requests_per_user = 2;
     })
     .await;
-    let (admin, jane) = (harness.admin(), harness.user("jane", Some("system:masters")));
+    let admin = harness.admin();
+    let jane = harness.user("jane", Some("system:masters"));
     let (hook, mut called) = HookServer::holding().await;
     admin
         .post(VALIDATING, &validating("a", &hook, json!({"timeoutSeconds": 30})))
@@ -55,7 +56,8 @@ async fn only_the_user_with_too_many_requests_gets_429() {
 async fn node_renews_its_lease_while_its_other_requests_are_rejected() {
     const EVENTS: &str = "/api/v1/namespaces/default/events";
     let harness = Harness::with(|config| config.limits.requests_per_user = 1).await;
-    let (admin, node) = (harness.admin(), harness.node("n0"));
+    let admin = harness.admin();
+    let node = harness.node("n0");
     admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);
     let (hook, mut called) = HookServer::holding().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["events"]});
@@ -88,13 +90,15 @@ async fn the_body_size_limit_is_configurable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeats_are_batched_only_in_large_clusters_and_never_when_late() {
     let harness = Harness::start().await;
-    let (admin, own) = (harness.admin(), harness.node("n0"));
+    let admin = harness.admin();
+    let own = harness.node("n0");
     admin.post(LEASES, &json!({"metadata": {"name": "n0"}})).await.expect(201);
     // Whether all ten renewals of a lease of this age were delayed. A slow machine only adds time.
     let waits = async |age: i64| {
         for _ in 0..10 {
             let time = format!("{:.6}", Timestamp::now() - SignedDuration::from_secs(age));
-            let (renewal, began) = (json!({"spec": {"renewTime": time}}), Instant::now());
+            let renewal = json!({"spec": {"renewTime": time}});
+            let began = Instant::now();
             let path = format!("{LEASES}/n0");
             let lease = own.patch(&path, "application/merge-patch+json", &renewal).await;
             assert_eq!(lease.expect(200)["spec"]["renewTime"], time);

@@ -31,7 +31,8 @@ async fn join(client: &Client, token: &str, request: &MemberRequest) -> common::
 #[tokio::test]
 async fn joining_requires_a_member_token() {
     let h = Harness::start().await;
-    let (anonymous, good) = (h.anonymous(), request(&h));
+    let anonymous = h.anonymous();
+    let good = request(&h);
     for wrong in ["", "a.b", "abcdef.0123"] {
         join(&anonymous, wrong, &good).await.rejected(401, "Unauthorized");
     }
@@ -78,7 +79,8 @@ async fn member_removal_and_snapshots_require_an_administrator() {
 #[tokio::test]
 async fn a_removed_member_does_not_start_again() {
     let h = Harness::start().await;
-    let (config, identity) = (h.server.config().clone(), h.server.store().identity());
+    let config = h.server.config().clone();
+    let identity = h.server.store().identity();
     let _dir = h.stop().await;
     let store_dir = config.store_dir();
     rkube_apiserver::pki::member_file::MemberFile::mark_removed(&store_dir, identity).unwrap();

@@ -131,7 +131,8 @@ async fn concurrent_patches_are_all_applied() {
     h.admin().post(MAPS, &config_map("c")).await.expect(201);
     let path = format!("{MAPS}/c");
     let patches = (0..8).map(|i| {
-        let (admin, path) = (h.admin(), path.clone());
+        let admin = h.admin();
+        let path = path.clone();
         async move {
             admin.patch(&path, MERGE, &json!({"data": {format!("k{i}"): "v"}})).await.expect(200)
         }
@@ -329,7 +330,8 @@ async fn services_get_unique_cluster_ips_and_node_ports() {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
     };
     let created = futures::future::join_all((0..20).map(|i| {
-        let (admin, body) = (h.admin(), service(&format!("s{i}"), json!({"type": "NodePort"})));
+        let admin = h.admin();
+        let body = service(&format!("s{i}"), json!({"type": "NodePort"}));
         async move { admin.post(path, &body).await.expect(201) }
     }))
     .await;

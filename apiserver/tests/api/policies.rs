@@ -303,7 +303,8 @@ async fn namespace_labels_enforce_pod_security() {
     created.expect(201);
     let label = |value: &str| json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": value}}});
     let relabel = |value: &str| {
-        let (admin, label) = (admin.clone(), label(value));
+        let admin = admin.clone();
+        let label = label(value);
         async move {
             let path = "/api/v1/namespaces/safe";
             let changed = admin.patch(path, "application/merge-patch+json", &label).await;

@@ -36,7 +36,8 @@ async fn grant(admin: &Client, user: &str, role: &str) {
 #[tokio::test]
 async fn a_binding_grants_access_until_it_is_deleted() {
     let h = Harness::start().await;
-    let (admin, jane) = (h.admin(), h.user("jane", None));
+    let admin = h.admin();
+    let jane = h.user("jane", None);
     let denial = |what: &str| {
         format!(
             r#"configmaps is forbidden: User "jane" cannot {what} resource "configmaps" in API group "" in the namespace "default""#
@@ -74,7 +75,8 @@ async fn default_roles_exist_and_are_aggregated() {
     let admin = h.admin();
     grant(&admin, "vera", "view").await;
     grant(&admin, "edda", "edit").await;
-    let (vera, edda) = (h.user("vera", None), h.user("edda", None));
+    let vera = h.user("vera", None);
+    let edda = h.user("edda", None);
     vera.get(PODS).await.expect(200);
     vera.get("/api/v1/namespaces/default/secrets").await.rejected(403, "Forbidden");
     vera.post(PODS, &pod("p")).await.rejected(403, "Forbidden");
@@ -143,7 +145,8 @@ async fn default_roles_are_repaired_at_the_next_start() {
 #[tokio::test]
 async fn users_cannot_grant_permissions_they_lack() {
     let h = Harness::start().await;
-    let (admin, mallory) = (h.admin(), h.user("mallory", None));
+    let admin = h.admin();
+    let mallory = h.user("mallory", None);
     grant(&admin, "mallory", "admin").await;
     let roles = in_default("roles");
     // A user may grant permissions that they hold.
@@ -189,7 +192,8 @@ async fn users_cannot_grant_permissions_they_lack() {
 #[tokio::test]
 async fn an_aggregation_rule_requires_cluster_admin() {
     let h = Harness::start().await;
-    let (admin, carl) = (h.admin(), h.user("carl", None));
+    let admin = h.admin();
+    let carl = h.user("carl", None);
     let roles = json!([{"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["create", "get", "update", "patch"]}]);
     admin
         .post(&format!("{RBAC}/clusterroles"), &role("ClusterRole", "smith", roles))
@@ -207,7 +211,8 @@ async fn an_aggregation_rule_requires_cluster_admin() {
 #[tokio::test]
 async fn impersonation_requires_permission() {
     let h = Harness::start().await;
-    let (admin, jane) = (h.admin(), h.user("jane", None));
+    let admin = h.admin();
+    let jane = h.user("jane", None);
     let who =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -261,7 +266,8 @@ async fn impersonation_requires_permission() {
 #[tokio::test]
 async fn access_reviews_report_permissions() {
     let h = Harness::start().await;
-    let (admin, vera) = (h.admin(), h.user("vera", None));
+    let admin = h.admin();
+    let vera = h.user("vera", None);
     grant(&admin, "vera", "view").await;
     let version = "authorization.k8s.io/v1";
     let post = async |client: &Client, place: &str, kind: &str, spec: Value| {
@@ -307,7 +313,8 @@ async fn access_reviews_report_permissions() {
 #[tokio::test]
 async fn a_signers_trust_bundle_requires_the_attest_verb() {
     let h = Harness::start().await;
-    let (admin, jane) = (h.admin(), h.user("jane", None));
+    let admin = h.admin();
+    let jane = h.user("jane", None);
     let bundles = "/apis/certificates.k8s.io/v1/clustertrustbundles";
     let certificate = h.server.ca_pem();
     let bundle = |name: &str, signer: &str, text: &str| {

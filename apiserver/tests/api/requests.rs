@@ -121,7 +121,8 @@ async fn certificates_require_authorized_approval_and_signing() {
 #[tokio::test]
 async fn node_certificate_renewals_are_auto_approved() {
     let h = Harness::with_controllers(&["certificatesigningrequest"]).await;
-    let (admin, node) = (h.admin(), h.node("n1"));
+    let admin = h.admin();
+    let node = h.node("n1");
     let (key, object) = new_csr("own", KUBELET_SIGNER, "system:node:n1", "system:nodes");
     node.post(PATH, &object).await.expect(201);
     let csr = until(&admin, "own", |csr| csr["status"]["certificate"].is_string()).await;

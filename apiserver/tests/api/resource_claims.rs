@@ -41,7 +41,8 @@ async fn until_reserved(admin: &Client, count: usize) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_claim_is_readable_by_its_node_and_deleted_when_its_pod_ends() {
     let h = Harness::with_controllers(&["resourceclaim"]).await;
-    let (admin, n1) = (h.admin(), h.node("n1"));
+    let admin = h.admin();
+    let n1 = h.node("n1");
     run(&admin, "p", json!({"name": "g", "resourceClaimTemplateName": "t"})).await;
     let spec = json!({"metadata": {"labels": {"a": "b"}}, "spec": one_device()});
     admin.post(TEMPLATES, &object("ResourceClaimTemplate", "t", spec)).await.expect(201);
@@ -71,7 +72,8 @@ async fn a_generated_claim_is_readable_by_its_node_and_deleted_when_its_pod_ends
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shared_claim_is_deallocated_after_its_last_pod() {
     let h = Harness::with_controllers(&["resourceclaim"]).await;
-    let (admin, path) = (h.admin(), format!("{CLAIMS}/c"));
+    let admin = h.admin();
+    let path = format!("{CLAIMS}/c");
     admin.post(CLAIMS, &object("ResourceClaim", "c", one_device())).await.expect(201);
     for name in ["a", "b"] {
         run(&admin, name, json!({"name": "g", "resourceClaimName": "c"})).await;
@@ -112,7 +114,9 @@ async fn a_node_deletes_only_its_own_slices() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_driver_writes_only_the_status_of_its_own_devices() {
     let h = Harness::start().await;
-    let (admin, driver, path) = (h.admin(), h.user("driver", None), format!("{CLAIMS}/c"));
+    let admin = h.admin();
+    let driver = h.user("driver", None);
+    let path = format!("{CLAIMS}/c");
     admin.post(CLAIMS, &object("ResourceClaim", "c", one_device())).await.expect(201);
     allocate(&admin, &path).await;
     let grant = async |name: &str, subresource: &str, verb: &str, names: &[&str]| {
@@ -143,7 +147,8 @@ async fn a_driver_writes_only_the_status_of_its_own_devices() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_limits_the_devices_of_a_class() {
     let h = Harness::with_controllers(&["resourcequota"]).await;
-    let (admin, quotas) = (h.admin(), "/api/v1/namespaces/default/resourcequotas");
+    let admin = h.admin();
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
     let hard = json!({"gpu.deviceclass.resource.k8s.io/devices": "5"});
     admin
         .post(quotas, &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))

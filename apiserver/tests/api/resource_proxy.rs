@@ -86,7 +86,8 @@ async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>
                 .iter()
                 .map(|(name, value)| (name.to_string(), value.to_str().unwrap().into()))
                 .collect();
-            let (method, uri) = (request.method().to_string(), request.uri().to_string());
+            let method = request.method().to_string();
+            let uri = request.uri().to_string();
             let length = request.collect().await.unwrap().to_bytes().len();
             let echo = json!({"method": method, "uri": uri, "headers": headers, "length": length});
             let response = response.header("content-type", "application/json");
@@ -186,7 +187,8 @@ async fn redirects_and_links_are_rewritten() {
 #[tokio::test(flavor = "multi_thread")]
 async fn services_are_proxied_to_their_pods() {
     let h = cluster().await;
-    let (port, tls) = (backend(false).await, backend(true).await);
+    let port = backend(false).await;
+    let tls = backend(true).await;
     let admin = h.admin();
     let target = json!({"kind": "Pod", "namespace": "default", "name": "p"});
     service(&admin, "web", port, target.clone()).await;

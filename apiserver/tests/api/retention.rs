@@ -32,9 +32,12 @@ fn exact(path: &str, revision: u64) -> String {
 /// Reads at `revision` with an exact list, a forged continue token and a watch. Each result is an object name or a
 /// status code.
 async fn read_at(admin: &Client, revision: u64) -> [Value; 3] {
-    let shown = |object: &Value| match object["kind"] == "Status" {
-        true => object["code"].clone(),
-        false => object.pointer("/items/0").unwrap_or(object)["metadata"]["name"].clone(),
+    let shown = |object: &Value| {
+        if object["kind"] == "Status" {
+            object["code"].clone()
+        } else {
+            object.pointer("/items/0").unwrap_or(object)["metadata"]["name"].clone()
+        }
     };
     let since = jiff::Timestamp::now().as_second();
     let token = json!({"v": "meta.k8s.io/v1", "rv": revision, "start": "tenant/a", "since": since});

@@ -498,9 +498,10 @@ async fn webhook_configurations_bypass_webhooks() {
     let h = Harness::start().await;
     let server = HookServer::start(|review| {
         let denial = json!({"code": 403, "message": "nothing is allowed"});
-        match review["request"]["kind"]["kind"] == "ConfigMap" {
-            true => common::hooks::denied(&review, denial),
-            false => allowed(&review, &[]),
+        if review["request"]["kind"]["kind"] == "ConfigMap" {
+            common::hooks::denied(&review, denial)
+        } else {
+            allowed(&review, &[])
         }
     })
     .await;

@@ -68,10 +68,7 @@ async fn run_pods(admin: &Client) {
         let pods = admin.until(PODS, |pods| pods.iter().any(needs_kubelet)).await;
         for pod in pods.iter().filter(|pod| needs_kubelet(pod)) {
             let name = pod["metadata"]["name"].as_str().unwrap();
-            match is_terminating(pod) {
-                true => ended(admin, name).await,
-                false => ready(admin, name).await,
-            }
+            if is_terminating(pod) { ended(admin, name).await } else { ready(admin, name).await }
         }
     }
 }

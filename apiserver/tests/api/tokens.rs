@@ -196,7 +196,8 @@ async fn a_node_gets_tokens_for_its_own_pods_only() {
     p["spec"]["nodeName"] = "n1".into();
     let p = admin.post(PODS, &p).await.expect(201);
     account(&admin, "powerful").await;
-    let (n1, n2) = (h.node("n1"), h.node("n2"));
+    let n1 = h.node("n1");
+    let n2 = h.node("n2");
     request(&n1, "default", bound(&p, "Pod")).await.expect(201);
     request(&n2, "default", bound(&p, "Pod")).await.rejected(403, "Forbidden");
     let why = request(&n1, "default", json!({})).await.rejected(403, "Forbidden");

@@ -22,7 +22,9 @@ async fn cluster() -> (Harness, Arc<AtomicI64>) {
     let port = fake_kubelet(&h, "n1", move |request| {
         assert_eq!(request.uri().path(), "/metrics/resource");
         let time = (count.fetch_add(1, Ordering::SeqCst) + 1) * 10;
-        let (at, node, container) = (time * 1000, time * 500, time * 250);
+        let at = time * 1000;
+        let node = time * 500;
+        let container = time * 250;
         let names = r#"{container="c",namespace="default",pod="p"}"#;
         let text = format!(
             "node_cpu_usage_seconds_total {node}e-3 {at}\n\
@@ -51,7 +53,9 @@ async fn concurrent_requests_share_scrapes() {
     let one = format!("{POD_METRICS}/p");
     assert_eq!(scrapes.load(Ordering::SeqCst), 0, "no scrape without a request");
     let (nodes, pods, one) = tokio::join!(admin.get(&nodes), admin.get(&pods), admin.get(&one));
-    let (nodes, pods, one) = (nodes.expect(200), pods.expect(200), one.expect(200));
+    let nodes = nodes.expect(200);
+    let pods = pods.expect(200);
+    let one = one.expect(200);
     assert_eq!(scrapes.load(Ordering::SeqCst), 2, "a rate needs two samples");
     assert_eq!((names(&nodes), &nodes["kind"]), (vec!["n1"], &json!("NodeMetricsList")));
     let n1 = &nodes["items"][0];

@@ -16,7 +16,8 @@ use std::time::Duration;
 const GROUP: &str = "/apis/authentication.k8s.io/v1";
 
 async fn whoami(harness: &Harness, token: &str) -> ApiResponse {
-    let (path, bearer) = (format!("{GROUP}/selfsubjectreviews"), format!("Bearer {token}"));
+    let path = format!("{GROUP}/selfsubjectreviews");
+    let bearer = format!("Bearer {token}");
     harness.anonymous().send(Method::POST, &path, &[("authorization", &bearer)], "{}").await
 }
 
@@ -45,7 +46,8 @@ impl Issuer {
         let server = HookServer::public(move |request| {
             let own = format!("https://{}", request.uri().authority().unwrap());
             let point = published.lock().public_key().as_ref().to_vec();
-            let (x, y) = (B64.encode(&point[1..33]), B64.encode(&point[33..]));
+            let x = B64.encode(&point[1..33]);
+            let y = B64.encode(&point[33..]);
             let page =
                 match (request.method().as_str(), request.uri().path_and_query().unwrap().as_str())
                 {

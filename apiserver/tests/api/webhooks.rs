@@ -55,12 +55,13 @@ async fn a_validating_webhook_allows_and_denies() {
     let admin = harness.admin();
     let server = HookServer::start(|review| {
         let request = &review["request"];
-        match request["object"]["data"]["a"] == "bad" {
-            true => denied(
+        if request["object"]["data"]["a"] == "bad" {
+            denied(
                 &review,
                 json!({"message": "the data is bad", "code": 403, "reason": "Forbidden"}),
-            ),
-            false => allowed(&review, &["think about it"]),
+            )
+        } else {
+            allowed(&review, &["think about it"])
         }
     })
     .await;

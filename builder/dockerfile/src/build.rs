@@ -58,7 +58,8 @@ impl Dockerfile {
             ));
         }
         let globals = arguments::globals(self, options, &self.stages[target], &platform, node)?;
-        let (options, node) = (options.clone(), node.clone());
+        let options = options.clone();
+        let node = node.clone();
         let settings = Settings { options, node, platform, globals, escape: self.escape };
         let mut planner = Planner::new(self, &settings, None);
         planner.stage(target)?;

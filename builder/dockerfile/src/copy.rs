@@ -67,9 +67,10 @@ pub(crate) fn plan(
             Some(heredoc) => CopySource::Inline {
                 name: path::file_name(&heredoc.name)
                     .ok_or("the here-document needs a file name")?,
-                contents: match heredoc.expands {
-                    true => state.variables.expand_document(&heredoc.contents())?,
-                    false => heredoc.contents(),
+                contents: if heredoc.expands {
+                    state.variables.expand_document(&heredoc.contents())?
+                } else {
+                    heredoc.contents()
                 },
             },
             None => source(&copy, line, state.expand(written)?, checksum.clone())?,
@@ -95,7 +96,8 @@ fn source(
     text: String,
     checksum: Option<String>,
 ) -> Result<CopySource, String> {
-    let (is_add, unpack) = (line.keyword == "ADD", line.switch("unpack")?);
+    let is_add = line.keyword == "ADD";
+    let unpack = line.switch("unpack")?;
     let location = text.strip_prefix("https://").or(text.strip_prefix("http://"));
     let location = location.and_then(|rest| rest.split(['?', '#']).next());
     let is_git = ["git@", "git://", "ssh://"].iter().any(|prefix| text.starts_with(prefix));

@@ -42,9 +42,10 @@ impl Variables {
     pub fn declare(&mut self, name: &str, value: &str) -> Result<(), String> {
         self.budget.charge(value.len())?;
         self.set(name, value);
-        match self.values.len() > MAX_VARIABLES {
-            true => Err(format!("there are more than {MAX_VARIABLES} variables")),
-            false => Ok(()),
+        if self.values.len() > MAX_VARIABLES {
+            Err(format!("there are more than {MAX_VARIABLES} variables"))
+        } else {
+            Ok(())
         }
     }
 
@@ -150,9 +151,12 @@ impl<'a> Lexer<'a> {
             return special.into();
         }
         let is_positional = self.input.peek().is_some_and(char::is_ascii_digit);
-        let continues = |next: &char| match is_positional {
-            true => next.is_ascii_digit(),
-            false => next.is_alphanumeric() || *next == '_',
+        let continues = |next: &char| {
+            if is_positional {
+                next.is_ascii_digit()
+            } else {
+                next.is_alphanumeric() || *next == '_'
+            }
         };
         std::iter::from_fn(|| self.input.next_if(continues)).collect()
     }

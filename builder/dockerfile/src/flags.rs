@@ -23,7 +23,8 @@ fn supported(keyword: &str) -> &'static [&'static str] {
 impl Line {
     /// Rejects unknown and repeated flags, and those that lack a value.
     pub fn check_flags(&self) -> Result<(), String> {
-        let (keyword, supported) = (&self.keyword, supported(&self.keyword));
+        let keyword = &self.keyword;
+        let supported = supported(&self.keyword);
         for (name, value) in &self.flags {
             let name = name.as_str();
             if !supported.contains(&name) {

@@ -18,11 +18,12 @@ pub(crate) struct Budget(Arc<AtomicUsize>);
 impl Budget {
     /// Once it has failed, every later call fails too.
     pub fn charge(&self, bytes: usize) -> Result<(), String> {
-        match self.0.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_PLAN_MIB << 20 {
-            true => Err(format!(
+        if self.0.fetch_add(bytes, Ordering::Relaxed) + bytes > MAX_PLAN_MIB << 20 {
+            Err(format!(
                 "the Dockerfile expands to more than {MAX_PLAN_MIB} MiB; reduce its variables, port ranges or stages"
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

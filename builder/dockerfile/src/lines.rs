@@ -43,7 +43,8 @@ impl Heredoc {
         if name.is_empty() || quoted.contains('<') || quoted.ends_with("))") {
             return None;
         }
-        let (expands, strips_tabs) = (!quoted.contains(['"', '\'']), rest.starts_with('-'));
+        let expands = !quoted.contains(['"', '\'']);
+        let strips_tabs = rest.starts_with('-');
         Some(Heredoc { marker: word.into(), name, expands, strips_tabs, body: String::new() })
     }
 
@@ -169,7 +170,8 @@ pub(crate) fn shell_words(mut text: &str) -> Vec<&str> {
 
 /// Removes quotes and escapes without expanding variables.
 fn unquote(word: &str, escape: char) -> String {
-    let (mut output, mut quote) = (String::new(), None);
+    let mut output = String::new();
+    let mut quote = None;
     let mut characters = word.chars();
     while let Some(character) = characters.next() {
         match quote {

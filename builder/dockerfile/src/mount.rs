@@ -111,7 +111,8 @@ pub(crate) fn plan(
                     Some("locked") => Sharing::Locked,
                     Some(_) => return Err("sharing must be shared, private or locked".into()),
                 };
-            let (target, read_only) = (target()?, fields.boolean("readonly", false)?);
+            let target = target()?;
+            let read_only = fields.boolean("readonly", false)?;
             let id = fields.text("id").unwrap_or_else(|| target.clone());
             Some(Mount::Cache { target, id, sharing, read_only, from, source, mode, uid, gid })
         }

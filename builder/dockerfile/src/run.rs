@@ -16,7 +16,8 @@ pub(crate) fn plan(
     command: &Command,
     roots: &BTreeMap<String, Root>,
 ) -> Result<Run, String> {
-    let (node, options) = (&state.settings.node, &state.settings.options);
+    let node = &state.settings.node;
+    let options = &state.settings.options;
     let platform = state.image.platform();
     if !node.executes(&platform) {
         return Err(format!(

@@ -243,7 +243,8 @@ impl<'a> State<'a> {
     }
 
     fn set_env(&mut self, name: &str, value: &str) {
-        let (env, entry) = (&mut self.image.config.env, format!("{name}={value}"));
+        let env = &mut self.image.config.env;
+        let entry = format!("{name}={value}");
         match env.iter_mut().find(|old| old.split('=').next() == Some(name)) {
             Some(old) => *old = entry,
             None => env.push(entry),

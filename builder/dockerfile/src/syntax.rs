@@ -93,7 +93,8 @@ impl Dockerfile {
     pub fn parse(name: &str, bytes: Vec<u8>) -> Result<Self, Error> {
         let text = decode(name, bytes)?;
         let escape = directives(name, &text)?;
-        let (mut preamble, mut stages) = (Vec::new(), Vec::<Definition>::new());
+        let mut preamble = Vec::new();
+        let mut stages = Vec::<Definition>::new();
         let lines = lines::split(name, &text, escape)?;
         if let Some(excess) = lines.get(MAX_INSTRUCTIONS) {
             let message = format!("the file has more than {MAX_INSTRUCTIONS} instructions");
@@ -225,7 +226,8 @@ fn parse_line(line: &Line, escape: char) -> Result<Parsed, String> {
 
 fn parse_ordinary(line: &Line, escape: char) -> Result<Parsed, String> {
     use parser::Instruction as I;
-    let (keyword, arguments) = (line.keyword.as_str(), line.arguments.as_str());
+    let keyword = line.keyword.as_str();
+    let arguments = line.arguments.as_str();
     let text = format!("# escape={escape}\nFROM scratch\n{keyword} {arguments}");
     let parsed = parser::parse(&text).map_err(|e| format!("{e:#}"))?;
     let strings =

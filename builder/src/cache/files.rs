@@ -88,9 +88,10 @@ impl Cache {
                 .get(&(Class::File, digest.into()))
                 .is_some_and(is_awaited);
             let mut content = upload.by_ref().take(size);
-            match is_awaited {
-                true => drop(self.insert_file(content, Some(digest), None)?),
-                false => drop(io::copy(&mut content, &mut io::sink())?),
+            if is_awaited {
+                self.insert_file(content, Some(digest), None)?;
+            } else {
+                io::copy(&mut content, &mut io::sink())?;
             }
         }
         Ok(())
@@ -113,7 +114,8 @@ impl Cache {
                 digest == expected,
                 "the content has the digest sha256:{digest} instead of sha256:{expected}"
             );
-            let (key, mut index) = ((Class::File, digest.clone()), self.index.lock());
+            let key = (Class::File, digest.clone());
+            let mut index = self.index.lock();
             fs::rename(&temporary, self.path(&key))?;
             let entry = index.entries.entry(key).or_insert_with(|| Entry::new(State::Requested, 0));
             (entry.state, entry.bytes, entry.saved) = (State::Verified, bytes, SystemTime::now());

@@ -90,8 +90,8 @@ impl Cache {
             fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
             for found in fs::read_dir(&directory)? {
                 let found = found?;
-                let (name, metadata) =
-                    (found.file_name().to_string_lossy().into_owned(), found.metadata()?);
+                let name = found.file_name().to_string_lossy().into_owned();
+                let metadata = found.metadata()?;
                 let entry = match class {
                     _ if !is_file_digest(&name) => None,
                     Class::File => Some(Entry::new(State::Unverified, metadata.len())),
@@ -142,10 +142,12 @@ impl Cache {
     /// Stores a record, which takes over the lease of its layer. The caller holds [`Cache::lock_step`].
     pub async fn insert_record(&self, key: &str, record: Record, pins: &Pins) -> Result<()> {
         let key = (Class::Step, key.to_owned());
-        let (path, content) = (self.path(&key), serde_json::to_vec(&record)?);
+        let path = self.path(&key);
+        let content = serde_json::to_vec(&record)?;
         let written = blocking(move || Ok(file::write(&path, &content, file::PRIVATE)?)).await;
         written.context("failed to write to the build cache")?;
-        let (mut index, mut entry) = (self.index.lock(), Entry::step(record));
+        let mut index = self.index.lock();
+        let mut entry = Entry::step(record);
         pins.add(&mut entry);
         let replaced = index.entries.insert(key, entry);
         index.replaced.extend(replaced);

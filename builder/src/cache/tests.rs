@@ -24,7 +24,8 @@ fn upload(content: &str) -> String {
 #[tokio::test]
 async fn upload_stores_only_requested_files_with_the_right_content() {
     let directory = tempfile::tempdir().unwrap();
-    let ((cache, _), pins) = (open(directory.path(), &[]), Pins::new());
+    let (cache, _) = open(directory.path(), &[]);
+    let pins = Pins::new();
     let missing = cache.request_files([digest_of("wanted")], &pins);
     let mut arrival = Box::pin(cache.wait_for_files(&missing));
     let whole = upload("wanted");
@@ -47,7 +48,8 @@ async fn damaged_file_is_requested_again_after_a_restart() {
     let digests =
         ["kept", "damaged"].map(|text| cache.insert_file(text.as_bytes(), None, None).unwrap());
     fs::write(cache.files().join(&digests[1]), "\0\0\0\0\0\0\0").unwrap();
-    let ((cache, _), pins) = (open(directory.path(), &[]), Pins::new());
+    let (cache, _) = open(directory.path(), &[]);
+    let pins = Pins::new();
     assert_eq!(cache.request_files(digests.clone(), &pins), digests[1..]);
     cache.receive(upload("damaged").as_bytes()).unwrap();
     assert!(cache.request_files(digests, &pins).is_empty());
@@ -65,7 +67,8 @@ fn leases(evicted: Vec<Entry>) -> Vec<String> {
 #[tokio::test]
 async fn restart_reconciles_records_with_leases_and_keeps_the_order_of_use() {
     let directory = tempfile::tempdir().unwrap();
-    let ((cache, _), pins) = (open(directory.path(), &[]), Pins::new());
+    let (cache, _) = open(directory.path(), &[]);
+    let pins = Pins::new();
     for name in ["parent", "child", "lost"] {
         cache.insert_record(&digest_of(name), record(name), &pins).await.unwrap();
     }
@@ -80,7 +83,8 @@ async fn restart_reconciles_records_with_leases_and_keeps_the_order_of_use() {
 #[tokio::test]
 async fn replaced_layer_is_kept_while_a_build_uses_it() {
     let directory = tempfile::tempdir().unwrap();
-    let ((cache, _), first) = (open(directory.path(), &[]), Pins::new());
+    let (cache, _) = open(directory.path(), &[]);
+    let first = Pins::new();
     cache.insert_record(&digest_of("step"), record("old"), &first).await.unwrap();
     cache.insert_record(&digest_of("step"), record("new"), &Pins::new()).await.unwrap();
     assert!(cache.evict(u64::MAX).is_empty());

@@ -83,7 +83,8 @@ fn extract_entry(
     directory: &Path,
     owner: Option<Owner>,
 ) -> Result<()> {
-    let (path, header) = (below(directory, name)?, entry.header().clone());
+    let path = below(directory, name)?;
+    let header = entry.header().clone();
     if path == directory || header.entry_type() == EntryType::XGlobalHeader {
         return Ok(());
     }
@@ -105,7 +106,8 @@ fn extract_entry(
     }
     let link = entry.link_name()?.unwrap_or_default().into_owned();
     let device = || -> io::Result<u64> {
-        let (major, minor) = (header.device_major()?, header.device_minor()?);
+        let major = header.device_major()?;
+        let minor = header.device_minor()?;
         Ok(makedev(major.unwrap_or(0).into(), minor.unwrap_or(0).into()))
     };
     match header.entry_type() {

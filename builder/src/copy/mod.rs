@@ -45,9 +45,12 @@ impl Copier {
         // This source may replace the files of the previous one.
         self.links.clear();
         let copied = self.copy_selection(selection, destination, unpack);
-        copied.with_context(|| match selection.name.is_empty() {
-            true => format!("failed to copy to {destination:?}"),
-            false => format!("failed to copy {:?} to {destination:?}", selection.name),
+        copied.with_context(|| {
+            if selection.name.is_empty() {
+                format!("failed to copy to {destination:?}")
+            } else {
+                format!("failed to copy {:?} to {destination:?}", selection.name)
+            }
         })
     }
 

@@ -43,14 +43,16 @@ impl Query {
     pub fn select(&self, tree: &dyn Tree) -> Result<Vec<Selection>> {
         let exclude = Ignore::new(&self.exclude).map_err(|why| anyhow!("--exclude: {why}"))?;
         let walk = Walk { tree, exclude: (!self.exclude.is_empty()).then_some(&exclude) };
-        let matches = match self.wildcard {
-            true => self.matches(tree)?,
-            false => vec![PathBuf::from(self.path.trim_start_matches('/'))],
+        let matches = if self.wildcard {
+            self.matches(tree)?
+        } else {
+            vec![PathBuf::from(self.path.trim_start_matches('/'))]
         };
         let Some(pivot) = self.pivot else {
             return matches.iter().filter_map(|path| walk.select(path).transpose()).collect();
         };
-        let (mut contents, mut parents) = (Vec::new(), BTreeSet::new());
+        let mut contents = Vec::new();
+        let mut parents = BTreeSet::new();
         for path in matches {
             walk.select_with_parents(&path, pivot, &mut parents, &mut contents)?;
         }
@@ -66,7 +68,8 @@ impl Query {
         let prefix =
             PathBuf::from_iter(names.take_while(|name| !name.contains(['*', '?', '[', '\\'])));
         let start = tree.resolve(&prefix)?;
-        let (mut matches, mut pending) = (Vec::new(), Vec::new());
+        let mut matches = Vec::new();
+        let mut pending = Vec::new();
         if tree.item(&start)?.is_some_and(|item| item.is_directory()) {
             pending.push((prefix, start));
         }
@@ -94,7 +97,8 @@ impl Walk<'_> {
     /// Selects what a path refers to, unless it is an excluded file.
     fn select(&self, path: &Path) -> Result<Option<Selection>> {
         let resolved = self.tree.resolve(path).with_context(|| quoted(path))?;
-        let (item, mut contents) = (self.existing(&resolved, path)?, Vec::new());
+        let item = self.existing(&resolved, path)?;
+        let mut contents = Vec::new();
         let name = path.file_name().unwrap_or_default().to_owned();
         if item.is_directory() {
             self.descend(resolved, PathBuf::new(), &mut contents)?;

@@ -26,7 +26,8 @@ pub fn split(selection: &Selection) -> Vec<Selection> {
     let mut entries = Vec::from_iter(&selection.contents);
     entries.sort_by_key(|(path, _)| path.as_os_str());
     let part = |range: &[usize]| {
-        let (earlier, own) = (&entries[..range[0]], &entries[range[0]..range[1]]);
+        let earlier = &entries[..range[0]];
+        let own = &entries[range[0]..range[1]];
         let parents = own.iter().filter_map(|(path, _)| path.parent());
         let parents = BTreeSet::from_iter(parents.map(Path::as_os_str));
         let parents = parents.into_iter().flat_map(|parent| Path::new(parent).ancestors());
@@ -50,7 +51,8 @@ fn weight((_, item): &Entry) -> u128 {
 /// The positions at which parts begin or end. Among the files near an even division, the one whose path has the least
 /// hash begins a part, so that adding or removing other files rarely moves a boundary.
 fn boundaries(entries: &[&Entry], total: u128) -> BTreeSet<usize> {
-    let (mut boundaries, mut least) = (BTreeSet::from([0, entries.len()]), BTreeMap::new());
+    let mut boundaries = BTreeSet::from([0, entries.len()]);
+    let mut least = BTreeMap::new();
     let mut before = 0;
     for (position, &entry) in entries.iter().enumerate() {
         // A file is near if it begins within a quarter of a part's size.

@@ -118,7 +118,8 @@ fn link_flag_replaces_links_in_the_destination() {
 
 #[test]
 fn destination_keeps_its_mode_and_files_keep_theirs() {
-    let (from, to) = (root(&["dir/sub/a"]), root(&["x/sub/"]));
+    let from = root(&["dir/sub/a"]);
+    let to = root(&["x/sub/"]);
     let chmod =
         |path: PathBuf, mode| fs::set_permissions(path, PermissionsExt::from_mode(mode)).unwrap();
     chmod(to.path().join("x"), 0o1777);
@@ -163,7 +164,8 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 }
 
 fn added(content: &[u8]) -> Result<Vec<String>> {
-    let (from, to) = (root(&[]), root(&[]));
+    let from = root(&[]);
+    let to = root(&[]);
     fs::write(from.path().join("file"), content).unwrap();
     copy(&from, query("/file"), copier(&to, true), "/x/").map(|()| list(&to.path().join("x")))
 }

@@ -75,7 +75,8 @@ impl Build {
         (snapshot, network): (&Snapshot<'_>, Network),
         number: u32,
     ) -> Result<Container> {
-        let (runtime, store) = (&self.shared.runtime, &self.shared.store);
+        let runtime = &self.shared.runtime;
+        let store = &self.shared.store;
         // As a FIFO, the log never reaches a disk, and a slow client slows the command down.
         let log = self.shared.workspace.temporary();
         nix::unistd::mkfifo(log.path(), nix::sys::stat::Mode::S_IRWXU)?;
@@ -111,8 +112,8 @@ impl Build {
 
     /// Forwards the output of a container and waits for its exit.
     async fn follow(&self, id: &str, output: pipe::Receiver, step: u32) -> Result<Container> {
-        let (mut records, mut lines) =
-            (BufReader::new(output).split(b'\n'), Lines::new(&self.secrets));
+        let mut records = BufReader::new(output).split(b'\n');
+        let mut lines = Lines::new(&self.secrets);
         while let Some(record) = records.next_segment().await? {
             if let Some(line) = lines.push(&record) {
                 self.progress.send(Event::Output { step, line }).await;
@@ -136,8 +137,9 @@ impl Build {
 
 /// Reads what a container needs from its root file system.
 async fn inspect(run: &Run, mounts: &Mounts, snapshot: &Snapshot<'_>) -> Result<(User, Stubs)> {
-    let (user, workdir, needs_shell) =
-        (run.user.clone(), run.workdir.clone(), mounts.has_variables);
+    let user = run.user.clone();
+    let workdir = run.workdir.clone();
+    let needs_shell = mounts.has_variables;
     let targets = Vec::from_iter(mounts.list.iter().map(|mount| mount.container_path.clone()));
     let mount = snapshot.mount(false).await?;
     blocking(move || {

@@ -31,8 +31,8 @@ pub struct Mounts {
 
 impl Mounts {
     fn add(&mut self, source: &Path, target: &str, readonly: bool, selinux_relabel: bool) {
-        let (host_path, container_path) =
-            (source.to_string_lossy().into_owned(), target.to_owned());
+        let host_path = source.to_string_lossy().into_owned();
+        let container_path = target.to_owned();
         self.list.push(CriMount {
             host_path,
             container_path,
@@ -64,7 +64,8 @@ impl Build {
             .until_cancelled(self.shared.cache.lock_mounts(&caches, &self.pins))
             .await?;
         let locks = locks.into_iter().map(|(id, lock)| (id, Arc::new(lock))).collect();
-        let (mut mounts, mut variables) = (Mounts { locks, ..Mounts::default() }, Vec::new());
+        let mut mounts = Mounts { locks, ..Mounts::default() };
+        let mut variables = Vec::new();
         for mount in wanted {
             let files = match inputs::of_mount(mount) {
                 Some((root, query)) if !is_mounted_directly(mount) => {
@@ -78,8 +79,8 @@ impl Build {
                 }
                 Mount::Cache { target, read_only, mode, uid, gid, .. } => {
                     let lock = cache_id(mount).and_then(|(id, _)| mounts.locks.get(&id).cloned());
-                    let (lock, copy) =
-                        (lock.context("the cache mount is not locked")?, self.copier(files));
+                    let lock = lock.context("the cache mount is not locked")?;
+                    let copy = self.copier(files);
                     let attributes =
                         Attributes { uid: *uid, gid: *gid, ..Attributes::new(*mode, 0) };
                     let fill = move |path: &Path| {
@@ -143,8 +144,8 @@ impl Build {
             return Ok(());
         }
         let directory = mounts.keep(self.shared.workspace.directory()?);
-        let (path, item) =
-            (directory.join("source"), files.as_ref().and_then(|files| files.first()));
+        let path = directory.join("source");
+        let item = files.as_ref().and_then(|files| files.first());
         let root = item.map_or_else(Item::directory, |selection| selection.item.clone());
         let copy = self.copier(files);
         let path = blocking(move || {
@@ -163,7 +164,8 @@ impl Build {
 
     /// A blocking function that copies files to a destination below a root directory.
     fn copier(&self, files: Option<Selections>) -> impl FnOnce(&Path, &str) -> Result<()> + use<> {
-        let (cached, cancel) = (self.shared.cache.files(), self.progress.cancel.clone());
+        let cached = self.shared.cache.files();
+        let cancel = self.progress.cancel.clone();
         move |root, destination| {
             let mut copier =
                 Copier::new(Target::new(root, (0, 0), true, cancel), cached, None, None);
@@ -191,8 +193,8 @@ impl Build {
     }
 
     fn tmpfs(&self, options: &str) -> Result<Temporary> {
-        let (directory, flags) =
-            (self.shared.workspace.directory()?, MsFlags::MS_NOSUID | MsFlags::MS_NODEV);
+        let directory = self.shared.workspace.directory()?;
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         nix::mount::mount(Some("tmpfs"), directory.path(), Some("tmpfs"), flags, Some(options))
             .context("failed to mount a tmpfs")?;
         Ok(directory)

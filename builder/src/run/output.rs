@@ -20,7 +20,8 @@ impl<'a> Lines<'a> {
     pub fn push(&mut self, record: &[u8]) -> Option<String> {
         let mut fields =
             record.strip_suffix(b"\n").unwrap_or(record).splitn(4, |byte| *byte == b' ');
-        let (stream, tag) = (fields.nth(1)?, fields.next()?);
+        let stream = fields.nth(1)?;
+        let tag = fields.next()?;
         let line = &mut self.partial[usize::from(stream == b"stderr")];
         line.extend(fields.next().unwrap_or_default());
         if !tag.starts_with(b"P") {

@@ -40,7 +40,9 @@ impl Sandboxes {
     }
 
     fn take_or_start(&self, node: &Arc<dyn Node>, network: Network) -> Starting {
-        let (mut idle, node, wanted) = (self.0.lock(), node.clone(), is_on_host(network));
+        let mut idle = self.0.lock();
+        let node = node.clone();
+        let wanted = is_on_host(network);
         match idle.iter().position(|(on_host, _)| *on_host == wanted) {
             Some(position) => idle.swap_remove(position).1,
             None => tokio::spawn(async move { node.start_sandbox(wanted).await }),

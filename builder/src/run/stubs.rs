@@ -17,7 +17,8 @@ impl Stubs {
     /// Finds the missing mount points and their missing parents. The runtime also creates the working directory, which
     /// stays.
     pub fn find(root: &Directory, targets: &[String], workdir: &str) -> io::Result<Self> {
-        let (mut stubs, workdir) = (BTreeSet::new(), root.resolve(Path::new(workdir))?);
+        let mut stubs = BTreeSet::new();
+        let workdir = root.resolve(Path::new(workdir))?;
         for target in targets.iter().map(String::as_str).chain(RUNTIME_MOUNTS) {
             for path in root.resolve(Path::new(target))?.ancestors() {
                 if workdir.starts_with(path) || root.item(path)?.is_some() {

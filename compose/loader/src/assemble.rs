@@ -90,7 +90,8 @@ fn include(
     includers: &[&Path],
 ) -> Result<Option<Node>, Error> {
     let paths = |key| entry.items(key).iter().filter_map(Node::as_str).map(PathBuf::from).collect();
-    let (files, mut env_files): (Vec<_>, Vec<_>) = (paths("path"), paths("env_file"));
+    let files: Vec<_> = paths("path");
+    let mut env_files: Vec<_> = paths("env_file");
     let Some(first) = files.first() else { return Ok(None) };
     if let Some(repeated) = files.iter().find(|file| includers.contains(&file.as_path())) {
         let chain = includers.iter().copied().chain([repeated.as_path()]);

@@ -113,7 +113,8 @@ fn check_build(project: &Node, service: &Node) -> Result<(), Error> {
             );
         }
     }
-    let (platform, platforms) = (service.text("platform"), build.items("platforms"));
+    let platform = service.text("platform");
+    let platforms = build.items("platforms");
     if !platform.is_empty()
         && !platforms.is_empty()
         && platforms.iter().all(|listed| listed.as_str() != Some(platform))
@@ -209,7 +210,8 @@ fn check_resources(project: &Node) -> Result<(), Error> {
 
 /// Searches depth first, with an explicit stack because a chain of dependencies can be long.
 fn check_cycles(project: &Node) -> Result<(), Error> {
-    let (mut started, mut finished) = (HashSet::new(), HashSet::new());
+    let mut started = HashSet::new();
+    let mut finished = HashSet::new();
     for (root, service) in project.entries("services") {
         if !started.insert(root) {
             continue;

@@ -83,9 +83,10 @@ pub fn read_raw(
 /// Reads a file in which a comment may have a legacy encoding. Such bytes become [`UNDECODED`].
 fn read_text(context: &mut Context, path: &Path) -> Result<String, Error> {
     let bytes = context.read_bytes(path)?;
-    rkube_api::text::decode(bytes.clone()).or_else(|error| match bytes.contains(&0) {
-        true => Err(context.start_of(path).on_line(error.line).error(error.why)),
-        false => {
+    rkube_api::text::decode(bytes.clone()).or_else(|error| {
+        if bytes.contains(&0) {
+            Err(context.start_of(path).on_line(error.line).error(error.why))
+        } else {
             let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
             let parts = bytes.utf8_chunks().flat_map(|chunk| {
                 [chunk.valid(), if chunk.invalid().is_empty() { "" } else { UNDECODED }]

@@ -16,7 +16,9 @@ pub fn inherit(
     environment: &Environment,
 ) -> Result<(), Error> {
     let mut fill = |name: &str, node: &mut Node| {
-        if let Some(value) = environment.get(name).filter(|_| node.is_null()) {
+        if let Some(value) = environment.get(name)
+            && node.is_null()
+        {
             context.charge(value.len()).map_err(|error| error.or_at(&node.at))?;
             node.kind = value.as_str().into();
         }

@@ -20,7 +20,8 @@ pub fn expand(
     schema: &Type,
     path: &str,
 ) -> Result<Node, Error> {
-    let (at, tag) = (node.at.clone(), node.tag);
+    let at = node.at.clone();
+    let tag = node.tag;
     let locate = |error: Error| error.or_at(&at).within(path);
     let kind = match (schema, node.kind) {
         (Type::Text, Kind::Null) => "".into(),

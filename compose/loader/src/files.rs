@@ -35,7 +35,8 @@ impl Files for Disk {
 }
 
 fn read_all(reader: impl Read) -> io::Result<Vec<u8>> {
-    let (mut bytes, limit) = (Vec::new(), MAX_FILE_MIB << 20);
+    let mut bytes = Vec::new();
+    let limit = MAX_FILE_MIB << 20;
     if reader.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
         return Err(io::Error::other(format!("the file is larger than {MAX_FILE_MIB} MiB")));
     }

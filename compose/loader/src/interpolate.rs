@@ -126,7 +126,8 @@ fn split_name(text: &str) -> (&str, &str) {
 
 /// The offset of the brace that closes an open one. If the braces of the line are unbalanced, it is the last one.
 fn closing_brace(text: &str) -> Option<usize> {
-    let (mut open, mut last) = (1_usize, None);
+    let mut open = 1_usize;
+    let mut last = None;
     for (offset, byte) in text.bytes().enumerate() {
         match byte {
             b'{' => open += 1,

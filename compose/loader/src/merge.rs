@@ -66,7 +66,8 @@ fn append(mut list: Vec<Node>, new: Vec<Node>) -> Vec<Node> {
 
 /// Keeps the last item with each key, at the position of the first.
 pub fn unique(items: Vec<Node>, key: fn(&Node) -> String) -> Vec<Node> {
-    let (mut result, mut positions) = (Vec::new(), HashMap::new());
+    let mut result = Vec::new();
+    let mut positions = HashMap::new();
     for item in items {
         let position = *positions.entry(key(&item)).or_insert(result.len());
         match result.get_mut(position) {

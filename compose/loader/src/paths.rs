@@ -81,8 +81,9 @@ pub fn is_remote(reference: &str) -> bool {
 
 /// Rejects a Compose file that would have to be downloaded.
 pub fn require_local(reference: &str) -> Result<&str, Error> {
-    match is_remote(reference) {
-        true => Err(Error::new("remote Compose files are not supported; use a local copy")),
-        false => Ok(reference),
+    if is_remote(reference) {
+        Err(Error::new("remote Compose files are not supported; use a local copy"))
+    } else {
+        Ok(reference)
     }
 }

@@ -283,9 +283,12 @@ fn port(text: &str, at: &Location) -> Result<Vec<Node>, &'static str> {
     let mut ordered: Vec<u16> = targets.clone().collect();
     ordered.sort_by_cached_key(u16::to_string);
     let mapping = |target: u16| {
-        let published = published.as_ref().map(|ports| match ports.len() == targets.len() {
-            true => (ports.start() + (target - targets.start())).to_string(),
-            false => format!("{}-{}", ports.start(), ports.end()),
+        let published = published.as_ref().map(|ports| {
+            if ports.len() == targets.len() {
+                (ports.start() + (target - targets.start())).to_string()
+            } else {
+                format!("{}-{}", ports.start(), ports.end())
+            }
         });
         let fields = [
             ("host_ip", (!address.is_empty()).then(|| address.into())),

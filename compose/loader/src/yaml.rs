@@ -71,9 +71,10 @@ impl Builder<'_, '_> {
             Event::Scalar { text, plain, tag, anchor } => {
                 let core = tag.as_deref().and_then(|tag| tag.strip_prefix(CORE_TAG));
                 let is_typed = plain || matches!(core, Some("int" | "float" | "bool" | "null"));
-                let kind = match is_typed && !self.expects_key() {
-                    true => resolve_plain(text)?,
-                    false => Kind::String(text),
+                let kind = if is_typed && !self.expects_key() {
+                    resolve_plain(text)?
+                } else {
+                    Kind::String(text)
                 };
                 let node = self.tagged(kind, tag);
                 self.finish(node, anchor)
@@ -110,9 +111,10 @@ impl Builder<'_, '_> {
     }
 
     fn check_depth(&self, added: usize) -> Result<(), Error> {
-        match self.open.len() + added > MAX_DEPTH {
-            true => Err(Error::new(format!("values are nested more than {MAX_DEPTH} levels deep"))),
-            false => Ok(()),
+        if self.open.len() + added > MAX_DEPTH {
+            Err(Error::new(format!("values are nested more than {MAX_DEPTH} levels deep")))
+        } else {
+            Ok(())
         }
     }
 
@@ -149,11 +151,10 @@ impl Builder<'_, '_> {
                 node.take(extension::KEY);
             }
             self.documents.push(node);
-            return match self.documents.len() > MAX_DOCUMENTS {
-                true => {
-                    Err(Error::new(format!("the file has more than {MAX_DOCUMENTS} documents")))
-                }
-                false => Ok(()),
+            return if self.documents.len() > MAX_DOCUMENTS {
+                Err(Error::new(format!("the file has more than {MAX_DOCUMENTS} documents")))
+            } else {
+                Ok(())
             };
         };
         let too_many =

@@ -56,7 +56,8 @@ impl Planner<'_> {
             // The loader fills in the service's image where the hook has none.
             let other_image = hook.image.as_ref().filter(|_| hook.image != member.service.image);
             let service = hook_service(member.service, hook, other_image.is_some());
-            let (image, key) = (member.image.clone(), member.key.clone());
+            let image = member.image.clone();
+            let key = member.key.clone();
             let step = Member { service: &service, image, key, ..*member };
             let name = format!("{}-pre-start-{number}", member.object_name);
             let populate = if other_image.is_some() { &[] } else { populate };

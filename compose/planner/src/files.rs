@@ -89,7 +89,8 @@ impl Planner<'_> {
             return None;
         };
         if source.external {
-            let (name, data_key) = (names::external(&source.name), data_key(&source.name));
+            let name = names::external(&source.name);
+            let data_key = data_key(&source.name);
             let external =
                 External { kind: category.kind, name: name.clone(), key: Some(data_key.clone()) };
             needs.external.insert(external);

@@ -236,9 +236,10 @@ impl Planner<'_> {
         let root = around.min_by_key(|source| source.components().count()).unwrap_or(path);
         let mut inside = sources.iter().filter(|s| Path::new(s.path).starts_with(root));
         let origin = relative(root, &self.project.directory);
-        let name = match inside.all(|source| source.read_only) {
-            true => names::hashed(&format!("{} files {origin}", self.model.pod_owner(member.name))),
-            false => names::shared_upload(&origin),
+        let name = if inside.all(|source| source.read_only) {
+            names::hashed(&format!("{} files {origin}", self.model.pod_owner(member.name)))
+        } else {
+            names::shared_upload(&origin)
         };
         let claim = Claim { name, origin, purpose: Purpose::Upload(root.into()) };
         let sub_path = match relative(path, root).as_str() {
@@ -256,7 +257,8 @@ pub(crate) fn memory(size: Option<i64>) -> Value {
 }
 
 fn tmpfs(options: &str, key: &Key) -> Resolved {
-    let (mut size, mut read_only) = (None, false);
+    let mut size = None;
+    let mut read_only = false;
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("" | "rw" | "exec", _) | ("mode", "1777" | "01777") => {}

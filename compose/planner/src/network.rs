@@ -45,14 +45,13 @@ impl Planner<'_> {
     fn segment(&self, key: &str) -> Segment {
         let default = Network { name: format!("{}_{key}", self.model.name), ..Network::default() };
         let network = self.model.networks.get(key).unwrap_or(&default);
-        let (scope, label) = match network.external || network.name != default.name {
-            true => (
+        let (scope, label) = if network.external || network.name != default.name {
+            (
                 NetworkScope::Cluster,
                 [labels::SHARED_NETWORK, &names::label_value(&network.name)].concat(),
-            ),
-            false => {
-                (NetworkScope::Namespace, [labels::NETWORK, &names::label_value(key)].concat())
-            }
+            )
+        } else {
+            (NetworkScope::Namespace, [labels::NETWORK, &names::label_value(key)].concat())
         };
         let is_valid = docker::is_host_name(&network.name);
         let name = if is_valid { network.name.clone() } else { names::hashed(&network.name) };

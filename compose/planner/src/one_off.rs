@@ -118,9 +118,10 @@ impl Planner<'_> {
             ..self.member(&run.service)
         }];
         let container = members[0].object_name;
-        let name = match run.is_named {
-            true => names::shortened(&run.id, names::MAX_NAME_LEN),
-            false => names::suffixed(container, &format!("run-{}", run.id)),
+        let name = if run.is_named {
+            names::shortened(&run.id, names::MAX_NAME_LEN)
+        } else {
+            names::suffixed(container, &format!("run-{}", run.id))
         };
 
         let of_services = self.publish_all().into_values().flatten();
@@ -128,7 +129,8 @@ impl Planner<'_> {
         let bindings = self.publish(&members, &avoided).remove(&run.service).unwrap_or_default();
 
         let metadata = self.metadata().label(labels::ONE_OFF, container).label(labels::RUN, &name);
-        let (mut pod, mut needs) = (Pod::new(&name, &metadata), Needs::default());
+        let mut pod = Pod::new(&name, &metadata);
+        let mut needs = Needs::default();
         let mut spec = self.pod_spec(&members, &bindings, &self.sharing(), &mut pod, &mut needs);
         spec["restartPolicy"] = json!("Never");
         pod.metadata.set_json(labels::RECORD, &Record::new(1, self.records(&members, &bindings)));

@@ -69,7 +69,8 @@ impl Planner<'_> {
         }
         let unread = Report::new(self.project);
         for (name, service) in &self.model.inactive {
-            let (image, key) = (Default::default(), unread.root());
+            let image = Default::default();
+            let key = unread.root();
             let member = Member {
                 name,
                 object_name: name,

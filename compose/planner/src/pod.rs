@@ -41,7 +41,8 @@ pub(crate) struct Pod {
 impl Pod {
     /// A pod that has `metadata` in common with its objects.
     pub fn new(name: &str, metadata: &Metadata) -> Self {
-        let (object_metadata, metadata) = (metadata.clone(), metadata.clone());
+        let object_metadata = metadata.clone();
+        let metadata = metadata.clone();
         Pod { name: name.into(), metadata, object_metadata, ..Pod::default() }
     }
 

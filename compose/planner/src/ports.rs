@@ -143,7 +143,8 @@ impl Planner<'_> {
         selector: (&str, &str),
         bindings: &[Binding],
     ) -> Vec<Value> {
-        let (name, selector) = (names::published(name), json!({selector.0: selector.1}));
+        let name = names::published(name);
+        let selector = json!({selector.0: selector.1});
         let mut objects = Vec::new();
         let mut port_names = BTreeSet::new();
         let balanced = bindings.iter().filter(|binding| binding.port.host_ip.is_none());

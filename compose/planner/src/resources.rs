@@ -15,8 +15,8 @@ const GPU: &str = "nvidia.com/gpu";
 /// The container's `resources`.
 pub(crate) fn of(member: &Member) -> Value {
     let service = member.service;
-    let (limits, reservations) =
-        (&service.deploy.resources.limits, &service.deploy.resources.reservations);
+    let limits = &service.deploy.resources.limits;
+    let reservations = &service.deploy.resources.reservations;
     let period = positive([service.cpu_period]).unwrap_or(DEFAULT_CPU_PERIOD);
     let quota = service.cpu_quota.map(|quota| Number(quota.0 / period));
     let cpu_limit = positive([limits.cpus, service.cpus, quota]).map(cores);

@@ -129,7 +129,9 @@ pub(crate) fn of_pod(members: &[Member]) -> Value {
     let is_member =
         |mode: &str| members.iter().any(|m| mode.strip_prefix("service:") == Some(m.name));
     let elsewhere = "only `host` and a service in the same pod are supported; also set `network_mode: service:NAME`";
-    let (mut is_host_pid, mut is_host_ipc, mut shares_processes) = (false, false, false);
+    let mut is_host_pid = false;
+    let mut is_host_ipc = false;
+    let mut shares_processes = false;
     for Member { service, key, .. } in members {
         shares_processes |= service.init;
         match service.pid.as_deref() {

@@ -88,7 +88,8 @@ impl Planner<'_> {
         pod: &mut Pod,
         needs: &mut Needs,
     ) -> (Vec<Value>, Vec<String>) {
-        let (mut mounts, mut populate) = (Vec::new(), Vec::new());
+        let mut mounts = Vec::new();
+        let mut populate = Vec::new();
         for (target, mount) in self.mounts(member) {
             let name = match &mount.source {
                 Source::Claim(claim) => {
@@ -164,7 +165,8 @@ impl Planner<'_> {
         if role == labels::NAMED || claim.name == names::shared_upload(&claim.origin) {
             metadata = metadata.label(VOLUME_GROUP, &names::label_value(&self.model.name));
         }
-        let (metadata, body) = (metadata.label(labels::VOLUME, role), json!({"spec": spec}));
+        let metadata = metadata.label(labels::VOLUME, role);
+        let body = json!({"spec": spec});
         Some(self.object("PersistentVolumeClaim", &claim.name, &metadata, body))
     }
 

@@ -38,8 +38,10 @@ impl Planner<'_> {
         bindings: &[Binding],
         always_restarts: bool,
     ) -> Update {
-        let (owner, deploy) = (&members[0], &members[0].service.deploy);
-        let (config, key) = (&deploy.update_config, owner.key.at("deploy").at("update_config"));
+        let owner = &members[0];
+        let deploy = &members[0].service.deploy;
+        let config = &deploy.update_config;
+        let key = owner.key.at("deploy").at("update_config");
         for member in &members[1..] {
             let own = &member.service.deploy.update_config;
             if own.starts_first() || own.failure_action.is_some() {
@@ -48,7 +50,9 @@ impl Planner<'_> {
             }
         }
         let obstacle = obstacle(owner, bindings, always_restarts);
-        if let Some(obstacle) = obstacle.filter(|_| config.starts_first()) {
+        if let Some(obstacle) = obstacle
+            && config.starts_first()
+        {
             key.at("order").warn(format!("the old container stops first, because {obstacle}"));
         }
         let first_route = self.routes_of(owner).first().copied();

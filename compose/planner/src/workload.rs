@@ -227,7 +227,8 @@ impl Planner<'_> {
         sharing: &Sharing,
         needs: &mut Needs,
     ) -> (Workload, Vec<Value>, Value) {
-        let (first, number) = (&members[0], members[0].replica.unwrap_or(1));
+        let first = &members[0];
+        let number = members[0].replica.unwrap_or(1);
         let metadata = self.metadata().label(labels::SERVICE, first.object_name);
         let mut pod = Pod::new(first.object_name, &metadata);
         pod.keeps_versions = update.on_failure.is_some();

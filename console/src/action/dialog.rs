@@ -18,7 +18,8 @@ pub fn dialog(page: &Page) -> Markup {
 
 fn render(page: &Page, dialog: &Dialog) -> Markup {
     let Dialog { id, action, stage, .. } = dialog;
-    let (command, close) = (action.command(), json!(Message::Close { id: *id }));
+    let command = action.command();
+    let close = json!(Message::Close { id: *id });
     let namespace = command.as_ref().map_or("", |command| &command.namespace);
     let is_open = matches!(stage, Stage::Planning | Stage::Asking(_));
     let can_confirm = matches!(stage, Stage::Asking(_)) && dialog.is_valid;
@@ -151,7 +152,8 @@ mod tests {
     async fn names_and_output_stay_text() {
         let page = testing::page("/", |_| None);
         let action = Action::Delete(target("shop", "role", MARKUP));
-        let (result, notes) = (Err(Error::msg(MARKUP)), vec![MARKUP.to_owned()]);
+        let result = Err(Error::msg(MARKUP));
+        let notes = vec![MARKUP.to_owned()];
         let simulated = Simulated { report: Default::default(), result, notes };
         for stage in [
             Stage::Asking(Some(Rc::new(Ok(Some(simulated))))),

@@ -88,7 +88,8 @@ pub struct Target {
 
 impl From<&ObjectRef> for Target {
     fn from(object: &ObjectRef) -> Self {
-        let (namespace, name) = (object.namespace.clone(), object.name.clone());
+        let namespace = object.namespace.clone();
+        let name = object.name.clone();
         Target { namespace, resource: object.type_name(), name }
     }
 }
@@ -147,8 +148,8 @@ impl Action {
             }
             Action::RunNow { target: Target { namespace, name, .. }, suffix } => {
                 // A CronJob's name leaves 11 characters for those of its Jobs.
-                let (job, from) =
-                    (format!("{}-now-{suffix:x}", word(name)?), format!("--from=cronjob/{name}"));
+                let job = format!("{}-now-{suffix:x}", word(name)?);
+                let from = format!("--from=cronjob/{name}");
                 Ok(Command::new(word(namespace)?, ["create", "job", &job, &from]))
             }
             Action::Suspend(target) | Action::Resume(target) => {

@@ -48,7 +48,8 @@ impl Health {
             "Running" if !pod.is_ready => "Not ready".into(),
             status => status.to_owned().into(),
         };
-        let (ready, desired) = (pod.is_ready.into(), (!pod.is_finished).into());
+        let ready = pod.is_ready.into();
+        let desired = (!pod.is_finished).into();
         Health { tone: pod.tone, label, ready, desired }
     }
 
@@ -92,7 +93,8 @@ fn stopped_or(label: &'static str, object: &Value) -> &'static str {
 }
 
 fn of_replicas(ty: AppType, object: &Value) -> Health {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let count = |field: &str| number(&status[field]);
     let (ready, desired, updated) = match ty {
         AppType::DaemonSet => {
@@ -128,7 +130,8 @@ fn of_replicas(ty: AppType, object: &Value) -> Health {
 }
 
 fn of_job(job: &Value) -> Health {
-    let (spec, status) = (&job["spec"], &job["status"]);
+    let spec = &job["spec"];
+    let status = &job["status"];
     let remaining = spec["completions"].as_i64().map(|all| all - number(&status["succeeded"]));
     let desired = spec["parallelism"].as_i64().unwrap_or(1).min(remaining.unwrap_or(i64::MAX));
     let health = counting(number(&status["ready"]), desired.max(0));
@@ -145,7 +148,8 @@ fn of_job(job: &Value) -> Health {
 }
 
 fn of_cron_job(cron_job: &Value) -> Health {
-    let (status, health) = (&cron_job["status"], counting(0, 0));
+    let status = &cron_job["status"];
+    let health = counting(0, 0);
     match () {
         () if cron_job["spec"]["suspend"] == true => health.with(Tone::Neutral, "Suspended"),
         () if !list(&status["active"]).is_empty() => health.with(Tone::Ok, "Running"),
@@ -177,7 +181,8 @@ mod tests {
         let stuck = json!({"type": "Progressing", "reason": "ProgressDeadlineExceeded"});
         let nodes =
             json!({"numberReady": 2, "desiredNumberScheduled": 3, "updatedNumberScheduled": 3});
-        let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-01T01:00:00Z");
+        let early = "2026-01-01T00:00:00Z";
+        let late = "2026-01-01T01:00:00Z";
         let ran = |at, succeeded| json!({"lastScheduleTime": at, "lastSuccessfulTime": succeeded});
         for (ty, spec, status, label) in [
             (Deployment, two(), pods(2, 2, 2), "Healthy"),

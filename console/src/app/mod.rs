@@ -297,7 +297,8 @@ impl App {
                 Some(Rc::new(Workload::new(AppType::Job, object)))
             }),
         ];
-        let (title, mut workloads) = (ProjectNames::load(page).title(id).to_owned(), Vec::new());
+        let title = ProjectNames::load(page).title(id).to_owned();
+        let mut workloads = Vec::new();
         for of_kind in loaded {
             workloads.extend(of_kind?.iter().cloned());
         }
@@ -391,7 +392,8 @@ impl App {
 
     /// The command that prints the logs of all containers. For a CronJob, it can select the pods of other Jobs too.
     pub fn logs_command(&self) -> Command {
-        let (target, selector) = (self.id.to_string(), self.selector().unwrap_or_default());
+        let target = self.id.to_string();
+        let selector = self.selector().unwrap_or_default();
         let arguments: &[&str] = match self.id.ty {
             AppType::Compose => &["compose", "-p", &self.title, "logs"],
             AppType::Pod => &["logs", &target, "--all-containers"],
@@ -441,8 +443,8 @@ mod tests {
     #[test]
     fn application_excludes_pods_of_a_workload_with_an_overlapping_selector() {
         let app = |ty, name| App::new(Workload::new(ty, json!({"metadata": {"name": name}})));
-        let (web, canary) =
-            (pod("ReplicaSet", "web-5b", Some("5b")), pod("ReplicaSet", "web-new-7c", Some("7c")));
+        let web = pod("ReplicaSet", "web-5b", Some("5b"));
+        let canary = pod("ReplicaSet", "web-new-7c", Some("7c"));
         for (app, own, other) in [
             (app(AppType::Deployment, "web"), &web, &canary),
             (app(AppType::ReplicaSet, "web-5b"), &web, &canary),

@@ -89,7 +89,8 @@ impl Pod {
         let kind = rkube_api::registry::builtin().kind("", "v1", "Pod").expect("a built-in kind");
         let cells = kind.strategy.cells(pod, Timestamp::UNIX_EPOCH);
         let rest = Rest::of_pod(pod).filter(|_| !is_terminating(pod));
-        let (metadata, status) = (&pod["metadata"], text(&cells[2]));
+        let metadata = &pod["metadata"];
+        let status = text(&cells[2]);
         let status = if rest == Some(Rest::Stopped) { "Stopped" } else { status };
         let service = workload_of(pod).or(metadata["labels"][labels::ONE_OFF].as_str());
         let groups = [
@@ -142,7 +143,8 @@ fn limits(spec: &Value) -> Amount {
     let sidecars = list(&spec["initContainers"]).iter().filter(|c| is_sidecar(c));
     let containers = list(&spec["containers"]).iter().chain(sidecars);
     let all = Vec::from_iter(containers.map(|c| Amount::of(&c["resources"]["limits"])));
-    let (own, sum) = (Amount::of(&spec["resources"]["limits"]), all.iter().copied().sum());
+    let own = Amount::of(&spec["resources"]["limits"]);
+    let sum = all.iter().copied().sum();
     let limit = |of: fn(&Amount) -> i64| match of(&own) {
         0 if all.iter().all(|limits| of(limits) > 0) => of(&sum),
         own => own,
@@ -178,11 +180,14 @@ impl Container {
     fn new(role: Role, spec: &Value, statuses: &[Value]) -> Self {
         let status = statuses.iter().find(|status| status["name"] == spec["name"]);
         let status = status.unwrap_or(&Value::Null);
-        let (waiting, terminated) = (&status["state"]["waiting"], &status["state"]["terminated"]);
-        let (state, reason) = match status["state"]["running"].is_object() {
-            true => (State::Running, ""),
-            false if terminated.is_object() => (State::Terminated, text(&terminated["reason"])),
-            false => (State::Waiting, text(&waiting["reason"])),
+        let waiting = &status["state"]["waiting"];
+        let terminated = &status["state"]["terminated"];
+        let (state, reason) = if status["state"]["running"].is_object() {
+            (State::Running, "")
+        } else if terminated.is_object() {
+            (State::Terminated, text(&terminated["reason"]))
+        } else {
+            (State::Waiting, text(&waiting["reason"]))
         };
         let exits = [terminated, &status["lastState"]["terminated"]];
         let last_exit = exits.into_iter().find(|exit| exit.is_object()).map(|exit| Exit {

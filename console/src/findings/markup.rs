@@ -43,7 +43,8 @@ pub fn list(page: &Page, report: &Report) -> Markup {
 
 /// The reads that were forbidden or failed.
 fn omissions(report: &Report) -> Markup {
-    let (lines, is_conclusive) = (report.omissions(), report.is_conclusive());
+    let lines = report.omissions();
+    let is_conclusive = report.is_conclusive();
     html! {
         @if !lines.is_empty() {
             details.omissions data-key=(is_conclusive) open[!is_conclusive] {
@@ -173,7 +174,8 @@ mod tests {
             .affects(&object, text())
             .remedy(Remedy { action: text(), commands: vec![text()] });
         finding.managed_by = Some(text());
-        let (time, fields) = (Default::default(), vec![text()]);
+        let time = Default::default();
+        let fields = vec![text()];
         finding.change =
             Some(Change { object, user: text(), time, action: name(), fields, undo: text() });
         let hidden = vec![Hidden { operation: text(), error: Some(text()), essential: true }];

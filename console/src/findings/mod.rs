@@ -91,7 +91,8 @@ struct Run {
 impl Run {
     /// `elapsed` includes waiting for responses, and `busy` does not. A lost node causes the former to be long.
     fn new(report: Report, state: u64, elapsed: Duration, busy: Duration) -> Self {
-        let (now, pause) = (Instant::now(), MIN_PAUSE.max(elapsed).max(busy * PAUSE_FACTOR));
+        let now = Instant::now();
+        let pause = MIN_PAUSE.max(elapsed).max(busy * PAUSE_FACTOR);
         let latest = now + IDLE_INTERVAL.max(pause * IDLE_FACTOR);
         Run { report: Rc::new(report), state, earliest: now + pause, latest }
     }
@@ -132,7 +133,9 @@ impl Examination {
         if let Some(run) = self.current() {
             return Ok(run);
         }
-        let (subject, state, started) = (subject.clone(), *self.state.borrow(), Instant::now());
+        let subject = subject.clone();
+        let state = *self.state.borrow();
+        let started = Instant::now();
         let work =
             async move |context: Context| Ok(with_busy_time(examine(&context, &subject)).await);
         let (report, busy) = console.offload(work).await?;
@@ -148,7 +151,8 @@ fn examined(page: &Page, subject: Subject, state: impl Hash) -> Loaded<Report> {
     state.hash(&mut hasher);
     let state = hasher.finish();
     // Views describe the same objects with different states, so each tab compares with its own previous one.
-    let (shared, own_state) = (Rc::clone(&examination), Rc::new(Cell::new(state)));
+    let shared = Rc::clone(&examination);
+    let own_state = Rc::new(Cell::new(state));
     let published = page.source(&format!("{subject:?}"), async move |feed| {
         shared.state.send_replace(own_state.get());
         let mut states = shared.state.subscribe();
@@ -188,7 +192,8 @@ async fn fetch(context: &Context, object: &ObjectRef) -> Result<Option<Value>> {
 
 /// Also returns how long a future computed, as opposed to waited.
 async fn with_busy_time<T>(future: impl Future<Output = T>) -> (T, Duration) {
-    let (mut future, mut busy) = (pin!(future), Duration::ZERO);
+    let mut future = pin!(future);
+    let mut busy = Duration::ZERO;
     let timed = std::future::poll_fn(|context| {
         let started = std::time::Instant::now();
         let poll = future.as_mut().poll(context);

@@ -127,7 +127,8 @@ fn span_text(seconds: i64) -> String {
 
 /// The SVG paths of the line and of the area below it.
 fn paths(totals: &[(i64, i64)], period: i64, top: i64) -> (String, String) {
-    let (mut line, mut area) = (String::new(), String::new());
+    let mut line = String::new();
+    let mut area = String::new();
     for run in totals.chunk_by(|earlier, later| earlier.0 - later.0 <= MAX_GAP) {
         let y = |value: i64| (HEIGHT * (1.0 - value as f64 / top as f64)).round();
         let points = run.iter().map(|(age, value)| format!("{} {}", period - age, y(*value)));
@@ -147,7 +148,8 @@ pub fn render(
     marks: &[(&str, &str, i64)],
     note: Markup,
 ) -> Markup {
-    let (Resource { title, of, format, ceiling }, now) = (resource, Timestamp::now().as_second());
+    let Resource { title, of, format, ceiling } = resource;
+    let now = Timestamp::now().as_second();
     let totals =
         points.iter().map(|(time, amount)| (now.saturating_sub(*time).max(0), of(*amount)));
     let totals = Vec::from_iter(totals.filter(|(age, _)| *age <= chosen_period(route)));

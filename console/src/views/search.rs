@@ -40,7 +40,8 @@ pub fn view(page: &Page) -> View {
 }
 
 async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
-    let (mut resources, mut seen) = (discovery::discover(http).await?, BTreeSet::new());
+    let mut resources = discovery::discover(http).await?;
+    let mut seen = BTreeSet::new();
     // Metrics, which cannot be watched, and events only repeat the names of other objects.
     resources.retain(|one| {
         let is_within = one.namespaced || namespace.is_none();
@@ -51,7 +52,8 @@ async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
         http.get_as(&path, ACCEPT_METADATA).await
     };
     let lists = futures::stream::iter(resources.iter().map(list)).buffered(MAX_CONCURRENT_LISTS);
-    let (mut names, mut lists) = (Names::default(), lists.zip(futures::stream::iter(&resources)));
+    let mut names = Names::default();
+    let mut lists = lists.zip(futures::stream::iter(&resources));
     while let Some((list, resource)) = lists.next().await {
         let list = list.unwrap_or_default();
         if list.is_null()
@@ -72,7 +74,8 @@ async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
 fn results(route: &Route, names: &Names) -> Markup {
     let wanted = route.param(PARAMETER).to_lowercase();
     let mut found = Vec::from_iter(names.objects.iter().filter(|object| {
-        let (name, kind) = (object.name.to_lowercase(), object.kind.to_lowercase());
+        let name = object.name.to_lowercase();
+        let kind = object.kind.to_lowercase();
         wanted.split_whitespace().all(|word| name.contains(word) || kind == word)
     }));
     // The shortest names are the closest matches, and precede those that controllers derive from them.

@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 const PAGE_ROWS: usize = 100;
 
 pub fn view(page: &Page) -> View {
-    let (route, namespace) = (&page.route, page.route.namespace());
+    let route = &page.route;
+    let namespace = page.route.namespace();
     let arguments = ["volume", "list"].into_iter().chain(namespace.is_none().then_some("-A"));
     let command = Command::new(namespace.unwrap_or_default(), arguments);
     let mut json = command.clone();

@@ -111,7 +111,8 @@ impl Notifier {
         if !has_tested {
             let mut can_notify = targets.values().all(Result::is_ok);
             if !receivers.is_empty() {
-                let (report, mut sends) = (examine(client).await?, Vec::new());
+                let report = examine(client).await?;
+                let mut sends = Vec::new();
                 for (target, status, tracker) in receivers {
                     sends.push(notify(target, status, tracker, &report));
                 }
@@ -180,10 +181,7 @@ async fn examine(client: &Client) -> Result<Report> {
     let result =
         tokio::time::timeout(SURVEY_TIMEOUT, thread::run(true, work)).await.unwrap_or(Ok(None))?;
     let report = result.ok_or_else(|| anyhow!("the examination did not complete"))??;
-    match report.is_conclusive() {
-        true => Ok(report),
-        false => Err(anyhow!(report.omissions().join(" "))),
-    }
+    if report.is_conclusive() { Ok(report) } else { Err(anyhow!(report.omissions().join(" "))) }
 }
 
 async fn write_statuses(

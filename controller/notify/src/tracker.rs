@@ -112,8 +112,11 @@ mod tests {
     /// Each word is a survey, 30 seconds after the previous one. A letter is a finding, with another code if it is a
     /// capital. `!` changes the leader first, and `?` makes the delivery fail.
     fn messages(surveys: &str) -> Vec<String> {
-        let (mut tracker, mut open, mut sent) = (Tracker::default(), BTreeMap::new(), Vec::new());
-        let (start, delay) = (Instant::now(), Duration::from_secs(120));
+        let mut tracker = Tracker::default();
+        let mut open = BTreeMap::new();
+        let mut sent = Vec::new();
+        let start = Instant::now();
+        let delay = Duration::from_secs(120);
         for (survey, round) in surveys.split(' ').zip(0..) {
             let findings = Vec::from_iter(survey.matches(char::is_alphabetic).map(|letter| {
                 let name = letter.to_lowercase();
@@ -152,7 +155,8 @@ mod tests {
             (almost_full(), Finding::error("VolumeLost", on("b"), ""), [0, 1, 1]),
         ];
         for (first, second, expected) in cases {
-            let (mut tracker, mut open) = (Tracker::default(), BTreeMap::new());
+            let mut tracker = Tracker::default();
+            let mut open = BTreeMap::new();
             let ended = [Some(&first), Some(&second), None].map(|found| {
                 let changes =
                     tracker.observe(found.into_iter(), &open, (Instant::now(), Duration::ZERO));

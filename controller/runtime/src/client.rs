@@ -278,7 +278,8 @@ fn failed_dynamic(
     resource: &ApiResource,
     key: &ObjectKey,
 ) -> impl FnOnce(kube::Error) -> ClientError {
-    let (kind, key) = (resource.kind.clone(), key.clone());
+    let kind = resource.kind.clone();
+    let key = key.clone();
     move |source| ClientError { verb, kind, key, source: Box::new(source) }
 }
 
@@ -292,7 +293,9 @@ pub fn instrument(
 ) -> kube::Client {
     let namespace = client.default_namespace().to_owned();
     let send = move |mut request: Request<Body>| {
-        let (client, metrics, cancelled) = (client.clone(), metrics.clone(), cancelled.clone());
+        let client = client.clone();
+        let metrics = metrics.clone();
+        let cancelled = cancelled.clone();
         async move {
             if cancelled.is_cancelled() {
                 return Err(kube::Error::Service("no longer the leader".into()));
@@ -300,7 +303,8 @@ pub fn instrument(
             if let Some(term) = term {
                 request.headers_mut().insert(LEADER_TERM, HeaderValue::from(term));
             }
-            let (method, start) = (request.method().clone(), Instant::now());
+            let method = request.method().clone();
+            let start = Instant::now();
             let response = client.send(request).await;
             let code =
                 response.as_ref().map_or("<error>".into(), |a| a.status().as_u16().to_string());

@@ -279,7 +279,8 @@ impl Correlator {
     /// Decides whether an occurrence creates an event, updates one or is dropped.
     pub fn record(&mut self, occurrence: Occurrence) -> Record {
         self.forget_old(occurrence.at);
-        let (kind, at) = (kind_of(&occurrence), occurrence.at);
+        let kind = kind_of(&occurrence);
+        let at = occurrence.at;
         let similar = self.similar.entry(kind.clone()).or_insert_with(|| SimilarEvents::new(at));
         if !similar.admit(at) {
             return Record::Drop;
@@ -296,9 +297,10 @@ impl Correlator {
         known.count = known.count.saturating_add(1);
         known.last = at;
         let event = Box::new(event(&self.component, &self.host, &occurrence, known, message));
-        match again {
-            true => Record::Count { key: ObjectKey::of(&event.metadata), event },
-            false => Record::Create(event),
+        if again {
+            Record::Count { key: ObjectKey::of(&event.metadata), event }
+        } else {
+            Record::Create(event)
         }
     }
 

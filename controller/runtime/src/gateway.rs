@@ -79,9 +79,10 @@ impl GatewayWatch {
     }
 
     fn is_complete(&self) -> bool {
-        match self.is_installed() {
-            true => self.are_namespaces_listed && self.kinds.iter().all(|kind| kind.is_complete),
-            false => self.kinds[0].is_complete,
+        if self.is_installed() {
+            self.are_namespaces_listed && self.kinds.iter().all(|kind| kind.is_complete)
+        } else {
+            self.kinds[0].is_complete
         }
     }
 
@@ -183,7 +184,8 @@ impl KindWatch {
         metadata.managed_fields = None;
         metadata.annotations.take_if(|_| self.kind != Kind::Gateway);
         let api_version = api_version(GROUP, self.version().unwrap_or_default());
-        let (spec, status) = (data["spec"].take(), data["status"].take());
+        let spec = data["spec"].take();
+        let status = data["status"].take();
         Object { api_version, kind: self.kind, metadata, spec, status }
     }
 }

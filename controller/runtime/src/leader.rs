@@ -139,8 +139,10 @@ impl LeaderScope for TermScope {
             // The sender is gone, so this process never becomes the leader.
             None => std::future::pending().await,
         };
-        let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
-        let (ended, dropped) = (lost.clone(), given_up.clone());
+        let lost = CancellationToken::new();
+        let given_up = CancellationToken::new();
+        let ended = lost.clone();
+        let dropped = given_up.clone();
         let keeper = tokio::spawn(async move {
             tokio::select! {
                 _ = terms.wait_for(|term| *term != Some(number)) => ended.cancel(),
@@ -252,7 +254,8 @@ impl LeaseScope {
     }
 
     async fn keep_renewing(self, lost: CancellationToken, released: CancellationToken) {
-        let (mut seen, mut renewed) = (LastObserved::default(), Instant::now());
+        let mut seen = LastObserved::default();
+        let mut renewed = Instant::now();
         loop {
             tokio::select! {
                 () = released.cancelled() => return self.release().await,
@@ -292,7 +295,8 @@ impl LeaderScope for LeaseScope {
         loop {
             if let Some(lease) = self.attempt(&mut seen).await {
                 let transitions = lease.spec.and_then(|s| s.lease_transitions).unwrap_or(0);
-                let (lost, given_up) = (CancellationToken::new(), CancellationToken::new());
+                let lost = CancellationToken::new();
+                let given_up = CancellationToken::new();
                 let keeper =
                     tokio::spawn(self.clone().keep_renewing(lost.clone(), given_up.clone()));
                 let number = u64::try_from(transitions).unwrap_or(0) + 1;
@@ -374,7 +378,8 @@ mod tests {
 
     #[test]
     fn a_lease_expires_by_the_observers_clock() {
-        let (mut seen, start) = (LastObserved::default(), Instant::now());
+        let mut seen = LastObserved::default();
+        let start = Instant::now();
         let at = |s| start + Duration::from_secs(s);
         assert!(!seen.expired(&lease("you", "1"), at(0)));
         assert!(!seen.expired(&lease("you", "1"), at(14)));
@@ -386,7 +391,8 @@ mod tests {
     #[tokio::test]
     async fn shared_term_ends_permanently_for_all_holders() {
         let held = HeldTerm { number: 7, lost: CancellationToken::new() };
-        let (one, other) = (held.acquire().await, held.acquire().await);
+        let one = held.acquire().await;
+        let other = held.acquire().await;
         assert_eq!((one.number, other.number), (7, 7));
         one.release().await;
         assert!(!other.lost.is_cancelled(), "one component released the shared term");
@@ -402,11 +408,13 @@ mod tests {
         let shutdown = CancellationToken::new();
         let (started, mut runs) = tokio::sync::mpsc::channel(8);
         let alive = Arc::new(());
-        let (held, stop) = (alive.clone(), shutdown.clone());
+        let held = alive.clone();
+        let stop = shutdown.clone();
         let task = tokio::spawn(async move {
             let scope = TermScope::new(receiver);
             lead("test", &scope, &Metrics::default(), &stop, |term, _lost| {
-                let (started, held) = (started.clone(), held.clone());
+                let started = started.clone();
+                let held = held.clone();
                 async move {
                     let _held = held;
                     started.send(term).await.unwrap();

@@ -83,7 +83,9 @@ type Lines = BoxStream<'static, std::io::Result<String>>;
 
 /// Splits one line of a watch into the event's type and its object.
 fn split_event(line: &str) -> serde_json::Result<(Cow<'_, str>, &str)> {
-    let (mut json, mut kind, mut object) = (Scanner::new(line), None, None);
+    let mut json = Scanner::new(line);
+    let mut kind = None;
+    let mut object = None;
     json.fields(|json, name| match &*name {
         "type" => json.string().map(|text| kind = Some(text)),
         "object" => json.raw().map(|text| object = Some(text)),
@@ -101,7 +103,8 @@ type DecodeItems = Arc<dyn Fn(&[&str], Option<&GroupVersionKind>) -> Page + Send
 
 /// Decodes one page of a list.
 fn decode_page(decode: &DecodeItems, text: &str) -> serde_json::Result<Page> {
-    let (mut json, mut items) = (Scanner::new(text), Vec::new());
+    let mut json = Scanner::new(text);
+    let mut items = Vec::new();
     let [mut api_version, mut kind] = [const { Cow::Borrowed("") }; 2];
     json.fields(|json, name| match &*name {
         _ if json.skip_if("null") => Ok(()),
@@ -145,9 +148,10 @@ impl Collection {
 
     /// Reads one page into `text`, whose allocation is reused.
     async fn page(&self, params: &ListParams, mut text: Vec<u8>) -> kube::Result<String> {
-        let request = match self.metadata_only {
-            true => self.requests.list_metadata(params),
-            false => self.requests.list(params),
+        let request = if self.metadata_only {
+            self.requests.list_metadata(params)
+        } else {
+            self.requests.list(params)
         };
         let body = self.client.request_stream(request.map_err(kube::Error::BuildRequest)?).await?;
         text.clear();
@@ -163,7 +167,8 @@ impl Collection {
     ) -> kube::Result<List<K>> {
         let resource = self.resource().to_owned();
         let decode: DecodeItems = Arc::new(move |items, kind| {
-            let (mut objects, mut skipped) = (Vec::with_capacity(items.len()), Skipped::default());
+            let mut objects = Vec::with_capacity(items.len());
+            let mut skipped = Skipped::default();
             for item in items {
                 match decode::object(decoder, &resource, item, kind) {
                     Ok(object) => objects.push(object),
@@ -173,7 +178,8 @@ impl Collection {
             Box::new((objects, skipped))
         });
         let (pages, revision) = self.pages(params, decode).await?;
-        let (mut items, mut skipped) = (Vec::new(), Skipped::default());
+        let mut items = Vec::new();
+        let mut skipped = Skipped::default();
         for page in pages {
             let mut page = page.downcast::<(Vec<K>, Skipped)>().expect("the type of `decode`");
             items.append(&mut page.0);
@@ -189,7 +195,9 @@ impl Collection {
         mut params: ListParams,
         decode: DecodeItems,
     ) -> kube::Result<(Vec<Page>, String)> {
-        let (mut pages, mut decoding, mut buffer) = (Vec::new(), VecDeque::new(), Vec::new());
+        let mut pages = Vec::new();
+        let mut decoding = VecDeque::new();
+        let mut buffer = Vec::new();
         let (last, revision) = loop {
             let text = self.page(&params, std::mem::take(&mut buffer)).await?;
             let metadata = Scanner::new(&text).enter("metadata").map(|mut json| json.decode());
@@ -215,9 +223,10 @@ impl Collection {
     }
 
     async fn watch(self, params: WatchParams, revision: String) -> kube::Result<Lines> {
-        let request = match self.metadata_only {
-            true => self.requests.watch_metadata(&params, &revision),
-            false => self.requests.watch(&params, &revision),
+        let request = if self.metadata_only {
+            self.requests.watch_metadata(&params, &revision)
+        } else {
+            self.requests.watch(&params, &revision)
         };
         let mut request = request.map_err(kube::Error::BuildRequest)?;
         // Upstream compresses each event separately, and kube would decompress only the first.
@@ -260,7 +269,8 @@ impl<K: Resource + Send + 'static> ListWatch<K> {
     pub(crate) fn decoding(api: Api<K>, decoder: Decoder<K>) -> Self {
         let state = State::BackingOff(Instant::now());
         let requests = Request::new(api.resource_url());
-        let (client, metadata_only) = (api.into_client(), K::metadata_api());
+        let client = api.into_client();
+        let metadata_only = K::metadata_api();
         ListWatch {
             collection: Collection { client, requests, metadata_only },
             decoder,
@@ -319,7 +329,8 @@ impl<K: Resource + Send + 'static> ListWatch<K> {
     /// Resumes the watch from the last revision, or lists.
     fn start_request(&mut self) {
         let collection = self.collection.clone();
-        let (field_selector, label_selector) = (self.fields.clone(), self.labels.clone());
+        let field_selector = self.fields.clone();
+        let label_selector = self.labels.clone();
         self.state = match self.revision.clone() {
             Some(revision) => {
                 let params =
@@ -430,7 +441,8 @@ mod tests {
     fn api(
         respond: impl Fn(&str) -> MockResponse + Send + Sync + 'static,
     ) -> (ListWatch<ConfigMap>, Arc<Mutex<Vec<String>>>) {
-        let (handler, queries) = (Arc::new(respond), Arc::<Mutex<Vec<String>>>::default());
+        let handler = Arc::new(respond);
+        let queries = Arc::<Mutex<Vec<String>>>::default();
         let received = queries.clone();
         let send = move |request: http::Request<Body>| {
             let query = request.uri().query().unwrap_or_default().to_owned();
@@ -462,9 +474,10 @@ mod tests {
         let gone = builder.body(status.to_string().into_bytes()).unwrap();
         for expired in [gone, http::Response::new(event("ERROR", &status))] {
             let lists = Mutex::new(0);
-            let (mut watch, _) = api(move |query| match query.contains("watch=true") {
-                true => expired.clone(),
-                false => {
+            let (mut watch, _) = api(move |query| {
+                if query.contains("watch=true") {
+                    expired.clone()
+                } else {
                     *lists.lock() += 1;
                     list(&lists.lock().to_string(), &[], "")
                 }
@@ -556,7 +569,8 @@ mod tests {
         assert_eq!((deleted.namespace(), deleted.uid()), (Some("ns".into()), Some("u".into())));
         assert!(queries.lock()[2].contains("resourceVersion=9"), "{queries:?}");
 
-        let (mut registry, mut text) = (Default::default(), String::new());
+        let mut registry = Default::default();
+        let mut text = String::new();
         crate::Metrics::register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(

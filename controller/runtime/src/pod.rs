@@ -66,11 +66,9 @@ impl Spec {
     ) -> Result<Self, E> {
         let [slot, digest] = [0, 1].map(|salt: u8| DIGESTS.hash_one((salt, text)));
         let slot = slot as usize % SPEC_CACHE_SLOTS;
-        let seen =
-            SPEC_CACHE.lock()[slot].as_ref().and_then(|(seen, rest)| match *seen == digest {
-                true => rest.upgrade(),
-                false => None,
-            });
+        let seen = SPEC_CACHE.lock()[slot]
+            .as_ref()
+            .and_then(|(seen, rest)| if *seen == digest { rest.upgrade() } else { None });
         if let Some(rest) = seen {
             return Ok(Spec { node_name, rest });
         }

@@ -215,7 +215,9 @@ mod tests {
         #[test]
         fn no_key_is_lost_or_in_flight_twice(steps in prop::collection::vec(step(), 0..200)) {
             let mut q = Queue::new(PER_KEY);
-            let (mut now, mut flying, mut owed) = (0u64, Vec::<u8>::new(), HashSet::<u8>::new());
+            let mut now = 0u64;
+            let mut flying = Vec::<u8>::new();
+            let mut owed = HashSet::<u8>::new();
             for step in steps {
                 match step {
                     Step::Add(k) => { q.add(k, ms(now)); owed.insert(k); }

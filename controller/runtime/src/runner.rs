@@ -93,8 +93,10 @@ async fn run_workers<Key: Clone + Eq + Hash + Debug + Send + Sync + 'static>(
 ) {
     let mut tasks = JoinSet::new();
     for _ in 0..workers {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        let (clock, metrics) = (clock.clone(), metrics.clone());
+        let controller = controller.clone();
+        let queue = queue.clone();
+        let clock = clock.clone();
+        let metrics = metrics.clone();
         tasks.spawn(async move {
             loop {
                 work(controller.as_ref(), &queue, clock.as_ref(), &metrics).await;

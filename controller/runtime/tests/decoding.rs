@@ -46,7 +46,8 @@ impl Decoder {
 
     /// Returns whether the API's decoder accepts the object. Panics if it does and this decoder does not.
     fn check(&self, object: Value) -> bool {
-        let (schema, id) = (schema::builtin(), type_of(&self.kind));
+        let schema = schema::builtin();
+        let id = type_of(&self.kind);
         let Ok(accepted) = schema::check(schema, id, object, FieldValidation::Strict) else {
             return false;
         };

@@ -25,7 +25,8 @@ fn client(
 ) -> kube::Client {
     let handler = Arc::new(respond);
     let serve = move |request: Request<Body>| {
-        let (log, handler) = (log.clone(), handler.clone());
+        let log = log.clone();
+        let handler = handler.clone();
         async move {
             let uri = request.uri().to_string();
             let term = request.headers().get(LEADER_TERM);
@@ -74,7 +75,8 @@ fn label(caches: &Caches, name: &str) -> Option<String> {
 async fn kind_is_listed_once_and_watched_from_the_list_revision() {
     let log = Requests::default();
     let caches = Caches::new(client(log.clone(), nodes));
-    let (first, second) = (caches.store::<Node>(), caches.store::<Node>());
+    let first = caches.store::<Node>();
+    let second = caches.store::<Node>();
     first.wait_synced().await;
     within(WAIT_TIMEOUT, "the cache is current", || {
         label(&caches, "a").as_deref() == Some("new") && second.len() == 1
@@ -89,7 +91,8 @@ async fn kind_is_listed_once_and_watched_from_the_list_revision() {
 
 #[tokio::test]
 async fn write_carries_the_term_and_updates_the_cache_immediately() {
-    let (log, lost) = (Requests::default(), CancellationToken::new());
+    let log = Requests::default();
+    let lost = CancellationToken::new();
     let kube = client(log.clone(), nodes);
     let caches = Caches::new(kube.clone());
     within(WAIT_TIMEOUT, "the cache is current", || label(&caches, "a").as_deref() == Some("new"))

@@ -62,8 +62,8 @@ struct Extensions {
 
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
-    let (queue, extensions) =
-        (WorkQueue::new("acme", &ctx.metrics), Arc::<Mutex<Extensions>>::default());
+    let queue = WorkQueue::new("acme", &ctx.metrics);
+    let extensions = Arc::<Mutex<Extensions>>::default();
     let mut gateways = GatewayWatch::new(ctx.client.kube().clone());
     let mut definition = watch_definition(ctx.client.kube(), CERT_MANAGER_DEFINITION);
     let follow = async {
@@ -160,7 +160,9 @@ impl Certificates {
                 tokio::time::sleep(SAVE_RETRY_DELAY).await;
             }
         };
-        let (id, jobs, queue) = (request.id(), self.jobs.clone(), self.queue.clone());
+        let id = request.id();
+        let jobs = self.jobs.clone();
+        let queue = self.queue.clone();
         // The lock keeps the task from removing its entry before that exists.
         let mut running = self.jobs.lock();
         let task = tokio::spawn(async move {
@@ -180,10 +182,8 @@ impl Certificates {
         new: Statuses,
     ) -> Result<(), ClientError> {
         let ObjectReference { api_version, kind, namespace, name, uid, .. } = object.clone();
-        let (client, key) = (
-            &self.ctx.client,
-            ObjectKey::new(namespace.unwrap_or_default(), name.unwrap_or_default()),
-        );
+        let client = &self.ctx.client;
+        let key = ObjectKey::new(namespace.unwrap_or_default(), name.unwrap_or_default());
         let value = (!new.is_empty()).then(|| json!(new).to_string());
         let patch =
             Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {acme::STATUS: value}}}));

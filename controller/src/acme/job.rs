@@ -53,7 +53,8 @@ impl Attempt {
     }
 
     async fn account(&self) -> Result<Account> {
-        let (client, _setup) = (&self.shared.secrets.client, self.shared.setup.lock().await);
+        let client = &self.shared.secrets.client;
+        let _setup = self.shared.setup.lock().await;
         account::open(
             client,
             &self.http,
@@ -109,8 +110,8 @@ impl Attempt {
                 Failure::Interrupted(error.downcast::<Problem>().unwrap_or_else(other))
             });
         };
-        let (problem, client) =
-            (self.reachability.explain(error, None), &self.shared.secrets.client);
+        let problem = self.reachability.explain(error, None);
+        let client = &self.shared.secrets.client;
         match kind(error) {
             "badNonce" | "rateLimited" => Failure::Interrupted(problem),
             "accountDoesNotExist"
@@ -124,7 +125,8 @@ impl Attempt {
     }
 
     async fn issue(&mut self, current: Option<&Leaf>) -> Result<Leaf> {
-        let (shared, request) = (self.shared.clone(), self.record.request.clone());
+        let shared = self.shared.clone();
+        let request = self.record.request.clone();
         shared.secrets.read_own(&request).await?;
         let issued = if request.issuer == LOCAL_CA {
             let _setup = shared.setup.lock().await;
@@ -207,7 +209,8 @@ impl Attempt {
         if order.state().status != OrderStatus::Pending {
             return Ok(());
         }
-        let (mut authorizations, mut last) = (order.authorizations(), None);
+        let mut authorizations = order.authorizations();
+        let mut last = None;
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status == AuthorizationStatus::Pending {
                 let challenge = authorization

@@ -65,7 +65,8 @@ fn parameters(
     now: Timestamp,
     days: u32,
 ) -> Result<CertificateParams> {
-    let (mut params, now) = (CertificateParams::new(hosts)?, SystemTime::from(now));
+    let mut params = CertificateParams::new(hosts)?;
+    let now = SystemTime::from(now);
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     (params.not_before, params.not_after) = ((now - DAY).into(), (now + DAY * days).into());

@@ -78,7 +78,8 @@ impl<'a> Site<'a> {
     }
 
     fn of_ingress(ingress: &'a Ingress, view: &View) -> Self {
-        let (metadata, within) = (&ingress.metadata, namespace(&ingress.metadata));
+        let metadata = &ingress.metadata;
+        let within = namespace(&ingress.metadata);
         let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         let hosts = rules
@@ -100,7 +101,8 @@ impl<'a> Site<'a> {
     }
 
     fn of_gateway(object: &'a Object, served: &[Gateway], view: &View) -> Self {
-        let (Object { metadata, spec, .. }, within) = (object, object.namespace());
+        let Object { metadata, spec, .. } = object;
+        let within = object.namespace();
         let gateway = served.iter().find(|gateway| std::ptr::eq(&*gateway.object, object));
         let secrets = gateway.map(|gateway| {
             gateway.listeners.iter().flat_map(|listener| {
@@ -212,7 +214,8 @@ impl<'a> Wish<'a> {
         owners: &Owners,
         view: &View,
     ) -> Result<Request, Problem> {
-        let (hosts, invalid) = (&self.hosts, |why: &str| Err(Cause::InvalidRequest.with(why)));
+        let hosts = &self.hosts;
+        let invalid = |why: &str| Err(Cause::InvalidRequest.with(why));
         if self
             .sites
             .iter()

@@ -45,7 +45,8 @@ fn view(ingresses: impl Into<Vec<Arc<Ingress>>>) -> View {
 
 /// Reconciles, and returns the records of the started jobs and the causes of the problems.
 fn step(view: &mut View, seconds: i64) -> (Vec<Record>, Vec<Cause>) {
-    let (mut started, mut causes) = (Vec::new(), Vec::new());
+    let mut started = Vec::new();
+    let mut causes = Vec::new();
     for action in Reconciler.reconcile(view, at(seconds)).actions {
         match action {
             Action::SetMetrics(all) => {
@@ -144,8 +145,8 @@ fn order_minutes(
 
 #[test]
 fn no_change_lifts_the_rate_limits() {
-    let (same, edited) =
-        (|_| "shop.example".into(), |minute| format!("shop.example {minute}.shop.example"));
+    let same = |_| "shop.example".into();
+    let edited = |minute| format!("shop.example {minute}.shop.example");
     let reject =
         |record: &mut Record, now| record.fail(Failure::Rejected(Cause::Dns.with("")), None, now);
     assert_eq!(order_minutes(3000, same, reject), [0, 1, 11, 111, 1551, 2991]);

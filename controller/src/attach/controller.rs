@@ -183,7 +183,8 @@ impl Attacher {
 
     /// Since when the volume has been unused on each node.
     fn unused(&self, key: &str, nodes: Vec<&String>) -> BTreeMap<String, Timestamp> {
-        let (mut all, now) = (self.unused.lock(), self.clock.now());
+        let mut all = self.unused.lock();
+        let now = self.clock.now();
         all.retain(|(volume, node), _| volume != key || nodes.contains(&node));
         let mut since = |node: &String| *all.entry((key.to_owned(), node.clone())).or_insert(now);
         nodes.into_iter().map(|node| (node.clone(), since(node))).collect()
@@ -220,9 +221,10 @@ impl Attacher {
         }
         let status = live.status.as_ref();
         let mut all = status.and_then(|s| s.volumes_attached.clone()).unwrap_or_default();
-        match is_attached {
-            true => all.push(AttachedVolume { name: volume.into(), device_path: String::new() }),
-            false => all.retain(|attached| attached.name != volume),
+        if is_attached {
+            all.push(AttachedVolume { name: volume.into(), device_path: String::new() });
+        } else {
+            all.retain(|attached| attached.name != volume);
         }
         all.sort_by(|one, other| one.name.cmp(&other.name));
         let patch = if_same_version(&live.metadata, json!({"status": {"volumesAttached": all}}));

@@ -144,7 +144,8 @@ fn multi_attach(view: &View, node: &str, pod: &Pod) -> String {
         .flat_map(|(_, pods)| pods)
         .partition(|other| namespace(&other.metadata) == namespace(&pod.metadata));
     let names: Vec<_> = near.iter().map(|pod| name(&pod.metadata)).collect();
-    let (names, far) = (names.join(", "), far.len());
+    let names = names.join(", ");
+    let far = far.len();
     let why = match (near.len(), far) {
         (0, 0) => "Volume is already exclusively attached to one node and can't be attached to \
             another"

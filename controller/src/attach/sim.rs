@@ -252,7 +252,8 @@ impl Sim {
     }
 
     async fn step(&mut self) {
-        let (volume, node) = (VOLUMES[self.dice.roll(3)].0, NODES[self.dice.roll(3)]);
+        let volume = VOLUMES[self.dice.roll(3)].0;
+        let node = NODES[self.dice.roll(3)];
         match self.dice.roll(16) {
             0..=2 => reconcile_once(&self.life.attacher, self.clock.now(), &name_of(volume)).await,
             3..=5 => {
@@ -305,7 +306,9 @@ impl Sim {
     fn dump_history(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
-            let (meta, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
+            let meta = &object["metadata"];
+            let spec = &object["spec"];
+            let status = &object["status"];
             format!(
                 "{i} {kind} {} {} deleted={} {} {status} gone={gone}\n",
                 meta["name"], spec["nodeName"], meta["deletionTimestamp"], meta["finalizers"],

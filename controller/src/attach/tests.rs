@@ -58,7 +58,8 @@ fn warning(pod: &Arc<Pod>, message: &str) -> Action {
 
 #[test]
 fn single_node_volume_attaches_only_to_node_of_oldest_pod() {
-    let (old, new) = (pod("old", "a", 1), pod("new", "a", 2));
+    let old = pod("old", "a", 1);
+    let new = pod("new", "a", 2);
     let mut view = view("ReadWriteOnce");
     view.users = [("n1".into(), vec![new.clone()]), ("n2".into(), vec![old])].into();
     let message = "Multi-Attach error for volume \"pv\" Volume is already used by pod(s) old";
@@ -147,7 +148,8 @@ fn pod_needs_volumes_until_its_containers_have_stopped() {
             "status": {"phase": phase, "containerStatuses": containers}});
         needs_volumes(&serde_json::from_value(pod).unwrap())
     };
-    let (running, ended) = (json!({"running": {}}), json!({"terminated": {"exitCode": 0}}));
+    let running = json!({"running": {}});
+    let ended = json!({"terminated": {"exitCode": 0}});
     assert!(needs(false, "Running", running.clone()));
     assert!(needs(false, "Running", ended.clone()), "it may start again");
     assert!(needs(true, "Running", running));

@@ -85,7 +85,8 @@ impl Autoscalers {
         if by_metrics {
             self.measure(key, &mut seen).await;
         }
-        let (mut history, now) = (before.clone(), self.ctx.clock.now());
+        let mut history = before.clone();
+        let now = self.ctx.clock.now();
         let mut decision = decide(&seen, &mut history, now);
         if by_metrics && decision.rescale.as_ref().is_some_and(|r| r.to < r.from) {
             // Before scaling down, list the pods live: the cache may lack running pods, and fewer would seem enough.
@@ -165,7 +166,9 @@ impl Autoscalers {
             self.patch_status(key, view, status).await?;
         }
         let done = target.write(client.kube(), client.manager(), rescale.to).await;
-        if let Some(known) = self.known.lock().get_mut(key).filter(|_| done.is_ok()) {
+        if let Some(known) = self.known.lock().get_mut(key)
+            && done.is_ok()
+        {
             known.history.scaled(rescale.from, rescale.to, self.ctx.clock.now());
         }
         Ok(rescale.done(done))
@@ -228,7 +231,8 @@ impl Controller for Autoscalers {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, _: Evaluate) -> Result<(), ActError> {
-        let (client, reference) = (self.ctx.client.kube(), &view.autoscaler.spec.scale_target_ref);
+        let client = self.ctx.client.kube();
+        let reference = &view.autoscaler.spec.scale_target_ref;
         let actions = match Target::read(client, &key.namespace, reference).await {
             Err(why) => without_scale(&view.autoscaler, &why, self.ctx.clock.now()),
             Ok(target) => {

@@ -167,7 +167,8 @@ fn reach(
 
 /// The furthest replica count that a policy allows for a target that had `start` pods when its period began.
 fn allowed(policy: &HPAScalingPolicy, up: bool, start: i32) -> i32 {
-    let (start, value) = (i64::from(start), i64::from(policy.value));
+    let start = i64::from(start);
+    let value = i64::from(policy.value);
     let reached = match (policy.type_.as_str(), up) {
         ("Percent", true) => (start * (100 + value) + 99).div_euclid(100),
         ("Percent", false) => (start * (100 - value)).div_euclid(100),

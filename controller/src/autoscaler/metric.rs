@@ -108,7 +108,8 @@ fn status(metric: &MetricSpec, current: &MetricValueStatus) -> MetricStatus {
             .as_ref()
             .map(|r| ResourceMetricStatus { current: current(), name: r.name.clone() }),
         container_resource: metric.container_resource.as_ref().map(|r| {
-            let (container, name) = (r.container.clone(), r.name.clone());
+            let container = r.container.clone();
+            let name = r.name.clone();
             ContainerResourceMetricStatus { container, current: current(), name }
         }),
         pods: metric
@@ -116,7 +117,8 @@ fn status(metric: &MetricSpec, current: &MetricValueStatus) -> MetricStatus {
             .as_ref()
             .map(|p| PodsMetricStatus { current: current(), metric: p.metric.clone() }),
         object: metric.object.as_ref().map(|o| {
-            let (described_object, metric) = (o.described_object.clone(), o.metric.clone());
+            let described_object = o.described_object.clone();
+            let metric = o.metric.clone();
             ObjectMetricStatus { current: current(), described_object, metric }
         }),
         external: metric
@@ -226,7 +228,8 @@ fn of_object(
     reading: ReadingResult<'_>,
     around: TargetState<'_>,
 ) -> ProposalResult {
-    let (name, object) = (&source.metric.name, &source.described_object);
+    let name = &source.metric.name;
+    let object = &source.described_object;
     // The odd argument order is upstream's, so that searches for the message match.
     let unread = |why| {
         let place = format!("{} on {} {}", object.kind, around.namespace, object.name);
@@ -255,7 +258,8 @@ fn external(
     reading: ReadingResult<'_>,
     around: TargetState<'_>,
 ) -> ProposalResult {
-    let (name, selector) = (&source.metric.name, format_selector(source.metric.selector.as_ref()));
+    let name = &source.metric.name;
+    let selector = format_selector(source.metric.selector.as_ref());
     let unread = |why| {
         format!("unable to get external metric {}/{name}/{selector}: {why}", around.namespace)
     };
@@ -330,7 +334,8 @@ fn format_selector(selector: Option<&LabelSelector>) -> String {
     let labels: String = labels.map(|(key, value)| format!("{key}: {value},")).collect();
     let requirement = |r: &LabelSelectorRequirement| {
         let values = r.values.as_deref().unwrap_or_default().join(" ");
-        let (key, operator) = (&r.key, &r.operator);
+        let key = &r.key;
+        let operator = &r.operator;
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     };
     let expressions: String =

@@ -129,7 +129,8 @@ pub(super) enum By {
 
 /// What determines the replica count of a target with `current` replicas.
 pub(super) fn decided_by(autoscaler: &HorizontalPodAutoscaler, current: i32) -> By {
-    let (spec, least) = (&autoscaler.spec, min_replicas(&autoscaler.spec));
+    let spec = &autoscaler.spec;
+    let least = min_replicas(&autoscaler.spec);
     if current == 0 {
         let emptied = Draft::new(autoscaler, Timestamp::MIN).is(SCALED_TO_ZERO);
         return if emptied && (least != 0 || can_scale_from_zero(spec)) {
@@ -160,13 +161,15 @@ fn can_scale_from_zero(spec: &HorizontalPodAutoscalerSpec) -> bool {
 
 /// Computes the outcome of a sync and records the recommendation in `history`.
 pub fn decide(seen: &Observation, history: &mut History, now: Timestamp) -> Decision {
-    let (current, mut status) = (seen.target.wanted, Draft::new(&seen.autoscaler, now));
+    let current = seen.target.wanted;
+    let mut status = Draft::new(&seen.autoscaler, now);
     let able = "the HPA controller was able to get the target's current scale";
     status.set(ABLE_TO_SCALE, true, ("SucceededGetScale", able));
     if current > 0 && status.is(SCALED_TO_ZERO) {
         status.set_scaled_to_zero(false);
     }
-    let (mut actions, mut metrics) = (Vec::new(), Vec::new());
+    let mut actions = Vec::new();
+    let mut metrics = Vec::new();
     let (to, why) = match decided_by(&seen.autoscaler, current) {
         By::Disabled => {
             let why = "scaling is disabled since the replica count of the target is zero";
@@ -219,7 +222,8 @@ fn measure(
         now,
     };
     let specs = seen.autoscaler.spec.metrics.as_deref().unwrap_or_default();
-    let (mut most, mut errors): (Option<(i32, String)>, _) = (None, Vec::new());
+    let mut most: Option<(i32, String)> = None;
+    let mut errors = Vec::new();
     for (spec, reading) in specs.iter().zip(&seen.readings) {
         match propose(spec, reading.as_ref(), around) {
             Ok(found) => {
@@ -288,7 +292,8 @@ fn limited(
     history: &mut History,
     now: Timestamp,
 ) -> (i32, String) {
-    let (spec, current) = (&seen.autoscaler.spec, seen.target.wanted);
+    let spec = &seen.autoscaler.spec;
+    let current = seen.target.wanted;
     let bounds = Bounds { current, min: min_replicas(spec), max: spec.max_replicas };
     let left = limit(spec.behavior.as_ref(), bounds, wanted, history, now);
     history.recommend(wanted, now);

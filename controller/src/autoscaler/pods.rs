@@ -80,9 +80,10 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let (Some(ready), Some(started)) = (pod_condition(pod, "Ready"), started) else { return true };
     let since = ready.last_transition_time.as_ref().map_or(Timestamp::MIN, |at| at.0);
     let is_unready = ready.status == "False";
-    match after(started.0, CPU_INITIALIZATION_PERIOD) > now {
-        true => is_unready || sample.at < after(since, sample.window),
-        false => is_unready && after(started.0, INITIAL_READINESS_DELAY) > since,
+    if after(started.0, CPU_INITIALIZATION_PERIOD) > now {
+        is_unready || sample.at < after(since, sample.window)
+    } else {
+        is_unready && after(started.0, INITIAL_READINESS_DELAY) > since
     }
 }
 

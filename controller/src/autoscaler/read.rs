@@ -80,10 +80,11 @@ impl Reader<'_> {
     }
 
     async fn external(self, metric: &MetricIdentifier) -> Result<Reading, String> {
-        let (name, selector) = (&metric.name, selector_of(metric)?);
+        let name = &metric.name;
+        let selector = selector_of(metric)?;
         let base = format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{}", self.namespace);
-        let (path, what) =
-            (format!("{base}/{}", escape(name)), format!("{name}.external.metrics.k8s.io"));
+        let path = format!("{base}/{}", escape(name));
+        let what = format!("{name}.external.metrics.k8s.io");
         let items = self.items(&path, &[("labelSelector", &selector)], &what).await;
         let items = items
             .map_err(|why| format!("unable to fetch metrics from external metrics API: {why}"))?;
@@ -98,7 +99,8 @@ impl Reader<'_> {
         let selector = selector_of(metric)?;
         let query = [("labelSelector", self.selector), ("metricLabelSelector", &selector)];
         let version = self.custom_version().await?;
-        let (namespace, name) = (self.namespace, escape(&metric.name));
+        let namespace = self.namespace;
+        let name = escape(&metric.name);
         let path = format!("/apis/{CUSTOM}/{version}/namespaces/{namespace}/pods/*/{name}");
         self.items(&path, &query, &format!("pods.{CUSTOM} *")).await
     }

@@ -56,9 +56,10 @@ impl Draft {
     }
 
     pub(super) fn set_scaled_to_zero(&mut self, is: bool) {
-        let why = match is {
-            true => ("ScaledToZero", "the HPA controller scaled the workload to zero"),
-            false => ("NotScaledToZero", "the HPA controller did not scale the workload to zero"),
+        let why = if is {
+            ("ScaledToZero", "the HPA controller scaled the workload to zero")
+        } else {
+            ("NotScaledToZero", "the HPA controller did not scale the workload to zero")
         };
         self.set(SCALED_TO_ZERO, is, why);
     }

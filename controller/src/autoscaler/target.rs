@@ -85,7 +85,8 @@ impl Target {
         manager: &str,
         replicas: i32,
     ) -> Result<(), String> {
-        let (mut scale, mut conflict) = (self.scale.clone(), String::new());
+        let mut scale = self.scale.clone();
+        let mut conflict = String::new();
         for _ in 0..MAX_WRITE_ATTEMPTS {
             scale.spec.get_or_insert_default().replicas = Some(replicas);
             let body = serde_json::to_vec(&scale).map_err(|error| error.to_string())?;

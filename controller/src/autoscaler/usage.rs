@@ -120,10 +120,8 @@ impl Counted {
         }
         let ratio = goal.usage(&pods)?.ratio;
         let wanted = whole(ratio * pods.len() as f64);
-        let turned = match is_high {
-            true => ratio < 1.0 || wanted < current,
-            false => ratio > 1.0 || wanted > current,
-        };
+        let turned =
+            if is_high { ratio < 1.0 || wanted < current } else { ratio > 1.0 || wanted > current };
         Ok((if tolerance.covers(ratio) || turned { current } else { wanted }, usage))
     }
 }

@@ -40,13 +40,15 @@ struct Balancers {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("service-lb", &ctx.metrics);
-    let (services, nodes) = (ctx.caches.store::<Service>(), ctx.caches.store::<Node>());
+    let services = ctx.caches.store::<Service>();
+    let nodes = ctx.caches.store::<Node>();
     let slices = ctx.caches.store::<EndpointSlice>();
     let settings = settings_store(&ctx).await;
     services.wait_synced().await;
     nodes.wait_synced().await;
     slices.wait_synced().await;
-    let (ingresses, classes) = (ctx.caches.store::<Ingress>(), ctx.caches.store::<IngressClass>());
+    let ingresses = ctx.caches.store::<Ingress>();
+    let classes = ctx.caches.store::<IngressClass>();
     ingresses.wait_synced().await;
     classes.wait_synced().await;
     let all = services.clone();
@@ -68,9 +70,10 @@ pub(crate) async fn start(ctx: Context) {
                 (external_addresses([node.as_ref()]), ingress_ports(node), ports_in_use(node))
             })
         };
-        match face(&change.old).unwrap_or_default() == face(&change.new).unwrap_or_default() {
-            true => Vec::new(),
-            false => keys(&balanced(&all)),
+        if face(&change.old).unwrap_or_default() == face(&change.new).unwrap_or_default() {
+            Vec::new()
+        } else {
+            keys(&balanced(&all))
         }
     });
     let all = services.clone();
@@ -204,11 +207,10 @@ impl Controller for Balancers {
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
         let service = self.services.get(key)?;
-        let with_endpoints = match keeps_local(&service) {
-            true => self.with_endpoints(key),
-            false => BTreeSet::new(),
-        };
-        let (others, nodes) = (balanced(&self.services), self.nodes.list());
+        let with_endpoints =
+            if keeps_local(&service) { self.with_endpoints(key) } else { BTreeSet::new() };
+        let others = balanced(&self.services);
+        let nodes = self.nodes.list();
         let reserved = self.reserved(&nodes);
         let pool = settings(&self.settings).pool;
         let oldest_ingress = self.oldest_ingress();
@@ -236,7 +238,8 @@ impl Controller for Balancers {
                     "True" => EventType::Normal,
                     _ => EventType::Warning,
                 };
-                let (reason, message) = (&condition.reason, &condition.message);
+                let reason = &condition.reason;
+                let message = &condition.message;
                 self.events.event(view.service.as_ref(), kind, reason, message);
                 Ok(())
             }

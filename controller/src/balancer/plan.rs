@@ -86,9 +86,10 @@ impl Reconcile for Reconciler {
             let is_clean = ingress(service).is_empty() && condition(service).is_none();
             return Plan::of(if is_clean { Vec::new() } else { vec![Action::Clear] });
         }
-        match is_ours(service) {
-            true => serve(view, now),
-            false => Plan::of(condition(service).map(|_| Action::Withdraw).into_iter().collect()),
+        if is_ours(service) {
+            serve(view, now)
+        } else {
+            Plan::of(condition(service).map(|_| Action::Withdraw).into_iter().collect())
         }
     }
 }
@@ -182,7 +183,9 @@ fn at_nodes(view: &View) -> Assignment {
     let conflict = nodes.clone().find_map(|node| ingress_conflict(view, node));
     let nodes = nodes.filter(|node| ingress_conflict(view, node).is_none());
     let all = external_addresses(nodes.clone());
-    if let Some((port, ingress)) = conflict.filter(|_| all.is_empty()) {
+    if let Some((port, ingress)) = conflict
+        && all.is_empty()
+    {
         let message = format!(
             "port {port}/TCP on the nodes is in use by Ingresses, including the older {ingress}; use \
              another port or an address pool"
@@ -211,12 +214,11 @@ fn at_nodes(view: &View) -> Assignment {
         node.metadata.name.as_ref().is_some_and(|name| view.with_endpoints.contains(name))
     };
     let local = external_addresses(nodes.filter(has_endpoints));
-    match local.is_empty() {
-        true => {
-            let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
-            Assignment::none(NO_ENDPOINTS, message.into())
-        }
-        false => served(local),
+    if local.is_empty() {
+        let message = "externalTrafficPolicy is Local, and no node that accepts external traffic has a ready endpoint";
+        Assignment::none(NO_ENDPOINTS, message.into())
+    } else {
+        served(local)
     }
 }
 
@@ -313,8 +315,8 @@ mod tests {
 
     #[test]
     fn older_of_two_new_services_gets_the_port() {
-        let (old, new) =
-            (service("a", 1, json!({}), json!({})), service("b", 2, json!({}), json!({})));
+        let old = service("a", 1, json!({}), json!({}));
+        let new = service("b", 2, json!({}), json!({}));
         assert_eq!(decided(&view(old.clone(), &[&old, &new])).1, "Served");
         let waits = view(new.clone(), &[&old, &new]);
         let [Action::Serve { addresses, condition, .. }, Action::RecordEvent(_)] =
@@ -334,8 +336,8 @@ mod tests {
 
     #[test]
     fn port_holder_keeps_port_against_older_service() {
-        let (old, new) =
-            (service("a", 1, json!({}), json!({})), service("b", 2, json!({}), json!({})));
+        let old = service("a", 1, json!({}), json!({}));
+        let new = service("b", 2, json!({}), json!({}));
         let holds = service("b", 2, json!({}), written(&view(new, &[])));
         assert_eq!(decided(&view(old.clone(), &[&holds])).1, PORT_IN_USE);
         assert_eq!(decide(&view(holds, &[&old])), []);

@@ -34,7 +34,8 @@ pub(super) fn choose(view: &View, pool: &Result<Pool, String>) -> Assignment {
             );
         }
     };
-    let (taken, families) = (taken(view), families(&view.service));
+    let taken = taken(view);
+    let families = families(&view.service);
     let requested = match requested(view, pool, &taken, &settings) {
         Ok(requested) => requested,
         Err(assignment) => return assignment,
@@ -201,7 +202,8 @@ mod tests {
         // 10.0.0.1 and .2 are nodes.
         let three = || pool("10.0.0.1-10.0.0.4");
         let new = || service("web", 5, json!({}), json!({}));
-        let (first, second) = (at_own("a", 1, "10.0.0.3"), at_own("b", 2, "10.0.0.4"));
+        let first = at_own("a", 1, "10.0.0.3");
+        let second = at_own("b", 2, "10.0.0.4");
         assert_eq!(
             decided(&with(three(), new(), &[&first])),
             (vec!["10.0.0.4".into()], OWN_ADDRESS.into(), true)
@@ -215,7 +217,8 @@ mod tests {
 
     #[test]
     fn older_service_keeps_a_duplicate_address() {
-        let (old, new) = (at_own("a", 1, "10.0.0.3"), at_own("b", 2, "10.0.0.3"));
+        let old = at_own("a", 1, "10.0.0.3");
+        let new = at_own("b", 2, "10.0.0.3");
         assert_eq!(decide(&with(pool("10.0.0.3/29"), old.clone(), &[&new])), []);
         assert_eq!(decided(&with(pool("10.0.0.3/29"), new, &[&old])).0, ["10.0.0.4"]);
     }

@@ -53,11 +53,13 @@ impl Default for RelistState {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("cronjob", &ctx.metrics);
-    let (crons, jobs) = (ctx.caches.store::<CronJob>(), ctx.caches.store::<Job>());
+    let crons = ctx.caches.store::<CronJob>();
+    let jobs = ctx.caches.store::<Job>();
     crons.wait_synced().await;
     jobs.wait_synced().await;
     let changed = Arc::new(Mutex::new(HashMap::new()));
-    let (changes, clock) = (changed.clone(), ctx.clock.clone());
+    let changes = changed.clone();
+    let clock = ctx.clock.clone();
     queue.feed(&crons, move |change: &Change<CronJob>| {
         note_change(&mut changes.lock(), change, clock.now());
         vec![change.key.clone()]
@@ -126,7 +128,8 @@ impl CronJobs {
     }
 
     async fn confirm(&self, cron: &CronJob) -> Result<(), ClientError> {
-        let (seen, key) = (&cron.metadata, ObjectKey::of(&cron.metadata));
+        let seen = &cron.metadata;
+        let key = ObjectKey::of(&cron.metadata);
         let version = &seen.resource_version;
         match self.client.get_live::<CronJob>(&key).await? {
             Some(live) if live.metadata.resource_version == *version => Ok(()),

@@ -68,7 +68,8 @@ impl Reconcile for Reconciler {
     type Action = Action;
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
-        let (mut plan, cron) = (Plan::none(), view.cron.as_ref());
+        let mut plan = Plan::none();
+        let cron = view.cron.as_ref();
         let mut jobs = view.jobs.clone();
         jobs.sort_by_key(|job| (started(job), name(&job.metadata).to_owned()));
         let mut account = updated_status(cron, &jobs);
@@ -115,7 +116,8 @@ fn start(
     account: &StatusUpdate,
     now: Timestamp,
 ) -> Option<Job> {
-    let (cron, spec) = (view.cron.as_ref(), &view.cron.spec);
+    let cron = view.cron.as_ref();
+    let spec = &view.cron.spec;
     let (schedule, zone) = schedule(plan, spec).filter(|_| spec.suspend != Some(true))?;
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now, |at| at.0);
     let since = account.status.last_schedule_time.as_ref().map_or(created, |at| at.0);
@@ -146,7 +148,8 @@ fn start(
 
 /// Parses the schedule and its time zone; errors are recorded as events.
 fn schedule(plan: &mut Plan<Action>, spec: &CronJobSpec) -> Option<(Schedule, TimeZone)> {
-    let (text, named) = (&spec.schedule, spec.time_zone.as_deref().unwrap_or(""));
+    let text = &spec.schedule;
+    let named = spec.time_zone.as_deref().unwrap_or("");
     let Some(zone) = time_zone(named) else {
         let message = format!("invalid timeZone: {named:?}: unknown time zone {named}");
         plan.push(event(true, "UnknownTimeZone", message));
@@ -174,10 +177,8 @@ fn job(cron: &CronJob, at: Timestamp, zone: &TimeZone) -> Job {
     let template = &cron.spec.job_template;
     let of_template = template.metadata.clone().unwrap_or_default();
     let offset = zone.to_offset(at);
-    let scheduled = match offset.is_zero() {
-        true => at.to_string(),
-        false => at.display_with_offset(offset).to_string(),
-    };
+    let scheduled =
+        if offset.is_zero() { at.to_string() } else { at.display_with_offset(offset).to_string() };
     let mut annotations = of_template.annotations.unwrap_or_default();
     annotations.insert(SCHEDULED.into(), scheduled);
     let metadata = ObjectMeta {

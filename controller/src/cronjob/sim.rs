@@ -25,7 +25,8 @@ impl Instance {
     fn new(model: &Model) -> Self {
         let caches = Caches::offline();
         let client = Client::new(model.client(), caches.clone(), "test");
-        let (crons, jobs) = (caches.store::<CronJob>(), caches.store::<Job>());
+        let crons = caches.store::<CronJob>();
+        let jobs = caches.store::<Job>();
         let events = Recorder::channel(Metrics::default()).0;
         let controller = CronJobs {
             client,
@@ -84,7 +85,8 @@ fn end_one(model: &Model, dice: &mut Dice) {
     }
     let name = running[dice.roll(running.len())].metadata.name.clone().unwrap();
     let mut state = model.0.lock();
-    let (key, now) = (("jobs".to_owned(), name), state.now.to_string());
+    let key = ("jobs".to_owned(), name);
+    let now = state.now.to_string();
     let mut job = state.objects[&key].clone();
     let kind = ["Complete", "Failed"][dice.roll(2)];
     let condition = json!({"type": kind, "status": "True"});
@@ -93,7 +95,8 @@ fn end_one(model: &Model, dice: &mut Dice) {
 }
 
 async fn run(seed: u64) {
-    let (model, mut dice) = (Model::new(seed, at(600_000)), Dice(seed));
+    let model = Model::new(seed, at(600_000));
+    let mut dice = Dice(seed);
     let cron = json!({
         "apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "c", "namespace": "default"},
         "spec": {"schedule": "* * * * *", "successfulJobsHistoryLimit": 0, "failedJobsHistoryLimit": 1,
@@ -101,7 +104,8 @@ async fn run(seed: u64) {
     });
     model.0.lock().create("cronjobs", cron).unwrap();
     model.0.lock().loses = [0, 6, 20][seed as usize % 3];
-    let (mut life, mut skew) = (Instance::new(&model), SignedDuration::ZERO);
+    let mut life = Instance::new(&model);
+    let mut skew = SignedDuration::ZERO;
     for _ in 0..STEPS {
         match dice.roll(8) {
             0..=2 => life.reconcile(&model, skew).await,

@@ -58,7 +58,8 @@ pub(super) fn updated_status(cron: &CronJob, jobs: &[Arc<Job>]) -> StatusUpdate 
 
 impl StatusUpdate {
     fn note(&mut self, cron: &CronJob, job: &Job) {
-        let (job_name, scheduled) = (name(&job.metadata), scheduled(cron, job));
+        let job_name = name(&job.metadata);
+        let scheduled = scheduled(cron, job);
         later(&mut self.status.last_schedule_time, scheduled);
         let active = self.status.active.get_or_insert_default();
         let listed = active.iter().position(|of| of.uid == job.metadata.uid);

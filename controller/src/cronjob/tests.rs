@@ -130,7 +130,8 @@ fn late_start_respects_deadline_and_warns_about_missed_times() {
         [json!("confirm"), created()]
     );
     assert_eq!(actions(json!({"startingDeadlineSeconds": 30}), hour), [] as [Value; 0]);
-    let (day, many) = ("2026-05-31T09:00:00Z", json!("TooManyMissedTimes"));
+    let day = "2026-05-31T09:00:00Z";
+    let many = json!("TooManyMissedTimes");
     assert_eq!(actions(json!({}), day), [many, json!("confirm"), created()]);
     assert_eq!(
         actions(json!({"startingDeadlineSeconds": 600}), day),

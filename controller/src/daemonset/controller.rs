@@ -46,8 +46,10 @@ struct DaemonSets {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("daemonset", &ctx.metrics);
-    let (sets, nodes) = (ctx.caches.store::<DaemonSet>(), ctx.caches.store::<Node>());
-    let (pods, revisions) = (ctx.caches.store::<Pod>(), ctx.caches.store::<ControllerRevision>());
+    let sets = ctx.caches.store::<DaemonSet>();
+    let nodes = ctx.caches.store::<Node>();
+    let pods = ctx.caches.store::<Pod>();
+    let revisions = ctx.caches.store::<ControllerRevision>();
     sets.wait_synced().await;
     nodes.wait_synced().await;
     pods.wait_synced().await;
@@ -57,7 +59,8 @@ pub(crate) async fn start(ctx: Context) {
     queue.feed(&sets, |change: &Change<DaemonSet>| vec![change.key.clone()]);
     let all = sets.clone();
     queue.feed(&nodes, move |change: &Change<Node>| affected(&all, change));
-    let (all, count) = (sets.clone(), departed.clone());
+    let all = sets.clone();
+    let count = departed.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
         if change.new.is_none() && change.old.iter().any(|pod| is_daemon(pod)) {
             count.fetch_add(1, Ordering::Relaxed);
@@ -125,7 +128,8 @@ impl DaemonSets {
         set: &DaemonSet,
         pods: Vec<Arc<Pod>>,
     ) -> Result<Vec<Arc<Pod>>, ClientError> {
-        let (placement, mut misplaced) = (Placement::of(set), Vec::new());
+        let placement = Placement::of(set);
+        let mut misplaced = Vec::new();
         for pod in pods {
             let node = ObjectKey::new("", node_of(&pod).unwrap_or(""));
             let live = self.ctx.client.get_live::<Node>(&node).await?;
@@ -189,7 +193,8 @@ impl Controller for DaemonSets {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, set) = (&self.ctx.client, view.set.as_ref());
+        let client = &self.ctx.client;
+        let set = view.set.as_ref();
         let owner = reference(set);
         match action {
             Action::Adopt(pod) => {

@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn backoff_doubles_and_resets_on_new_generation_or_expiry() {
-        let (mut failures, set) = (Failures::default(), ("u".to_owned(), 1));
+        let mut failures = Failures::default();
+        let set = ("u".to_owned(), 1);
         failures.count(set.clone(), "n1", at(100));
         assert_eq!(failures.waits(&set), HashMap::from([("n1".into(), at(101))]));
         failures.count(set.clone(), "n1", at(101));

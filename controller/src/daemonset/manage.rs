@@ -35,7 +35,8 @@ fn stays(pod: &Pod) -> bool {
 
 /// Replaces terminal pods and keeps one running pod; during a surge update, one of each template.
 fn keep(work: &mut Work, node: &str, place: &NodePods) {
-    let (mut running, mut waits) = (Vec::new(), false);
+    let mut running = Vec::new();
+    let mut waits = false;
     for pod in place.pods.iter().filter(|pod| stays(pod)) {
         match (phase(pod), work.view.waits.get(node)) {
             ("Failed", Some(until)) if *until > work.now => {
@@ -63,7 +64,8 @@ fn keep(work: &mut Work, node: &str, place: &NodePods) {
 fn keep_pair(work: &mut Work, running: Vec<Arc<Pod>>) {
     let (new, old): (Vec<_>, Vec<_>) =
         running.into_iter().partition(|pod| revision::hash_of(pod) == Some(work.hash.as_str()));
-    let (mut new, mut old) = (new.into_iter(), old.into_iter());
+    let mut new = new.into_iter();
+    let mut old = old.into_iter();
     let pair = (new.next(), old.next());
     work.delete.extend(new.chain(old));
     if let (Some(new), Some(old)) = pair

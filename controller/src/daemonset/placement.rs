@@ -142,7 +142,8 @@ mod tests {
     #[test]
     fn node_eligibility_depends_on_selector_and_taints() {
         let taint = |key: &str, effect: &str| json!([{"key": key, "effect": effect}]);
-        let (none, unready) = (json!([]), "node.kubernetes.io/not-ready");
+        let none = json!([]);
+        let unready = "node.kubernetes.io/not-ready";
         for (spec, taints, run, stay) in [
             (json!({}), none.clone(), true, true),
             (json!({"nodeSelector": {"disk": "hdd"}}), none.clone(), false, false),

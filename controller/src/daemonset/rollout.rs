@@ -65,7 +65,8 @@ pub(super) fn update(work: &mut Work) {
 /// Deletes all unavailable old pods, and as many others as `maxUnavailable` allows. The next sync creates their
 /// replacements.
 fn replace(work: &mut Work, max_unavailable: usize) {
-    let (mut unavailable, mut candidates) = (0, Vec::new());
+    let mut unavailable = 0;
+    let mut candidates = Vec::new();
     for place in work.by_node.values().filter(|p| p.fit.run || !p.pods.is_empty()) {
         match pair(work, place) {
             Some(Pair { new: None, old: Some(old) }) if work.is_available(&old) => {
@@ -81,7 +82,8 @@ fn replace(work: &mut Work, max_unavailable: usize) {
 
 /// Creates new pods alongside the old ones, and deletes each old pod once its replacement is available.
 fn surge(work: &mut Work, max_surge: usize) {
-    let (mut surging, mut candidates) = (0, Vec::new());
+    let mut surging = 0;
+    let mut candidates = Vec::new();
     for (node, place) in &work.by_node {
         match pair(work, place) {
             Some(Pair { new: _, old: None }) => {}

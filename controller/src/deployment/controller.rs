@@ -32,7 +32,8 @@ struct Deployments {
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("deployment", &ctx.metrics);
     let deployments = ctx.caches.store::<Deployment>();
-    let (sets, pods) = (ctx.caches.store::<ReplicaSet>(), ctx.caches.store::<Pod>());
+    let sets = ctx.caches.store::<ReplicaSet>();
+    let pods = ctx.caches.store::<Pod>();
     deployments.wait_synced().await;
     sets.wait_synced().await;
     pods.wait_synced().await;
@@ -149,7 +150,8 @@ impl Controller for Deployments {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, deployment) = (&self.ctx.client, view.deployment.as_ref());
+        let client = &self.ctx.client;
+        let deployment = view.deployment.as_ref();
         match action {
             Action::Adopt(set) => {
                 let owner = controlled_by(&deployment.metadata, "apps/v1", "Deployment");

@@ -61,9 +61,10 @@ fn shares(work: &Work, mut sets: Vec<Arc<ReplicaSet>>) -> Vec<(Arc<ReplicaSet>, 
     let allowed = if replicas > 0 { replicas + work.bounds().max_surge } else { 0 };
     let add = allowed - sets.iter().map(|set| size_of(set)).sum::<i32>();
     // Among ReplicaSets of equal size, the newer scales up first and the older scales down first.
-    match add > 0 {
-        true => sets.sort_by_key(|s| (Reverse(size_of(s)), Reverse(owned_age(s)))),
-        false => sets.sort_by_key(|s| (Reverse(size_of(s)), owned_age(s))),
+    if add > 0 {
+        sets.sort_by_key(|s| (Reverse(size_of(s)), Reverse(owned_age(s))));
+    } else {
+        sets.sort_by_key(|s| (Reverse(size_of(s)), owned_age(s)));
     }
     let mut left = add;
     let mut shares: Vec<_> = sets

@@ -37,9 +37,10 @@ pub(super) fn note_pause(work: &mut Work) {
     if reason == TIMED_OUT || paused == (reason == PAUSED) {
         return;
     }
-    let (reason, message) = match paused {
-        true => (PAUSED, "Deployment is paused"),
-        false => ("DeploymentResumed", "Deployment is resumed"),
+    let (reason, message) = if paused {
+        (PAUSED, "Deployment is paused")
+    } else {
+        ("DeploymentResumed", "Deployment is resumed")
     };
     set(&mut work.status, PROGRESSING, "Unknown", reason, message.into(), work.now);
 }
@@ -48,16 +49,14 @@ pub(super) fn note_pause(work: &mut Work) {
 pub(super) fn sync(work: &mut Work, progress: bool) {
     let mut status = counted(work);
     let min_available = work.replicas() - work.bounds().max_unavailable;
-    let (now, enough) = (work.now, status.available_replicas.unwrap_or(0) >= min_available);
-    match enough {
-        true => {
-            let message = "Deployment has minimum availability.".into();
-            set(&mut status, AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
-        }
-        false => {
-            let message = "Deployment does not have minimum availability.".into();
-            set(&mut status, AVAILABLE, "False", "MinimumReplicasUnavailable", message, now);
-        }
+    let now = work.now;
+    let enough = status.available_replicas.unwrap_or(0) >= min_available;
+    if enough {
+        let message = "Deployment has minimum availability.".into();
+        set(&mut status, AVAILABLE, "True", "MinimumReplicasAvailable", message, now);
+    } else {
+        let message = "Deployment does not have minimum availability.".into();
+        set(&mut status, AVAILABLE, "False", "MinimumReplicasUnavailable", message, now);
     }
     if progress {
         estimate(work, &mut status);
@@ -178,7 +177,9 @@ fn expiry(work: &Work, status: &DeploymentStatus) -> Option<Timestamp> {
 fn watch_deadline(work: &mut Work, status: &DeploymentStatus) {
     let reason = condition(status, PROGRESSING).and_then(|c| c.reason.as_deref());
     let over = is_complete(work, status) || matches!(reason, Some(TIMED_OUT | PAUSED) | None);
-    if let Some(at) = expiry(work, status).filter(|_| !over) {
+    if let Some(at) = expiry(work, status)
+        && !over
+    {
         work.plan.recheck_at(at, work.now);
         // Add one second, because API timestamps are truncated to seconds.
         work.plan.recheck_after = work.plan.recheck_after.map(|d| d + Duration::from_secs(1));
@@ -200,7 +201,8 @@ fn report_failures(work: &Work, status: &mut DeploymentStatus) {
     match sets.filter_map(|set| failure(set)).next() {
         None => remove(status, REPLICA_FAILURE),
         Some(c) => {
-            let (reason, message) = (c.reason.unwrap_or_default(), c.message.unwrap_or_default());
+            let reason = c.reason.unwrap_or_default();
+            let message = c.message.unwrap_or_default();
             let value = c.status.unwrap_or_default();
             let at = c.last_transition_time.map_or(work.now, |t| t.0);
             set(status, REPLICA_FAILURE, &value, &reason, message, at);

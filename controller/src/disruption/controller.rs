@@ -51,7 +51,8 @@ struct Owners {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("disruption", &ctx.metrics);
-    let (budgets, pods) = (ctx.caches.store::<PodDisruptionBudget>(), ctx.caches.store::<Pod>());
+    let budgets = ctx.caches.store::<PodDisruptionBudget>();
+    let pods = ctx.caches.store::<Pod>();
     let owners = Owners {
         controllers: ctx.caches.store(),
         deployments: ctx.caches.store(),
@@ -181,15 +182,17 @@ impl Budgets {
             "" => resource.plural.clone(),
             group => format!("{}.{group}", resource.plural),
         };
-        match scales {
-            true => Ok(resource),
-            false => Err(format!("{named} does not implement the scale subresource")),
+        if scales {
+            Ok(resource)
+        } else {
+            Err(format!("{named} does not implement the scale subresource"))
         }
     }
 
     async fn patch(&self, view: &View, status: Value) -> Result<(), ClientError> {
         let meta = &view.budget.metadata;
-        let (key, patch) = (ObjectKey::of(meta), if_same_version(meta, json!({"status": status})));
+        let key = ObjectKey::of(meta);
+        let patch = if_same_version(meta, json!({"status": status}));
         let done = self.ctx.client.patch_status::<PodDisruptionBudget>(&key, patch).await;
         ignore_not_found(done.map(drop))
     }
@@ -244,7 +247,8 @@ impl Controller for Budgets {
         let Action::FetchScales(owners) = action else {
             return Ok(self.execute(view, action).await?);
         };
-        let (mut view, now) = (view.clone(), self.ctx.clock.now());
+        let mut view = view.clone();
+        let now = self.ctx.clock.now();
         let fetched = self.fetch_scales(&key.namespace, &owners, &mut view.scales).await;
         let actions = match &fetched {
             Ok(()) => plan_with_scales(&view, now).actions,

@@ -85,10 +85,8 @@ pub(super) fn plan_with_scales(view: &View, now: Timestamp) -> Plan<Action> {
         expected_pods: Some(expected),
         observed_generation: view.budget.metadata.generation,
     };
-    let (status, reason) = match allowed > 0 {
-        true => ("True", "SufficientPods"),
-        false => ("False", "InsufficientPods"),
-    };
+    let (status, reason) =
+        if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
     set_condition(&mut new, status, reason, "", now);
     if let Some(patch) = typed_diff(old, &new) {
         if view.pods.is_empty() {

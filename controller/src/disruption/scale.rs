@@ -42,7 +42,8 @@ impl Scales {
     /// # Errors
     /// If a pod's controller does not exist.
     pub(super) fn expected(&self, pods: &[Arc<Pod>]) -> Result<Expected, String> {
-        let (mut each, mut unmanaged) = (BTreeMap::new(), false);
+        let mut each = BTreeMap::new();
+        let mut unmanaged = false;
         for pod in pods {
             let Some(owner) = controller_of(&pod.metadata) else {
                 unmanaged = true;

@@ -26,16 +26,20 @@ struct EndpointsOfServices {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("endpoints", &ctx.metrics);
-    let (services, pods) = (ctx.caches.store::<Service>(), ctx.caches.store::<Pod>());
+    let services = ctx.caches.store::<Service>();
+    let pods = ctx.caches.store::<Pod>();
     let endpoints = ctx.caches.store::<Endpoints>();
     services.wait_synced().await;
     pods.wait_synced().await;
     endpoints.wait_synced().await;
     queue.feed(&services, |change: &Change<Service>| vec![change.key.clone()]);
     let all = services.clone();
-    queue.feed(&pods, move |change: &Change<Pod>| match affects_endpoint(change) {
-        true => change.both().flat_map(|pod| services_of(&all, pod)).collect(),
-        false => Vec::new(),
+    queue.feed(&pods, move |change: &Change<Pod>| {
+        if affects_endpoint(change) {
+            change.both().flat_map(|pod| services_of(&all, pod)).collect()
+        } else {
+            Vec::new()
+        }
     });
     let all = services.clone();
     queue.feed(&endpoints, move |change: &Change<Endpoints>| {
@@ -62,7 +66,8 @@ impl EndpointsOfServices {
         let is_routine =
             error.is_namespace_terminating() || error.is_conflict() || error.is_already_exists();
         if !is_routine {
-            let (namespace, name) = (namespace(&endpoints.metadata), name(&endpoints.metadata));
+            let namespace = namespace(&endpoints.metadata);
+            let name = name(&endpoints.metadata);
             let message = format!("Failed to {what} {namespace}/{name}: {}", error.message());
             self.events.event(endpoints, EventType::Warning, reason, &message);
         }

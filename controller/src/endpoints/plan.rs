@@ -148,7 +148,8 @@ fn trigger(
     after: &[EndpointSubset],
     pods: &[Arc<Pod>],
 ) -> Option<Timestamp> {
-    let (before, after) = (states(before), states(after));
+    let before = states(before);
+    let after = states(after);
     let changed = pods.iter().filter(|pod| {
         let uid = uid(&pod.metadata);
         after.contains_key(uid) && before.get(uid) != after.get(uid)

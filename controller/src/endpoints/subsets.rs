@@ -85,7 +85,8 @@ pub(super) fn uid_of(address: &EndpointAddress) -> &str {
 }
 
 fn subset(addresses: Addresses, ports: Vec<EndpointPort>) -> EndpointSubset {
-    let (mut ready, mut others) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut others = Vec::new();
     for ((_, _, unready), address) in addresses {
         if unready { others.push(address) } else { ready.push(address) }
     }
@@ -111,12 +112,11 @@ pub(super) fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
         if too_many_ready { (CAPACITY, ready) } else { (CAPACITY - ready, others) };
     let mut left = available;
     for subset in subsets.iter_mut() {
-        let list = match too_many_ready {
-            true => {
-                subset.not_ready_addresses = None;
-                &mut subset.addresses
-            }
-            false => &mut subset.not_ready_addresses,
+        let list = if too_many_ready {
+            subset.not_ready_addresses = None;
+            &mut subset.addresses
+        } else {
+            &mut subset.not_ready_addresses
         };
         let share = (count(list) * available).div_ceil(total).min(left);
         left -= share;

@@ -38,8 +38,10 @@ struct Slices {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("endpointslice", &ctx.metrics);
-    let (services, pods) = (ctx.caches.store::<Service>(), ctx.caches.store::<Pod>());
-    let (nodes, slices) = (ctx.caches.store::<Node>(), ctx.caches.store::<EndpointSlice>());
+    let services = ctx.caches.store::<Service>();
+    let pods = ctx.caches.store::<Pod>();
+    let nodes = ctx.caches.store::<Node>();
+    let slices = ctx.caches.store::<EndpointSlice>();
     services.wait_synced().await;
     pods.wait_synced().await;
     nodes.wait_synced().await;
@@ -49,16 +51,20 @@ pub(crate) async fn start(ctx: Context) {
         change.latest().and_then(|slice| service_of(slice)).into_iter().collect()
     });
     let all = services.clone();
-    queue.feed(&pods, move |change: &Change<Pod>| match affects_endpoint(change) {
-        true => change.both().flat_map(|pod| services_of(&all, pod)).collect(),
-        false => Vec::new(),
+    queue.feed(&pods, move |change: &Change<Pod>| {
+        if affects_endpoint(change) {
+            change.both().flat_map(|pod| services_of(&all, pod)).collect()
+        } else {
+            Vec::new()
+        }
     });
     let all = services.clone();
     queue.feed(&nodes, move |change: &Change<Node>| {
         let hinted = |service: &&Arc<Service>| preference(service) != Preference::None;
-        match change.old.as_ref().map(topology) == change.new.as_ref().map(topology) {
-            true => Vec::new(),
-            false => all.list().iter().filter(hinted).map(|s| ObjectKey::of(&s.metadata)).collect(),
+        if change.old.as_ref().map(topology) == change.new.as_ref().map(topology) {
+            Vec::new()
+        } else {
+            all.list().iter().filter(hinted).map(|s| ObjectKey::of(&s.metadata)).collect()
         }
     });
     let seen = Mutex::default();
@@ -130,7 +136,8 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
 /// Whether a pod change may affect its endpoint.
 pub(crate) fn affects_endpoint(change: &Change<Pod>) -> bool {
     fn relevant_fields(pod: &Pod) -> impl PartialEq {
-        let (meta, status) = (&pod.metadata, pod.status.as_ref());
+        let meta = &pod.metadata;
+        let status = pod.status.as_ref();
         (
             &meta.labels,
             status.and_then(|status| status.pod_ips.as_ref()),

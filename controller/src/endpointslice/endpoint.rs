@@ -20,9 +20,10 @@ pub(crate) fn is_candidate(pod: &Pod) -> bool {
 fn addresses(pod: &Pod) -> Vec<&str> {
     let Some(status) = &pod.status else { return Vec::new() };
     let all: Vec<&str> = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).collect();
-    match all.is_empty() {
-        true => status.pod_ip.as_deref().filter(|ip| !ip.is_empty()).into_iter().collect(),
-        false => all,
+    if all.is_empty() {
+        status.pod_ip.as_deref().filter(|ip| !ip.is_empty()).into_iter().collect()
+    } else {
+        all
     }
 }
 
@@ -39,7 +40,8 @@ pub(crate) fn endpoint(
     let spec = pod.spec.as_ref()?;
     let publish =
         service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false);
-    let (serving, terminating) = (is_ready(pod), pod.metadata.deletion_timestamp.is_some());
+    let serving = is_ready(pod);
+    let terminating = pod.metadata.deletion_timestamp.is_some();
     let labels = node.and_then(|n| n.metadata.labels.as_ref());
     let in_subdomain = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
     Some(Endpoint {

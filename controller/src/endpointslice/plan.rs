@@ -151,7 +151,8 @@ mod tests {
 
     fn view(service: Arc<Service>, pods: Vec<Arc<Pod>>, slices: Vec<EndpointSlice>) -> View {
         let slices = slices.into_iter().map(Arc::new).collect();
-        let (nodes, capacity) = (HashMap::new(), Capacity::new());
+        let nodes = HashMap::new();
+        let capacity = Capacity::new();
         View { service, pods, nodes, slices, capacity, changed: None }
     }
 
@@ -245,8 +246,8 @@ mod tests {
 
     #[test]
     fn up_to_date_slices_are_not_rewritten() {
-        let (service, pods) =
-            (service(json!({})), (0..250).map(|n| pod(n, true)).collect::<Vec<_>>());
+        let service = service(json!({}));
+        let pods = (0..250).map(|n| pod(n, true)).collect::<Vec<_>>();
         let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
         let sizes: Vec<_> = slices.iter().map(|s| s.endpoints.as_ref().unwrap().len()).collect();
         assert_eq!(sizes, [100, 100, 50]);
@@ -257,8 +258,8 @@ mod tests {
 
     #[test]
     fn change_to_one_pod_updates_one_slice() {
-        let (service, mut pods) =
-            (service(json!({})), (0..250).map(|n| pod(n, true)).collect::<Vec<_>>());
+        let service = service(json!({}));
+        let mut pods = (0..250).map(|n| pod(n, true)).collect::<Vec<_>>();
         let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
         pods[120] = pod(120, false);
         let plan = reconcile(&view(service.clone(), pods.clone(), slices.clone()));
@@ -277,7 +278,8 @@ mod tests {
 
     #[test]
     fn slices_that_lose_all_endpoints_are_deleted() {
-        let (service, pods) = (service(json!({})), Vec::from_iter((0..250).map(|n| pod(n, true))));
+        let service = service(json!({}));
+        let pods = Vec::from_iter((0..250).map(|n| pod(n, true)));
         let slices = created(&reconcile(&view(service.clone(), pods.clone(), vec![])));
         let plan = reconcile(&view(service, pods[..100].to_vec(), slices.clone()));
         let [Action::Delete(first), Action::Delete(second)] = &plan.actions[..] else {

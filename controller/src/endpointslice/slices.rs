@@ -94,7 +94,8 @@ pub(crate) fn plan(wanted: Wanted, existing: &[Arc<EndpointSlice>]) -> Vec<Actio
         slices.entry(key).or_default().push(slice.clone());
     }
     let mut taken = existing.iter().map(|s| name(&s.metadata).to_owned()).collect();
-    let (mut actions, mut emptied) = (Vec::new(), Vec::new());
+    let mut actions = Vec::new();
+    let mut emptied = Vec::new();
     for (key, group) in &wanted.groups.0 {
         let mut existing = slices.remove(key).unwrap_or_default();
         existing.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
@@ -226,6 +227,7 @@ fn keep(slice: Arc<EndpointSlice>, wanted: &mut BTreeMap<String, Endpoint>) -> D
 fn identity(endpoint: &Endpoint) -> String {
     let target = endpoint.target_ref.as_ref();
     let part = |field: Option<&Option<String>>| field.cloned().flatten().unwrap_or_default();
-    let (pod, uid) = (part(target.map(|t| &t.name)), part(target.map(|t| &t.uid)));
+    let pod = part(target.map(|t| &t.name));
+    let uid = part(target.map(|t| &t.uid));
     format!("{pod}/{uid}/{}", endpoint.addresses.join(","))
 }

@@ -99,9 +99,10 @@ impl Reconcile for Reconciler {
         let unsure = |o: &&Owner| matches!(o.state, OwnerState::Missing | OwnerState::Foreign);
         let missing: Vec<_> =
             view.owners.iter().filter(unsure).map(|o| o.reference.clone()).collect();
-        match missing.is_empty() {
-            false => plan.push(Action::Verify(missing)),
-            true => plan.actions.extend(collect(view)),
+        if missing.is_empty() {
+            plan.actions.extend(collect(view));
+        } else {
+            plan.push(Action::Verify(missing));
         }
         plan
     }
@@ -170,10 +171,7 @@ fn foreground(view: &View) -> Vec<Action> {
         d.blocks && d.meta.deletion_timestamp.is_some() && has_finalizer(&d.meta, FOREGROUND)
     });
     let holds = view.owners.iter().any(|o| o.reference.block_owner_deletion == Some(true));
-    match cycle && holds {
-        true => vec![Action::Unblock],
-        false => vec![Action::Delete(Policy::Foreground)],
-    }
+    if cycle && holds { vec![Action::Unblock] } else { vec![Action::Delete(Policy::Foreground)] }
 }
 
 /// Whether the object's reference to the owner has `blockOwnerDeletion`.
@@ -245,7 +243,8 @@ mod tests {
                     owners: vec![owner("0", state)],
                     dependents,
                 };
-                let (with, without) = (view(vec![dependent("d", true)]), view(Vec::new()));
+                let with = view(vec![dependent("d", true)]);
+                let without = view(Vec::new());
                 if !dependents_matter(meta, &with.owners) {
                     assert_eq!(actions(&with), actions(&without), "{with:?}");
                     left_out += 1;

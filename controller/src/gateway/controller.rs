@@ -86,7 +86,8 @@ impl Controller for Gateways {
 
     fn view(&self, _key: &()) -> Option<View> {
         let objects = Some(self.objects.lock().clone()).filter(Objects::is_installed)?;
-        let (services, secrets) = (self.services.clone(), self.secrets.clone());
+        let services = self.services.clone();
+        let secrets = self.secrets.clone();
         Some(View { objects, services, secrets, addresses: self.addresses.now() })
     }
 

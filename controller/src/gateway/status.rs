@@ -90,7 +90,8 @@ pub(super) fn gateway(
     attached: &BTreeMap<usize, u32>,
     now: Timestamp,
 ) -> Value {
-    let (mut listeners, mut has_valid) = (Vec::new(), false);
+    let mut listeners = Vec::new();
+    let mut has_valid = false;
     for (at, listener) in gateway.listeners.iter().enumerate() {
         let certificate = check_certificates(view, listener).err();
         has_valid |= gateway.serves(listener).is_some() && certificate.is_none();

@@ -33,7 +33,8 @@ impl Cluster {
             "creationTimestamp": format!("2026-01-01T00:00:0{}Z", name.len())});
         let object = json!({"kind": kind, "metadata": metadata, "spec": spec});
         let mut object: Object = serde_json::from_value(object).unwrap();
-        let (kind, name) = (object.kind, object.name());
+        let kind = object.kind;
+        let name = object.name();
         object.status = self.0.objects.get(kind, &name).map_or(Value::Null, |o| o.status.clone());
         self.0.objects.insert(object);
         for action in Reconciler.reconcile(&self.0, at(0)).actions {
@@ -227,7 +228,8 @@ fn invalid_route_rules_are_reported() {
 fn reference_grant_must_match_every_field() {
     let mut cluster = Cluster::new();
     cluster.gateway("shop/g", PLAIN);
-    let (ours, denied) = ("kind: HTTPRoute, namespace: shop", "!ResolvedRefs:RefNotPermitted");
+    let ours = "kind: HTTPRoute, namespace: shop";
+    let denied = "!ResolvedRefs:RefNotPermitted";
     for (from, to, wanted) in [
         (ours, "kind: Service", ""),
         (ours, "kind: Service, name: web", ""),

@@ -27,7 +27,8 @@ impl Addresses {
         queue: &WorkQueue<()>,
         is_needed: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Self {
-        let (nodes, settings) = (ctx.caches.store::<Node>(), settings_store(ctx).await);
+        let nodes = ctx.caches.store::<Node>();
+        let settings = settings_store(ctx).await;
         nodes.wait_synced().await;
         queue.feed(&settings, |_| vec![()]);
         queue.feed(&nodes, move |change: &Change<Node>| {

@@ -90,9 +90,10 @@ fn published(ingress: &Ingress) -> BTreeSet<String> {
 fn text(lost: &[PathConflict], own: &str) -> String {
     let Some(first) = lost.first() else { return String::new() };
     let host = if first.host.is_empty() { "every host" } else { &first.host };
-    let owner = match first.to.0 == own {
-        true => format!("Ingress {}", first.to.1),
-        false => "an Ingress of another namespace".to_owned(),
+    let owner = if first.to.0 == own {
+        format!("Ingress {}", first.to.1)
+    } else {
+        "an Ingress of another namespace".to_owned()
     };
     let more = match lost.len() {
         1 => String::new(),
@@ -130,7 +131,8 @@ mod tests {
         let class = |name: &str, controller: &str| {
             read(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
         };
-        let (old, new) = (ingress("i", "rkube", "10.0.0.1"), ingress("ii", "rkube", "10.0.0.9"));
+        let old = ingress("i", "rkube", "10.0.0.1");
+        let new = ingress("ii", "rkube", "10.0.0.9");
         let mut view = View {
             ingresses: vec![new.clone(), old.clone(), ingress("iii", "nginx", "")],
             classes: vec![class("rkube", CONTROLLER), class("nginx", "k8s.io/ingress-nginx")],

@@ -57,7 +57,8 @@ fn revision(version: &Option<String>) -> u64 {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("job", &ctx.metrics);
-    let (jobs, pods) = (ctx.caches.store::<Job>(), ctx.caches.store::<Pod>());
+    let jobs = ctx.caches.store::<Job>();
+    let pods = ctx.caches.store::<Pod>();
     jobs.wait_synced().await;
     pods.wait_synced().await;
     queue.feed(&jobs, |change: &Change<Job>| vec![change.key.clone()]);
@@ -65,7 +66,8 @@ pub(crate) async fn start(ctx: Context) {
     queue.feed(&pods, move |change: &Change<Pod>| {
         change.both().flat_map(|pod| owners_of(&all, &pod.metadata, |job| selector(job))).collect()
     });
-    let (namespaces, all) = (ctx.caches.store::<Namespace>(), jobs.clone());
+    let namespaces = ctx.caches.store::<Namespace>();
+    let all = jobs.clone();
     queue.feed(&namespaces, move |change: &Change<Namespace>| {
         let terminating = change.new.iter().filter(|namespace| is_terminating(namespace));
         let jobs = terminating.flat_map(|_| all.in_namespace(&change.key.name));
@@ -90,7 +92,8 @@ impl Jobs {
     /// The cache may lag behind a former leader's changes to the Job's pods. Once a view has been compared with a live
     /// list, later views reflect all of this leader's changes.
     async fn catch_up(&self, view: &View) -> Result<(), ClientError> {
-        let (key, job) = (ObjectKey::of(&view.job.metadata), uid(&view.job.metadata));
+        let key = ObjectKey::of(&view.job.metadata);
+        let job = uid(&view.job.metadata);
         if is_new(&view.job) || self.caught_up.lock().get(&key).is_some_and(|c| c.job == job) {
             return Ok(());
         }
@@ -127,12 +130,11 @@ impl Jobs {
             return Ok(());
         }
         let live = self.control.client.get_live::<Pod>(&ObjectKey::of(&pod.metadata)).await?;
-        match live.is_some_and(|live| live.metadata.uid == pod.metadata.uid && is_tracked(&live)) {
-            true => Ok(()),
-            false => {
-                self.refresh_pod(pod).await?;
-                Err(stale_cache_error::<Pod>(&ObjectKey::of(&pod.metadata)))
-            }
+        if live.is_some_and(|live| live.metadata.uid == pod.metadata.uid && is_tracked(&live)) {
+            Ok(())
+        } else {
+            self.refresh_pod(pod).await?;
+            Err(stale_cache_error::<Pod>(&ObjectKey::of(&pod.metadata)))
         }
     }
 
@@ -182,7 +184,8 @@ impl Jobs {
     }
 
     async fn confirm(&self, view: &View) -> Result<(), ClientError> {
-        let (seen, key) = (&view.job.metadata, ObjectKey::of(&view.job.metadata));
+        let seen = &view.job.metadata;
+        let key = ObjectKey::of(&view.job.metadata);
         match self.control.client.get_live::<Job>(&key).await? {
             Some(live)
                 if live.metadata.uid == seen.uid
@@ -269,10 +272,7 @@ impl Controller for Jobs {
         let active = pods.iter().filter(|pod| is_active(pod)).count();
         let most = job.spec.as_ref().and_then(|spec| spec.parallelism).unwrap_or(1);
         let most = usize::try_from(most).unwrap_or(0);
-        let taken = match active < most {
-            true => taken_names(&self.pods, key),
-            false => HashSet::new(),
-        };
+        let taken = if active < most { taken_names(&self.pods, key) } else { HashSet::new() };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));
         let namespace = self.namespaces.named("", &key.namespace);
         let is_namespace_terminating =

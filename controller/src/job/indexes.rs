@@ -81,7 +81,8 @@ mod tests {
         assert_eq!(read("0,1,3-5,7"), "0,1,3-5,7");
         assert_eq!(read("3,1,2,x,5-4,8-40,12"), "1-3,8,9");
         assert_eq!(read(""), "");
-        let (some, rule) = (Indexes::parse("0,3-5,8", 10), Indexes::parse("1-4,8,9", 10));
+        let some = Indexes::parse("0,3-5,8", 10);
+        let rule = Indexes::parse("1-4,8,9", 10);
         assert_eq!(some.shared_with(&rule), 3);
     }
 

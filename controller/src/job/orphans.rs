@@ -66,7 +66,8 @@ pub(super) struct Orphans {
 /// Runs beside the Job controller until the future is dropped.
 pub(super) async fn start(ctx: &Context) {
     let queue = WorkQueue::new("job-orphan-pod", &ctx.metrics);
-    let (jobs, pods) = (ctx.caches.store::<Job>(), ctx.caches.store::<Pod>());
+    let jobs = ctx.caches.store::<Job>();
+    let pods = ctx.caches.store::<Pod>();
     queue.feed(&pods, |change: &Change<Pod>| {
         let tracked = change.new.as_ref().is_some_and(|pod| is_tracked(pod));
         tracked.then(|| change.key.clone()).into_iter().collect()

@@ -249,9 +249,10 @@ fn scale(
         plan.recheck_at(due, now);
         return None;
     }
-    let pods = match progress.is_indexed() {
-        true => template::indexed(progress, &view.taken, &due_indexes(plan, progress, count, now)),
-        false => template::non_indexed(progress, &view.taken, count),
+    let pods = if progress.is_indexed() {
+        template::indexed(progress, &view.taken, &due_indexes(plan, progress, count, now))
+    } else {
+        template::non_indexed(progress, &view.taken, count)
     };
     (!pods.is_empty()).then_some(Action::Create(pods))
 }
@@ -272,7 +273,8 @@ fn wanted(progress: &Progress<'_>) -> usize {
 /// The surplus active pods: duplicates of an index, pods without a valid index, and then the cheapest to delete.
 fn surplus(progress: &Progress<'_>, wanted: usize) -> Vec<Arc<Pod>> {
     let ranked = |pods: &[Arc<Pod>], count| victims(pods, &HashMap::new(), count);
-    let (mut surplus, mut left) = (Vec::new(), Vec::new());
+    let mut surplus = Vec::new();
+    let mut left = Vec::new();
     if progress.is_indexed() {
         let mut by_index: BTreeMap<u32, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in &progress.active {

@@ -45,7 +45,8 @@ pub(super) fn index_of(pod: &Pod) -> Option<u32> {
 /// The counted and ignored failures of the pod's index before this pod.
 pub(super) fn failures_before(pod: &Pod) -> (i32, i32) {
     let count = |key| annotation(&pod.metadata, key).and_then(|n| n.parse().ok()).unwrap_or(0);
-    let (counted, ignored): (i32, i32) = (count(FAILURE_COUNT), count(IGNORED_FAILURE_COUNT));
+    let counted: i32 = count(FAILURE_COUNT);
+    let ignored: i32 = count(IGNORED_FAILURE_COUNT);
     (counted.max(0), ignored.max(0))
 }
 

@@ -41,7 +41,8 @@ pub(super) fn evaluate(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure 
 
 /// Describes how the pod matches the rule, if it does.
 fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
-    let (status, meta) = (pod.status.as_ref()?, &pod.metadata);
+    let status = pod.status.as_ref()?;
+    let meta = &pod.metadata;
     let key = format!("{}/{}", namespace(meta), name(meta));
     if let Some(wanted) = &rule.on_exit_codes {
         let containers = status.container_statuses.iter().flatten();

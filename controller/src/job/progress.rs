@@ -132,7 +132,8 @@ impl<'a> Progress<'a> {
     fn count(&mut self) {
         let uncounted = self.status.uncounted_terminated_pods.clone().unwrap_or_default();
         let UncountedTerminatedPods { succeeded, failed } = uncounted;
-        let (succeeded, failed) = (succeeded.unwrap_or_default(), failed.unwrap_or_default());
+        let succeeded = succeeded.unwrap_or_default();
+        let failed = failed.unwrap_or_default();
         let listed = [succeeded.len(), failed.len()];
         self.listed = succeeded.into_iter().chain(failed).collect();
         let failures = self.fresh(End::Failed).filter(|pod| self.counts(pod)).count();
@@ -147,8 +148,8 @@ impl<'a> Progress<'a> {
         let read = |text: &Option<String>| {
             Indexes::parse(text.as_deref().unwrap_or(""), self.completions())
         };
-        let (mut done, mut lost) =
-            (read(&self.status.completed_indexes), read(&self.status.failed_indexes));
+        let mut done = read(&self.status.completed_indexes);
+        let mut lost = read(&self.status.failed_indexes);
         self.fresh(End::Succeeded).filter_map(|pod| index_of(pod)).for_each(|i| done.insert(i));
         if let Some(limit) = self.spec.backoff_limit_per_index {
             let over = self.fresh(End::Failed).filter(|pod| self.ends_index(pod, limit));

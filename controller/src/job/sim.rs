@@ -43,7 +43,8 @@ fn new_life(model: &Model, lag: impl FnMut(usize) -> usize) -> Instance {
     let length = model.0.lock().history.len();
     let caches = Caches::offline();
     let client = Client::new(model.client(), caches.clone(), "test");
-    let (jobs, pods) = (caches.store::<Job>(), caches.store::<Pod>());
+    let jobs = caches.store::<Job>();
+    let pods = caches.store::<Pod>();
     let events = Recorder::channel(Metrics::default()).0;
     let orphans = Orphans { client: client.clone(), jobs: jobs.clone(), pods: pods.clone() };
     let control = PodControl { client, events, pods: pods.clone() };
@@ -203,10 +204,12 @@ impl Sim {
     fn dump_history(&self) -> String {
         let state = self.model.0.lock();
         let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
-            let (meta, status) = (&object["metadata"], &object["status"]);
+            let meta = &object["metadata"];
+            let status = &object["status"];
             let gone = if *gone { "gone" } else { "" };
             let deleted = if meta["deletionTimestamp"].is_null() { "" } else { "deleted" };
-            let (held, spec) = (&meta["finalizers"], &object["spec"]["suspend"]);
+            let held = &meta["finalizers"];
+            let spec = &object["spec"]["suspend"];
             match kind.as_str() {
                 "pods" => {
                     let phase = &status["phase"];
@@ -298,7 +301,8 @@ async fn every_index_succeeds_once() {
             sim.dump_history()
         );
         // A deleted pod may still succeed, in addition to its replacement.
-        let (counted, ends) = (7 + status.failed.unwrap_or(0) as usize, sim.ends());
+        let counted = 7 + status.failed.unwrap_or(0) as usize;
+        let ends = sim.ends();
         let right = if waits { counted == ends } else { counted <= ends };
         assert!(right, "seed {seed}: {counted} of {ends}: {}", sim.dump_history());
         let index = |pod: &Pod| annotation(&pod.metadata, super::pods::INDEX).is_some();

@@ -62,7 +62,8 @@ fn names<'a>(
 }
 
 fn pod(progress: &Progress<'_>, pod_name: String, base: &str) -> Pod {
-    let (job, template) = (&progress.job.metadata, progress.spec.template.clone());
+    let job = &progress.job.metadata;
+    let template = progress.spec.template.clone();
     let of_template = template.metadata.unwrap_or_default();
     let mut finalizers = of_template.finalizers.unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == TRACKING_FINALIZER) {
@@ -105,9 +106,10 @@ fn with_index(progress: &Progress<'_>, mut pod: Pod, index: u32) -> Pod {
 fn failures(progress: &Progress<'_>, index: u32) -> (i32, i32) {
     let Some(last) = progress.held.get(&index) else { return (0, 0) };
     let (counted, ignored) = failures_before(last);
-    match progress.counts(last) {
-        true => (counted.saturating_add(1), ignored),
-        false => (counted, ignored.saturating_add(1)),
+    if progress.counts(last) {
+        (counted.saturating_add(1), ignored)
+    } else {
+        (counted, ignored.saturating_add(1))
     }
 }
 

@@ -25,7 +25,8 @@ struct Mirrors {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("endpointslice-mirroring", &ctx.metrics);
-    let (services, endpoints) = (ctx.caches.store::<Service>(), ctx.caches.store::<Endpoints>());
+    let services = ctx.caches.store::<Service>();
+    let endpoints = ctx.caches.store::<Endpoints>();
     let slices = ctx.caches.store::<EndpointSlice>();
     services.wait_synced().await;
     endpoints.wait_synced().await;
@@ -64,7 +65,8 @@ impl Controller for Mirrors {
     }
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
-        let (service, endpoints) = (self.services.get(key), self.endpoints.get(key));
+        let service = self.services.get(key);
+        let endpoints = self.endpoints.get(key);
         Some(View { service, endpoints, slices: slices_of(&self.slices, key, MANAGER) })
     }
 

@@ -57,13 +57,15 @@ impl Reconcile for Reconciler {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let (service, endpoints) = (view.service.as_deref(), view.endpoints.as_deref());
+        let service = view.service.as_deref();
+        let endpoints = view.endpoints.as_deref();
         let Some(endpoints) = endpoints.filter(|all| is_mirrored(service, all)) else {
             let slices = view.slices.clone();
             let actions = if slices.is_empty() { vec![] } else { vec![Action::Withdraw(slices)] };
             return Plan::of(actions);
         };
-        let (mut groups, mut skipped) = (Groups::default(), Skipped::default());
+        let mut groups = Groups::default();
+        let mut skipped = Skipped::default();
         for subset in endpoints.subsets.iter().flatten() {
             add(&mut groups, &mut skipped, subset);
         }

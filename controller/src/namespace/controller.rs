@@ -118,7 +118,8 @@ impl Namespaces {
 
     /// Requeues a terminating namespace whenever one of its objects is deleted.
     fn listen(&self, source: &dyn MetaSource) {
-        let (queue, namespaces) = (self.queue.downgrade(), self.namespaces.clone());
+        let queue = self.queue.downgrade();
+        let namespaces = self.namespaces.clone();
         source.on_change(Box::new(move |key, _old, new| {
             let Some(queue) = queue.upgrade() else { return false };
             let name = ObjectKey::cluster(&key.namespace);

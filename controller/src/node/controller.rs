@@ -58,7 +58,8 @@ struct Heartbeat {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("node-lifecycle", &ctx.metrics);
-    let (nodes, pods) = (ctx.caches.store::<Node>(), ctx.caches.store::<Pod>());
+    let nodes = ctx.caches.store::<Node>();
+    let pods = ctx.caches.store::<Pod>();
     let leases = ctx.caches.store::<Lease>();
     nodes.wait_synced().await;
     pods.wait_synced().await;
@@ -71,7 +72,8 @@ pub(crate) async fn start(ctx: Context) {
     let all = nodes.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
         let node = |pod: &Option<Arc<Pod>>| pod.as_ref()?.spec.as_ref()?.node_name.clone();
-        let (old, new) = (node(&change.old), node(&change.new));
+        let old = node(&change.old);
+        let new = node(&change.new);
         let came = new.filter(|new| old.as_ref() != Some(new));
         came.filter(|name| !all.named("", name).is_some_and(|n| is_healthy(&n)))
             .into_iter()
@@ -79,7 +81,8 @@ pub(crate) async fn start(ctx: Context) {
     });
     let heartbeats =
         Arc::new(Heartbeats { leases, clock: ctx.clock.clone(), observed: Mutex::default() });
-    let (all, noted) = (nodes.clone(), heartbeats.clone());
+    let all = nodes.clone();
+    let noted = heartbeats.clone();
     queue.feed(&heartbeats.leases, move |change: &Change<Lease>| {
         let node =
             all.named("", &change.key.name).filter(|_| change.key.namespace == LEASE_NAMESPACE);
@@ -121,7 +124,8 @@ fn is_healthy(node: &Node) -> bool {
 impl Heartbeats {
     /// When the node's heartbeat was last seen to change.
     fn last_observed(&self, node: &Node) -> Timestamp {
-        let (name, now) = (name(&node.metadata), self.clock.now());
+        let name = name(&node.metadata);
+        let now = self.clock.now();
         let sign = self.heartbeat(node);
         let mut observed = self.observed.lock();
         match observed.get(name) {
@@ -160,7 +164,8 @@ impl Nodes {
 
     /// False unless the pod's owners are cached.
     fn is_replaceable(&self, pod: &Pod) -> bool {
-        let (caches, namespace) = (&self.ctx.caches, namespace(&pod.metadata));
+        let caches = &self.ctx.caches;
+        let namespace = namespace(&pod.metadata);
         let owner = controller_of(&pod.metadata).and_then(|owner| {
             let found = caches.store::<ReplicaSet>().named(namespace, &owner.name);
             found.filter(|found| found.metadata.uid.as_ref() == Some(&owner.uid))
@@ -220,8 +225,8 @@ impl Controller for Nodes {
         };
         let any_ready = is_node_ready(&node) || self.nodes.any(is_node_ready);
         let pods = self.pods.by_index(Index::Node, key);
-        let (last_heartbeat, no_execute) =
-            (self.heartbeats.last_observed(&node), self.no_execute(&node));
+        let last_heartbeat = self.heartbeats.last_observed(&node);
+        let no_execute = self.no_execute(&node);
         let is_reported = !self.nodes.by_index(Index::Node, key).is_empty();
         let evidence = is_reported.then(|| self.evidence(key)).flatten();
         let may_replace = evidence.is_some() && self.ctx.config.replaces_pods_early;
@@ -240,7 +245,8 @@ impl Controller for Nodes {
     }
 
     async fn act(&self, key: &String, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, node) = (&self.ctx.client, ObjectKey::cluster(key));
+        let client = &self.ctx.client;
+        let node = ObjectKey::cluster(key);
         let evidence = || view.evidence.as_ref().map(Evidence::text);
         match action {
             Action::PatchConditions(conditions) => {

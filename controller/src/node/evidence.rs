@@ -186,8 +186,8 @@ mod tests {
             let pod = from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             is_replaceable(&pod, &owner, Some(&from_value(deployment).unwrap()))
         };
-        let (none, volume) =
-            (|| json!({}), |kind: &str| json!({"volumes": [{"name": "v", kind: {}}]}));
+        let none = || json!({});
+        let volume = |kind: &str| json!({"volumes": [{"name": "v", kind: {}}]});
         assert!(replaceable(volume("emptyDir"), none(), none()));
         for kind in ["persistentVolumeClaim", "ephemeral", "hostPath", "nfs", "csi"] {
             assert!(!replaceable(volume(kind), none(), none()), "{kind}");

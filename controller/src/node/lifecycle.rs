@@ -61,9 +61,10 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
-        let grace_period = match view.evidence.is_some() && self.marks_early {
-            true => self.grace_period.min(LATE_LEASE_AGE),
-            false => self.grace_period,
+        let grace_period = if view.evidence.is_some() && self.marks_early {
+            self.grace_period.min(LATE_LEASE_AGE)
+        } else {
+            self.grace_period
         };
         let silent_at = view.last_heartbeat.saturating_add(grace_period).unwrap_or(Timestamp::MAX);
         let silent = silent_at <= now;

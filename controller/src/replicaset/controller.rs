@@ -45,7 +45,8 @@ pub(crate) async fn start_replication_controllers(ctx: Context) {
 
 async fn start<K: Replicated>(ctx: Context) {
     let queue = WorkQueue::new(K::OWNER.controller, &ctx.metrics);
-    let (sets, pods) = (ctx.caches.store::<K>(), ctx.caches.store::<Pod>());
+    let sets = ctx.caches.store::<K>();
+    let pods = ctx.caches.store::<Pod>();
     sets.wait_synced().await;
     pods.wait_synced().await;
     queue.feed(&sets, |change: &Change<K>| vec![change.key.clone()]);
@@ -83,7 +84,9 @@ impl<K: Replicated> Replicas<K> {
         for sibling in siblings {
             for pod in self.pods.by_index(Index::Owner, &sibling) {
                 let node = pod.spec.as_ref().and_then(|s| s.node_name.clone());
-                if let Some(node) = node.filter(|_| is_active(&pod)) {
+                if let Some(node) = node
+                    && is_active(&pod)
+                {
                     *on_node.entry(node).or_insert(0) += 1;
                 }
             }
@@ -137,10 +140,8 @@ impl<K: Replicated> Controller for Replicas<K> {
         let wanted = usize::try_from(wanted).unwrap_or(0);
         let active = pods.iter().filter(|pod| is_active(pod)).count();
         let on_node = if active > wanted { self.pods_on_nodes(&set) } else { HashMap::new() };
-        let taken: HashSet<String> = match active < wanted {
-            true => taken_names(&self.pods, key),
-            false => HashSet::new(),
-        };
+        let taken: HashSet<String> =
+            if active < wanted { taken_names(&self.pods, key) } else { HashSet::new() };
         pods.extend(self.pods.by_index(Index::Uncontrolled, &key.namespace));
         Some(View { owner: K::OWNER, set, pods, on_node, taken })
     }

@@ -123,7 +123,8 @@ fn new_pods(view: &View, owned: &[Arc<Pod>], count: usize) -> Vec<Pod> {
 }
 
 fn new_pod(view: &View, template: &PodTemplateSpec, pod_name: String) -> Pod {
-    let (set, owner) = (view.set.as_ref(), view.owner);
+    let set = view.set.as_ref();
+    let owner = view.owner;
     let of_template = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
         name: Some(pod_name),
@@ -272,7 +273,8 @@ mod tests {
     #[test]
     fn surplus_pods_are_deleted_and_terminal_pods_replaced() {
         let set = set("web", 1);
-        let (kept, mut ended) = (ready(pod_of(&set, "kept"), 1), pod_of(&set, "ended"));
+        let kept = ready(pod_of(&set, "kept"), 1);
+        let mut ended = pod_of(&set, "ended");
         ended.status.get_or_insert_default().phase = Some("Failed".into());
         let extra = pod_of(&set, "extra");
         let plan = reconcile(&set, vec![kept, extra.clone(), ended.clone()]);

@@ -148,7 +148,8 @@ struct PodClaims {
 
 pub async fn start(ctx: &Context) {
     let queue = WorkQueue::new("resource_claim_pod", &ctx.metrics);
-    let (pods, claims) = (ctx.caches.store::<Pod>(), ctx.caches.store::<ResourceClaim>());
+    let pods = ctx.caches.store::<Pod>();
+    let claims = ctx.caches.store::<ResourceClaim>();
     let templates = ctx.caches.store::<ResourceClaimTemplate>();
     templates.wait_synced().await;
     queue.feed(&pods, |change: &Change<Pod>| {
@@ -208,7 +209,8 @@ impl Controller for PodClaims {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, pod) = (&self.ctx.client, view.pod.as_ref());
+        let client = &self.ctx.client;
+        let pod = view.pod.as_ref();
         let warn = |message: &str| {
             self.events.event(pod, EventType::Warning, "FailedResourceClaimCreation", message);
         };
@@ -227,7 +229,8 @@ impl Controller for PodClaims {
                 ignore_not_found(client.patch_status::<Pod>(key, Patch::Strategic(patch)).await)?;
             }
             Action::Reserve(claim) => {
-                let (name, uid) = (key.name.clone(), uid(&pod.metadata).to_owned());
+                let name = key.name.clone();
+                let uid = uid(&pod.metadata).to_owned();
                 let new = Consumer { api_group: None, resource: "pods".into(), name, uid };
                 let all = [consumers(&claim), &[new]].concat();
                 let patch =

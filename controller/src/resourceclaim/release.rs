@@ -48,7 +48,8 @@ impl Reconcile for Reconciler {
     fn reconcile(&self, View { claim, pods }: &View, _now: Timestamp) -> Plan<Action> {
         let stays = |one: &Consumer| !is_pod(one) || pods.iter().any(|pod| needs(pod, one));
         let (kept, over): (Vec<_>, Vec<_>) = consumers(claim).iter().cloned().partition(stays);
-        let (is_unused, has_lost) = (kept.is_empty(), !over.is_empty());
+        let is_unused = kept.is_empty();
+        let has_lost = !over.is_empty();
         let is_deleted = claim.metadata.deletion_timestamp.is_some();
         // Without the finalizer, the allocation was not made by the scheduler. With only the finalizer, the scheduler
         // is about to allocate.
@@ -90,7 +91,8 @@ struct ClaimReleaser {
 
 pub async fn start(ctx: &Context) {
     let queue = WorkQueue::new("resource_claim", &ctx.metrics);
-    let (pods, claims) = (ctx.caches.store::<Pod>(), ctx.caches.store::<ResourceClaim>());
+    let pods = ctx.caches.store::<Pod>();
+    let claims = ctx.caches.store::<ResourceClaim>();
     queue.feed(&claims, |change: &Change<ResourceClaim>| vec![change.key.clone()]);
     let all = claims.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
@@ -138,7 +140,8 @@ impl Controller for ClaimReleaser {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, claim) = (&self.ctx.client, view.claim.as_ref());
+        let client = &self.ctx.client;
+        let claim = view.claim.as_ref();
         match action {
             Action::Confirm(consumer) => {
                 let pod = ObjectKey::new(&key.namespace, &consumer.name);

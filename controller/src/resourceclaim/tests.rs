@@ -88,8 +88,8 @@ fn claim_is_deallocated_once_last_pod_is_confirmed_done() {
     let own = consumers(&claim(json!({})))[0].clone();
     let deleted =
         |node| pod(json!({"metadata": {"deletionTimestamp": THEN}, "spec": {"nodeName": node}}));
-    let (ended, namesake) =
-        (json!({"status": {"phase": "Failed"}}), json!({"metadata": {"uid": "v"}}));
+    let ended = json!({"status": {"phase": "Failed"}});
+    let namesake = json!({"metadata": {"uid": "v"}});
     for pods in [vec![], vec![pod(ended)], vec![pod(namesake)], vec![deleted("")]] {
         assert_eq!(for_claim(json!({}), &pods), [Confirm(own.clone()), Deallocate]);
     }

@@ -86,9 +86,10 @@ pub(super) fn contested(work: &Work, ordinal: i32) -> Vec<Action> {
 /// with `whenScaled: Delete` its claims are deleted with it.
 pub(super) fn own(work: &mut Work, ordinal: i32, pod: &Pod, leaves: bool) {
     let set = work.set;
-    let wanted = match leaves && deletes(set, When::Scaled) {
-        true => Some(controlled_by(&pod.metadata, "v1", "Pod")),
-        false => deletes(set, When::Deleted).then(|| set_owner(set)),
+    let wanted = if leaves && deletes(set, When::Scaled) {
+        Some(controlled_by(&pod.metadata, "v1", "Pod"))
+    } else {
+        deletes(set, When::Deleted).then(|| set_owner(set))
     };
     let changes: Vec<Action> = present(work, ordinal)
         .filter_map(|claim| {

@@ -42,7 +42,8 @@ struct StatefulSets {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("statefulset", &ctx.metrics);
-    let (sets, pods) = (ctx.caches.store::<StatefulSet>(), ctx.caches.store::<Pod>());
+    let sets = ctx.caches.store::<StatefulSet>();
+    let pods = ctx.caches.store::<Pod>();
     let revisions = ctx.caches.store::<ControllerRevision>();
     let claims = ctx.caches.store::<PersistentVolumeClaim>();
     sets.wait_synced().await;
@@ -88,7 +89,8 @@ fn sets_of_claim(sets: &Store<StatefulSet>, claim: &ObjectKey) -> Vec<ObjectKey>
 impl StatefulSets {
     /// Records the outcome of a change to a pod as an event.
     fn record_event(&self, set: &StatefulSet, verb: &str, pod: &str, done: Result<(), String>) {
-        let (reason, set_name) = (capitalized(verb), name(&set.metadata));
+        let reason = capitalized(verb);
+        let set_name = name(&set.metadata);
         let about = format!("{verb} Pod {pod} in StatefulSet {set_name}");
         let (kind, reason, message) = match done {
             Ok(()) => {
@@ -134,7 +136,8 @@ impl StatefulSets {
         claims: &[PersistentVolumeClaim],
     ) -> Result<(), ClientError> {
         for claim in claims {
-            let (claim_name, set_name) = (name(&claim.metadata), name(&set.metadata));
+            let claim_name = name(&claim.metadata);
+            let set_name = name(&set.metadata);
             match self.ctx.client.create(claim).await {
                 Ok(_) => {
                     let message = format!(
@@ -220,7 +223,8 @@ impl Controller for StatefulSets {
     }
 
     async fn act(&self, key: &ObjectKey, view: &View, action: Action) -> Result<(), ActError> {
-        let (client, set) = (&self.ctx.client, view.set.as_ref());
+        let client = &self.ctx.client;
+        let set = view.set.as_ref();
         match action {
             Action::Adopt(pod) => {
                 let owner = controlled_by(&set.metadata, "apps/v1", "StatefulSet");

@@ -279,10 +279,8 @@ impl<'a> Work<'a> {
         }
         let contested = claims::contested(self, ordinal);
         self.plan.actions.extend(contested);
-        let revision = match rollout::is_due(self.set, ordinal) {
-            true => &self.update,
-            false => &self.current,
-        };
+        let revision =
+            if rollout::is_due(self.set, ordinal) { &self.update } else { &self.current };
         let template = history::template_of(revision);
         let template = template.unwrap_or_else(|| self.set.spec.template.clone());
         let pod = identity::new_pod(self.set, template, name(&revision.metadata), ordinal);

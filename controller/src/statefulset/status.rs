@@ -36,8 +36,10 @@ fn counted(work: &Work) -> StatefulSetStatus {
     let is_of = |pod: &Pod, revision: &str| {
         pod.metadata.deletion_timestamp.is_none() && revision_of(pod) == revision
     };
-    let (current, update) = (name(&work.current.metadata), name(&work.update.metadata));
-    let (replicas, ready) = (count(&|_| true), count(&runs));
+    let current = name(&work.current.metadata);
+    let update = name(&work.update.metadata);
+    let replicas = count(&|_| true);
+    let ready = count(&runs);
     let updated = count(&|pod| is_of(pod, update));
     let wanted = work.set.spec.replicas.unwrap_or(1);
     let complete = [replicas, ready, updated] == [wanted; 3];

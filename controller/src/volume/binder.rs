@@ -292,7 +292,8 @@ impl Controller for Volumes {
         action: volumes::Action,
     ) -> Result<(), ActError> {
         let Binder { client, events, .. } = &self.0;
-        let (volume, key) = (&view.volume, ObjectKey::cluster(name.clone()));
+        let volume = &view.volume;
+        let key = ObjectKey::cluster(name.clone());
         let needs_live_check =
             matches!(action, volumes::Action::Release(_) | volumes::Action::Free(_));
         if needs_live_check && !is_unclaimed(client, volume).await? {

@@ -266,7 +266,8 @@ fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Vec<Ac
     if !reference.is_some_and(is_ours) {
         actions.push(Action::Take(volume.clone(), reference.is_none()));
     }
-    let (wanted, named) = (name(&volume.metadata), volume_name(claim));
+    let wanted = name(&volume.metadata);
+    let named = volume_name(claim);
     if named != wanted || annotation(&claim.metadata, BIND_COMPLETED).is_empty() {
         let mut patch = json!({"metadata": {"annotations": {BIND_COMPLETED: "yes"}}});
         if named != wanted {

@@ -94,10 +94,7 @@ impl Agents {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
         let response = response.unwrap_or_else(|_| Err("timed out".to_owned()));
         let (status, body) = response.map_err(failed)?;
-        match status.is_success() {
-            true => Ok(body.to_vec()),
-            false => Err(node_error(node, status, &body)),
-        }
+        if status.is_success() { Ok(body.to_vec()) } else { Err(node_error(node, status, &body)) }
     }
 }
 

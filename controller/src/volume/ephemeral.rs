@@ -87,7 +87,8 @@ struct Ephemeral {
 /// Runs the controller until the future is dropped.
 pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new("ephemeral_volume", &ctx.metrics);
-    let (pods, claims) = (ctx.caches.store::<Pod>(), ctx.caches.store::<PersistentVolumeClaim>());
+    let pods = ctx.caches.store::<Pod>();
+    let claims = ctx.caches.store::<PersistentVolumeClaim>();
     pods.wait_synced().await;
     claims.wait_synced().await;
     queue.feed(&pods, |change: &Change<Pod>| {

@@ -76,11 +76,14 @@ impl Reconcile for Reconciler {
         let is_terminating = metadata.deletion_timestamp.is_some();
         let is_bound = !annotation(metadata, BIND_COMPLETED).is_empty();
         let is_wanted = !is_bound && !is_terminating && view.volume.is_none() && is_ours(view);
-        Plan::of(match is_wanted {
-            true => provision(view, is_held),
-            false if is_held => settle(view),
-            false if is_bound && !is_terminating => grow(view, now),
-            false => Vec::new(),
+        Plan::of(if is_wanted {
+            provision(view, is_held)
+        } else if is_held {
+            settle(view)
+        } else if is_bound && !is_terminating {
+            grow(view, now)
+        } else {
+            Vec::new()
         })
     }
 }

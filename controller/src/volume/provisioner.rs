@@ -134,7 +134,8 @@ impl Provisioner {
         match self.dirs.remove(node, volume).await {
             Err(_) if self.is_gone(node).await? => Ok(()),
             Err(error) => {
-                let (warning, message) = (EventType::Warning, &error.message);
+                let warning = EventType::Warning;
+                let message = &error.message;
                 self.events.event(object, warning, "VolumeFailedDelete", message);
                 Err(error.into())
             }
@@ -149,8 +150,8 @@ impl ProvisionController {
     }
 
     async fn patch(&self, claim: &PersistentVolumeClaim, patch: Value) -> Result<(), ClientError> {
-        let (key, patch) =
-            (ObjectKey::of(&claim.metadata), if_same_version(&claim.metadata, patch));
+        let key = ObjectKey::of(&claim.metadata);
+        let patch = if_same_version(&claim.metadata, patch);
         self.0.client.patch::<PersistentVolumeClaim>(&key, patch).await.map(drop)
     }
 
@@ -178,7 +179,8 @@ impl ProvisionController {
     }
 
     async fn provision(&self, view: &provision::View, node: &Node) -> Result<(), ActError> {
-        let (claim, node_name) = (view.claim.as_ref(), name(&node.metadata));
+        let claim = view.claim.as_ref();
+        let node_name = name(&node.metadata);
         let (Some(class), Some(size)) = (&view.class, requested(claim)) else { return Ok(()) };
         // Check with a live read: a directory created after the claim's finalizer was removed would leak.
         let key = ObjectKey::of(&claim.metadata);
@@ -199,9 +201,10 @@ impl ProvisionController {
                 let message =
                     format!("failed to provision volume with StorageClass {class:?}: {failure}");
                 self.warn(claim, "ProvisioningFailed", &message);
-                return match failure.no_space {
-                    true => Ok(self.choose_again(claim, node_name).await?),
-                    false => Err(failure.into()),
+                return if failure.no_space {
+                    Ok(self.choose_again(claim, node_name).await?)
+                } else {
+                    Err(failure.into())
                 };
             }
         };
@@ -349,7 +352,8 @@ impl Controller for ReclaimController {
         view: &reclaim::View,
         action: reclaim::Action,
     ) -> Result<(), ActError> {
-        let (volume, key) = (view.volume.as_ref(), ObjectKey::cluster(name.clone()));
+        let volume = view.volume.as_ref();
+        let key = ObjectKey::cluster(name.clone());
         let client = &self.0.client;
         match action {
             reclaim::Action::Patch(patch) => {

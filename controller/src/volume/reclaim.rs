@@ -108,7 +108,8 @@ fn kept(volume: &PersistentVolume, node: &str) -> String {
     let local = volume.spec.as_ref().and_then(|spec| spec.local.as_ref());
     let path = local.map(|local| local.path.as_str()).unwrap_or_default();
     let copies = copy_holders(volume).into_iter().map(|node| format!(", and the same for {node}"));
-    let (volume, copies) = (name(&volume.metadata), String::from_iter(copies));
+    let volume = name(&volume.metadata);
+    let copies = String::from_iter(copies);
     format!(
         "the reclaim policy is Retain: the data remains on node {node} in {path}. To remove it: kubectl \
          delete --raw /api/v1/nodes/{node}/proxy/volumes/{volume}{copies}"

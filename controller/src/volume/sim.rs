@@ -71,9 +71,10 @@ impl VolumeDirs for Disks {
             return Err(NodeError { no_space: true, message: "full".into() });
         }
         self.dirs.lock().insert(dir);
-        match self.loses(node) {
-            true => Err(no_response()),
-            false => Ok(VolumeDir { path: format!("/{node}/{volume}"), enforced: true }),
+        if self.loses(node) {
+            Err(no_response())
+        } else {
+            Ok(VolumeDir { path: format!("/{node}/{volume}"), enforced: true })
         }
     }
 
@@ -100,7 +101,9 @@ impl VolumeDirs for Disks {
 fn dump_history(model: &Model) -> String {
     let state = model.0.lock();
     let lines = state.history.iter().enumerate().map(|(i, (kind, object, gone))| {
-        let (meta, spec, status) = (&object["metadata"], &object["spec"], &object["status"]);
+        let meta = &object["metadata"];
+        let spec = &object["spec"];
+        let status = &object["status"];
         format!(
             "{i} {kind} {} {} {} deleted={} held={} volume={} claim={} {} gone={gone}\n",
             meta["name"],
@@ -130,8 +133,10 @@ fn new_life(model: &Model, disks: &Disks, lag: impl FnMut(usize) -> usize) -> In
     let caches = Caches::offline();
     let client = Client::new(model.client(), caches.clone(), "test");
     let events = Recorder::channel(Metrics::default()).0;
-    let (claims, volumes) = (caches.store(), caches.store());
-    let (classes, nodes) = (caches.store::<StorageClass>(), caches.store::<Node>());
+    let claims = caches.store();
+    let volumes = caches.store();
+    let classes = caches.store::<StorageClass>();
+    let nodes = caches.store::<Node>();
     classes.apply(
         serde_json::from_value(json!({"metadata": {"name": "local", "uid": "class"},
             "provisioner": "local.rkube.io", "volumeBindingMode": "WaitForFirstConsumer",

@@ -115,7 +115,8 @@ fn same_mode(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -
     if is_of_mode(volume, claim) {
         return Vec::new();
     }
-    let (volume, claim) = (name(&volume.metadata), name(&claim.metadata));
+    let volume = name(&volume.metadata);
+    let claim = name(&claim.metadata);
     let of_volume = format!(
         "Cannot bind PersistentVolume to requested PersistentVolumeClaim {claim:?} due to incompatible volumeMode."
     );
@@ -131,10 +132,11 @@ fn same_mode(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -
 /// Clears the `claimRef`, or only its uid if a user reserved the volume for the claim.
 fn free(volume: &PersistentVolume) -> Action {
     let by_us = !annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_empty();
-    Action::Free(match by_us {
-        true => json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}},
-            "spec": {"claimRef": null}}),
-        false => json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}}),
+    Action::Free(if by_us {
+        json!({"metadata": {"annotations": {BOUND_BY_CONTROLLER: null}},
+            "spec": {"claimRef": null}})
+    } else {
+        json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}})
     })
 }
 

@@ -299,7 +299,8 @@ pub struct CreateArgs {
 impl From<&CreateArgs> for UpArgs {
     fn from(args: &CreateArgs) -> Self {
         let CreateArgs { images, force_recreate, no_recreate, remove_orphans, yes, .. } = *args;
-        let (services, scale) = (args.services.clone(), args.scale.clone());
+        let services = args.services.clone();
+        let scale = args.scale.clone();
         let no_start = true;
         UpArgs {
             services,

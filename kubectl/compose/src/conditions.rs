@@ -106,7 +106,8 @@ pub fn obstacle(
     containers.retain(|container| container.service.name == service);
     // A global service is meant for the nodes that there are.
     containers.retain(|container| !(workload.is_global() && container.is_stranded));
-    let (first, is_update) = (*containers.first()?, goal == Goal::Updated);
+    let first = *containers.first()?;
+    let is_update = goal == Goal::Updated;
     if is_update {
         containers.retain(|c| c.active_pod().is_some_and(|pod| workload.is_current(pod)));
         if containers.is_empty() || workload.condition(&["ReplicaFailure"]).is_some() {
@@ -134,9 +135,12 @@ fn fatal(reason: impl Into<String>) -> Reason {
 }
 
 fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Reason {
-    let (workload, status, state) = (container.workload, container.status(), container.state());
+    let workload = container.workload;
+    let status = container.status();
+    let state = container.state();
     let health_limit = container.service.unhealthy_after();
-    let (exit, condition) = (container.exit(), container.condition());
+    let exit = container.exit();
+    let condition = container.condition();
     if goal == Goal::Created && container.active_pod().is_some_and(is_scheduled) {
         return None;
     }
@@ -181,9 +185,10 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
         (_, State::Exited(Some(code))) => fatal(format!("exited ({code})")),
         (_, State::Restarting(code)) => {
             let failures = number(&workload.value()["status"]["failed"]).max(container.restarts());
-            match goal != Goal::Completed && failures >= MAX_FAILED_ATTEMPTS {
-                true => fatal(format!("keeps exiting ({code})")),
-                false => Some((format!("exited ({code}) and is restarting"), None)),
+            if goal != Goal::Completed && failures >= MAX_FAILED_ATTEMPTS {
+                fatal(format!("keeps exiting ({code})"))
+            } else {
+                Some((format!("exited ({code}) and is restarting"), None))
             }
         }
         // A simulated container never exits.
@@ -230,9 +235,10 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
     };
     if !is_scheduled(pod) {
         let mut conditions = list(&pod["status"]["conditions"]).iter();
-        return Some(match conditions.any(|c| c["reason"] == "Unschedulable") {
-            true => ("fits on no node".into(), Some(UNSCHEDULABLE_TIMEOUT)),
-            false => ("is not scheduled".into(), Some(SCHEDULING_TIMEOUT)),
+        return Some(if conditions.any(|c| c["reason"] == "Unschedulable") {
+            ("fits on no node".into(), Some(UNSCHEDULABLE_TIMEOUT))
+        } else {
+            ("is not scheduled".into(), Some(SCHEDULING_TIMEOUT))
         });
     }
     let init = list(&pod["status"]["initContainerStatuses"]);

@@ -226,7 +226,8 @@ impl<'a> Lifecycle<'a> {
         previous: &OwnedWorkload,
         live: OwnedWorkload,
     ) -> Result<OwnedWorkload> {
-        let (session, tracker) = (self.session, self.tracker);
+        let session = self.session;
+        let tracker = self.tracker;
         let service = &live.owner().name;
         session.report("Service", service, "Updating");
         let cause = match update::settle(session, tracker, &live).await {
@@ -263,7 +264,8 @@ impl<'a> Lifecycle<'a> {
         live: &OwnedWorkload,
         pace: &Map<String, Value>,
     ) -> Result<()> {
-        let (session, workload) = (self.session, previous.definition(previous.replicas()));
+        let session = self.session;
+        let workload = previous.definition(previous.replicas());
         if uid(previous.value()) != uid(live.value()) {
             let restored = self.seen(self.replace(Some(live), &workload).await?).await?;
             return update::settle(session, self.tracker, &restored).await;
@@ -302,9 +304,10 @@ impl<'a> Lifecycle<'a> {
             }
             live => self.replace(live.as_ref(), wanted).await?,
         };
-        match wanted.control(wanted.owner()).is_some_and(|control| control.stopped) {
-            true => ports::release(self.session, self.tracker, wanted.name()).await?,
-            false => ports::reclaim(self.session, self.tracker, wanted.name()).await?,
+        if wanted.control(wanted.owner()).is_some_and(|control| control.stopped) {
+            ports::release(self.session, self.tracker, wanted.name()).await?;
+        } else {
+            ports::reclaim(self.session, self.tracker, wanted.name()).await?;
         }
         let written = self.seen(written).await?;
         if is_kept {
@@ -325,8 +328,8 @@ impl<'a> Lifecycle<'a> {
 
     /// The control that an existing container needs for a step.
     fn control_for(&self, step: &Step, container: &Container<'_>) -> Option<Control> {
-        let (wanted, old) =
-            (step.workload.control(container.service)?, container.control().unwrap_or_default());
+        let wanted = step.workload.control(container.service)?;
+        let old = container.control().unwrap_or_default();
         if !step.starts.contains(&container.service.name) {
             return Some(Control {
                 from: old.from,
@@ -540,7 +543,8 @@ impl<'a> Lifecycle<'a> {
         {
             return result;
         }
-        let (pod, namespace) = (name(pod), &self.session.namespace);
+        let pod = name(pod);
+        let namespace = &self.session.namespace;
         let hint = format!("see `rkubectl why -n {namespace} pod/{pod}`");
         self.session.report("Pod", pod, &format!("Waiting until it terminates; {hint}"));
         let result = tokio::time::timeout(OVERDUE_TIMEOUT, termination).await;
@@ -576,7 +580,8 @@ impl<'a> Lifecycle<'a> {
             self.stop(workload, None).await?;
         }
         if !workload.is_one_off() {
-            let (id, pods) = (uid(workload.value()), self.pods(workload)?);
+            let id = uid(workload.value());
+            let pods = self.pods(workload)?;
             let replaced = self.tracker.read(|snapshot| stranded::replaced(snapshot, workload))?;
             self.session
                 .delete_with(workload.value(), json!({"propagationPolicy": "Foreground"}))

@@ -93,8 +93,8 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
         let what = format!("the external {kind} {name} in the namespace {}", session.namespace);
         let object = session.get(kind_named(kind)?, name).await?;
         let object = object.ok_or_else(|| {
-            let (scope, file) =
-                (&session.namespace, format!("{}=FILE", key.as_deref().unwrap_or_default()));
+            let scope = &session.namespace;
+            let file = format!("{}=FILE", key.as_deref().unwrap_or_default());
             let create = match *kind {
                 "Secret" => {
                     command(scope, "create secret generic {} --from-file {}", &[name, &file])

@@ -27,14 +27,16 @@ pub fn dependencies<'a>(
 /// can form a cycle, which is broken at an arbitrary place.
 pub fn predecessors(workloads: &[OwnedWorkload], direction: Direction) -> Vec<Vec<usize>> {
     let must_follow = |later: usize, earlier: usize| {
-        let (later, earlier) = (&workloads[later], &workloads[earlier]);
+        let later = &workloads[later];
+        let earlier = &workloads[earlier];
         match direction {
             Direction::DependenciesFirst => dependencies(later, earlier).next().is_some(),
             Direction::DependentsFirst => dependencies(earlier, later).next().is_some(),
         }
     };
     let mut result = vec![Vec::new(); workloads.len()];
-    let (mut placed, mut pending) = (Vec::new(), Vec::from_iter(0..workloads.len()));
+    let mut placed = Vec::new();
+    let mut pending = Vec::from_iter(0..workloads.len());
     while !pending.is_empty() {
         let is_free = |&index: &usize| !pending.iter().any(|&other| must_follow(index, other));
         let next = pending.remove(pending.iter().position(is_free).unwrap_or(0));
@@ -52,7 +54,8 @@ pub async fn in_order(
     operation: impl AsyncFn(usize) -> Result<()>,
 ) -> Result<()> {
     let done = watch::Sender::new(BTreeSet::new());
-    let (done, operation) = (&done, &operation);
+    let done = &done;
+    let operation = &operation;
     let all = predecessors(workloads, direction).into_iter().enumerate().map(
         |(index, before)| async move {
             let mut progress = done.subscribe();

@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 
 /// Updates the file secrets, file configs and uploads of the services that the steps start.
 pub async fn reread(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
-    let (session, workloads) = (&deployed.session, steps.iter().map(|step| step.workload.value()));
+    let session = &deployed.session;
+    let workloads = steps.iter().map(|step| step.workload.value());
     let used = references(workloads);
     if deployed.project.is_none() || used.is_empty() {
         return Ok(());

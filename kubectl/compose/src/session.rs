@@ -54,7 +54,8 @@ pub struct Session<'a> {
 
 impl<'a> Session<'a> {
     pub async fn new(ctx: &'a Context, flags: &'a ProjectFlags, project: &str) -> Result<Self> {
-        let (http, namespace) = (ctx.http().await?, namespace_of(ctx, project));
+        let http = ctx.http().await?;
+        let namespace = namespace_of(ctx, project);
         Ok(Session {
             ctx,
             http,

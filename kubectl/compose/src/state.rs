@@ -109,11 +109,14 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// The number of pods in the spec, which `rkubectl scale` may have changed since the record was written.
     pub fn replicas(&self) -> u32 {
-        let (spec, status) = (&self.value()["spec"], &self.value()["status"]);
-        let count = match self.is_global() {
-            true if status["observedGeneration"].is_null() => &Value::Null,
-            true => &status["desiredNumberScheduled"],
-            false => &spec[if self.is_job() { "completions" } else { "replicas" }],
+        let spec = &self.value()["spec"];
+        let status = &self.value()["status"];
+        let count = if !self.is_global() {
+            &spec[if self.is_job() { "completions" } else { "replicas" }]
+        } else if status["observedGeneration"].is_null() {
+            &Value::Null
+        } else {
+            &status["desiredNumberScheduled"]
         };
         count.as_u64().and_then(|n| n.try_into().ok()).unwrap_or(1)
     }
@@ -125,10 +128,13 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// The fields of the spec that give the workload `replicas` pods, and let it create them.
     pub fn scaled_spec(&self, replicas: u32) -> Value {
-        match self.is_job() {
-            _ if self.is_global() => json!({}),
-            true => json!({"completions": replicas, "parallelism": replicas, "suspend": null}),
-            false => json!({"replicas": replicas, "paused": null}),
+        let is_job = self.is_job();
+        if self.is_global() {
+            json!({})
+        } else if is_job {
+            json!({"completions": replicas, "parallelism": replicas, "suspend": null})
+        } else {
+            json!({"replicas": replicas, "paused": null})
         }
     }
 
@@ -166,7 +172,8 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// A manifest that creates the workload again, not suspended, with `replicas` pods.
     pub fn definition(&self, replicas: u32) -> OwnedWorkload {
-        let (old, mut record) = (self.value(), self.record.clone());
+        let old = self.value();
+        let mut record = self.record.clone();
         record.replicas = replicas;
         let metadata = &old["metadata"];
         let mut object = json!({
@@ -557,15 +564,18 @@ impl<'a> Container<'a> {
         if self.is_stranded {
             return None;
         }
-        let (limit, started) = (self.service.unhealthy_after()?, self.started_at()?);
+        let limit = self.service.unhealthy_after()?;
+        let started = self.started_at()?;
         let is_unhealthy = match self.condition() {
             Value::Null => now.duration_since(started).as_secs_f64() >= limit.as_secs_f64(),
             condition => condition["reason"] == kept::UNHEALTHY,
         };
-        Some(match self.status()["ready"] == true {
-            true => "healthy",
-            false if is_unhealthy => "unhealthy",
-            false => "starting",
+        Some(if self.status()["ready"] == true {
+            "healthy"
+        } else if is_unhealthy {
+            "unhealthy"
+        } else {
+            "starting"
         })
     }
 }

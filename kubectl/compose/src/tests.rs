@@ -91,7 +91,8 @@ fn actions(cluster: &[Value], file: &str, recreate: Recreate) -> Vec<Action> {
 
 #[test]
 fn up_replaces_only_changed_services_and_starts_exited_ones() {
-    let (deployment, job) = (|patch| live(ALWAYS, patch), |patch| live(ONCE, patch));
+    let deployment = |patch| live(ALWAYS, patch);
+    let job = |patch| live(ONCE, patch);
     let changed = "services: {web: {image: b, restart: always}}";
     let scaled = "services: {web: {image: a, restart: always, scale: 3}}";
     let deleting = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
@@ -362,8 +363,8 @@ fn pruning_keeps_what_a_workload_or_the_plan_needs() {
     );
     let new = objects("services: {web: {image: a, environment: {A: '2'}}}");
     let kinds = |cluster: &[Value], planned: &[Value], current: &[&str]| {
-        let (snapshot, current) =
-            (Snapshot::new(cluster).unwrap(), BTreeSet::from_iter(current.iter().copied()));
+        let snapshot = Snapshot::new(cluster).unwrap();
+        let current = BTreeSet::from_iter(current.iter().copied());
         BTreeSet::from_iter(
             unused(&old, planned, &current, &snapshot)
                 .into_iter()

@@ -69,7 +69,8 @@ impl Tracker {
     }
 
     fn watch(&mut self, http: &Http, kind: Kind, path: String, revision: Option<String>) {
-        let (http, collections) = (http.clone(), self.collections.clone());
+        let http = http.clone();
+        let collections = self.collections.clone();
         self.watches.spawn(async move {
             let error = keep_current(&http, kind, &path, revision, &collections).await;
             let is_denied = OPTIONAL_KINDS.contains(&kind) && error.is_forbidden();

@@ -171,7 +171,8 @@ impl Route<'_> {
 
 /// The URL of an Ingress. `rkube up` uses another port of `localhost` if the usual one is unavailable.
 async fn url(session: &Session<'_>, ingress: &Value) -> Result<String> {
-    let (url, host) = (annotation(ingress, labels::URL).unwrap_or_default(), host(ingress));
+    let url = annotation(ingress, labels::URL).unwrap_or_default();
+    let host = host(ingress);
     let usual = if is_secure(ingress) { 443 } else { 80 };
     let port =
         PublishedPort { target: usual, published: usual, protocol: Protocol::Tcp, host_ip: None };
@@ -198,7 +199,8 @@ async fn report_certificates(
     let settled = tracker
         .wait_for(|snapshot| by_host.values().all(|ingress| outcome(snapshot, ingress).is_some()));
     drop(tokio::time::timeout(CERTIFICATE_TIMEOUT, settled).await);
-    let (io, mut local_secret) = (&session.ctx.io, None);
+    let io = &session.ctx.io;
+    let mut local_secret = None;
     for (host, ingress) in by_host {
         let (secret, status): (_, Status) =
             tracker.read(|snapshot| outcome(snapshot, ingress))?.unwrap_or_default();

@@ -28,7 +28,8 @@ pub fn defined_by(object: &Value) -> Vec<ApiResource> {
     if object["kind"] != "CustomResourceDefinition" {
         return Vec::new();
     }
-    let (spec, names) = (&object["spec"], &object["spec"]["names"]);
+    let spec = &object["spec"];
+    let names = &object["spec"]["names"];
     let versions = list(&spec["versions"]).iter();
     let resource = |version: &Value| ApiResource {
         group: string(&spec["group"]),

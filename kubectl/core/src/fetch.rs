@@ -15,7 +15,9 @@ pub async fn fetch(url: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
     for _ in 0..=MAX_REDIRECTS {
         let response = get(&uri).await?;
         let status = response.status();
-        if let Some(next) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
+        if let Some(next) = response.headers().get(LOCATION)
+            && status.is_redirection()
+        {
             let to = next.to_str().map_err(|e| e.to_string())?;
             uri = resolve_location(&uri, to).map_err(|e| format!("redirected to {to:?}: {e}"))?;
             continue;

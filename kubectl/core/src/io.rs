@@ -74,7 +74,8 @@ impl Io {
 
     /// Creates in-memory streams with `input` as stdin. Also returns the captured stdout and stderr.
     pub fn memory(input: &str) -> (Self, Captured, Captured) {
-        let (out, err) = (Captured::default(), Captured::default());
+        let out = Captured::default();
+        let err = Captured::default();
         let io = Io {
             out: sink(out.clone()),
             err: sink(err.clone()),

@@ -374,7 +374,8 @@ mod tests {
     #[test]
     fn the_first_file_wins_and_paths_become_absolute() {
         let dir = tempfile::tempdir().unwrap();
-        let (a, b) = (dir.path().join("a"), dir.path().join("b"));
+        let a = dir.path().join("a");
+        let b = dir.path().join("b");
         std::fs::write(&a, "clusters:\n- name: c\n  cluster: {server: 'https://a', certificate-authority: ca.crt}\n").unwrap();
         std::fs::write(&b, "current-context: x\nclusters:\n- name: c\n  cluster: {server: 'https://b'}\ncontexts:\n- name: x\n  context: {cluster: c, user: u, namespace: team}\n").unwrap();
         let value = merged(&[a, b, dir.path().join("none")]).unwrap();
@@ -394,7 +395,8 @@ mod tests {
     #[test]
     fn admin_kubeconfig_is_used_only_if_no_file_is_specified() {
         let dir = tempfile::tempdir().unwrap();
-        let (admin, none) = (dir.path().join("admin.kubeconfig"), dir.path().join("none"));
+        let admin = dir.path().join("admin.kubeconfig");
+        let none = dir.path().join("none");
         std::fs::write(&admin, "clusters:\n- {name: c, cluster: {server: 'https://a'}}\n").unwrap();
         let found = Kubeconfig::of_user(none.clone(), admin.clone()).unwrap();
         assert_eq!(found.files, vec![admin.clone()]);
@@ -453,7 +455,8 @@ mod tests {
     #[test]
     fn an_update_keeps_a_symbolic_link() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        let link = dir.path().join("link");
+        let target = dir.path().join("target");
         std::fs::write(&target, "kind: Config\n").unwrap();
         std::os::unix::fs::symlink("target", &link).unwrap();
         let change = |config: &mut Value| {

@@ -37,9 +37,10 @@ impl FileFlags {
 pub fn forgotten_flag(typed: &str) -> String {
     let path = Path::new(typed);
     let is_url = typed.starts_with("https://") || typed.starts_with("http://");
-    match typed == "-" || is_url || has_extension(path) || path.is_dir() {
-        true => format!("\nDid you mean -f {typed}?"),
-        false => String::new(),
+    if typed == "-" || is_url || has_extension(path) || path.is_dir() {
+        format!("\nDid you mean -f {typed}?")
+    } else {
+        String::new()
     }
 }
 
@@ -154,7 +155,8 @@ pub async fn read(flags: &FileFlags, io: &Io) -> Result<(Vec<Manifest>, Vec<Erro
     if !flags.kustomize.is_empty() {
         return Ok((kustomized(flags)?, Vec::new()));
     }
-    let (mut all, mut errors) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut errors = Vec::new();
     for name in &flags.filename {
         for text in texts(name, flags.recursive, io).await? {
             match text.and_then(|(source, text)| parse(&source, &text)) {

@@ -70,9 +70,10 @@ pub fn sections(report: &Report, namespace: &str) -> Vec<Section> {
 
 /// The name of an object, with its namespace unless that is `namespace`.
 pub fn name(object: &ObjectRef, namespace: &str) -> String {
-    match object.namespace.is_empty() || object.namespace == namespace {
-        true => object.to_string(),
-        false => format!("{object} in {}", object.namespace),
+    if object.namespace.is_empty() || object.namespace == namespace {
+        object.to_string()
+    } else {
+        format!("{object} in {}", object.namespace)
     }
 }
 
@@ -161,7 +162,8 @@ impl Text<'_> {
             Cause::MissingReference => "cannot start",
             Cause::NodeNotReady => "cannot start or terminate",
         };
-        let (name, pods) = (self.name(&blocked.workload), counted(blocked.pods, "pod"));
+        let name = self.name(&blocked.workload);
+        let pods = counted(blocked.pods, "pod");
         format!("{name}: {pods} {cause}: {}", blocked.message)
     }
 
@@ -198,15 +200,12 @@ impl Text<'_> {
     }
 
     fn not_restarted(&self, entry: &NotRestarted) -> String {
-        let (name, source) = (self.name(&entry.workload), &entry.source);
-        match entry.keeps_old_values {
-            true => {
-                format!("{name} keeps the old values of {source} in {}", counted(entry.pods, "pod"))
-            }
-            false => format!(
-                "{name} has to reread the files of {source} in {}",
-                counted(entry.pods, "pod")
-            ),
+        let name = self.name(&entry.workload);
+        let source = &entry.source;
+        if entry.keeps_old_values {
+            format!("{name} keeps the old values of {source} in {}", counted(entry.pods, "pod"))
+        } else {
+            format!("{name} has to reread the files of {source} in {}", counted(entry.pods, "pod"))
         }
     }
 

@@ -29,7 +29,8 @@ pub fn needs(object: &Info, other: &Info) -> bool {
 /// apply keeps its order.
 pub async fn move_ahead(ctx: &Context, infos: &mut [Info]) -> Result<()> {
     for index in 0..infos.len() {
-        let (earlier, info) = (&infos[..index], &infos[index]);
+        let earlier = &infos[..index];
+        let info = &infos[index];
         if !is_namespace(info) && !is_definition(info) {
             continue;
         }

@@ -206,7 +206,8 @@ pub async fn from_manifest(ctx: &Context, manifest: Manifest) -> Result<Info> {
 async fn resolve(ctx: &Context, manifest: Manifest, defined: &[ApiResource]) -> Result<Info> {
     let mut object = manifest.object.clone();
     let text = |field: &str| object[field].as_str().unwrap_or("").to_owned();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     check_name_types(&manifest)?;
     let name = object::name(&object).to_owned();
     let own = object::namespace(&object).to_owned();
@@ -250,7 +251,8 @@ pub async fn from_object(ctx: &Context, object: Value, dry_run: bool) -> Result<
         return found;
     }
     let text = |field: &str| object[field].as_str().unwrap_or("").to_owned();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     let (group, version) = rkube_api::meta::split_api_version(&api_version);
     let resource = ApiResource {
         group: group.into(),
@@ -390,9 +392,10 @@ pub fn no_such_type(e: Error, resource: &ApiResource) -> Error {
 
 /// kubectl's error for names combined with a selector.
 pub fn named_and_selected(args: &[String]) -> Error {
-    Error::msg(match args.iter().any(|arg| arg.contains('/')) {
-        true => "selectors and the all flag cannot be used when passing resource/name arguments",
-        false => "name cannot be provided when a selector is specified",
+    Error::msg(if args.iter().any(|arg| arg.contains('/')) {
+        "selectors and the all flag cannot be used when passing resource/name arguments"
+    } else {
+        "name cannot be provided when a selector is specified"
     })
 }
 

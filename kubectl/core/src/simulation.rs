@@ -49,7 +49,8 @@ impl<'a> Simulation<'a> {
             () = interrupted() => Err(Error::Exit(INTERRUPTED)),
         };
         // If this fails, the copy expires.
-        let (http, path) = (cluster.http().await?, plan::prefix(&simulation.id));
+        let http = cluster.http().await?;
+        let path = plan::prefix(&simulation.id);
         drop(http.bytes(Method::DELETE, &path, JSON, JSON, Vec::new()).await);
         result
     }
@@ -63,7 +64,8 @@ impl<'a> Simulation<'a> {
     /// Runs a command that waits for pods or deletions, which only progress while the copy settles.
     pub async fn while_settling(&self, command: impl Future<Output = Result<()>>) -> Result<()> {
         let settling = async {
-            let (mut known, mut since) = (0, Instant::now());
+            let mut known = 0;
+            let mut since = Instant::now();
             while since.elapsed() < STALL_TIMEOUT {
                 match self.settle().await? {
                     revision if revision != known => (known, since) = (revision, Instant::now()),

@@ -95,7 +95,8 @@ pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Res
             let _ = stdin.shutdown().await;
         });
     }
-    let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
+    let stdout = process.stdout.take();
+    let stderr = process.stderr.take();
     let out = copy_out(stdout, |bytes| ctx.io.print_raw(bytes));
     let err = copy_out(stderr, |bytes| ctx.io.print_err_raw(bytes));
     let ((), (), status) = tokio::join!(out, err, process.status());

@@ -33,7 +33,9 @@ pub fn strategic(
 ) -> Value {
     let diff = Diff { schema };
     let map = |v: &'_ Value| v.as_object().cloned().unwrap_or_default();
-    let (original, modified, current) = (map(original), map(modified), map(current));
+    let original = map(original);
+    let modified = map(modified);
+    let current = map(current);
     let shape = Shape::Struct(root);
     let changes = Options { deletions_only: false, retain_keys: false };
     let deletions = Options { deletions_only: true, retain_keys: false };
@@ -63,7 +65,8 @@ pub fn json_merge_two_way(old: &Value, new: &Value) -> Value {
 /// Diffs two values: only the deletions (as nulls) if `deletions` is set, otherwise only the additions and changes.
 fn merge_diff(old: &Value, new: &Value, deletions: bool) -> Value {
     let empty = Object::new();
-    let (old, new) = (old.as_object().unwrap_or(&empty), new.as_object().unwrap_or(&empty));
+    let old = old.as_object().unwrap_or(&empty);
+    let new = new.as_object().unwrap_or(&empty);
     let mut patch = Object::new();
     if deletions {
         for key in old.keys().filter(|k| !new.contains_key(*k)) {

@@ -179,7 +179,10 @@ fn is_remote(context: &str) -> bool {
 }
 
 fn secret(text: &str) -> Result<(String, SecretSource), String> {
-    let (mut id, mut kind, mut source, mut variable) = (None, None, None, None);
+    let mut id = None;
+    let mut kind = None;
+    let mut source = None;
+    let mut variable = None;
     for field in text.split(',') {
         let (slot, value) = match field.split_once('=') {
             Some(("id", value)) => (&mut id, value),
@@ -238,7 +241,8 @@ pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
     }));
     let results: Vec<Result<CacheUsage>> =
         futures::stream::iter(requests).buffered(MAX_PARALLEL_NODES).collect().await;
-    let (mut rows, mut errors) = (String::new(), Vec::new());
+    let mut rows = String::new();
+    let mut errors = Vec::new();
     for (node, result) in nodes.iter().zip(results) {
         match (result, &args.action) {
             (Ok(usage), Action::Du) => {

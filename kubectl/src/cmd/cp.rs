@@ -61,7 +61,8 @@ pub async fn run(ctx: &Context, args: &CpArgs) -> Result<()> {
         }
         (Side::Remote { namespace, pod, path }, Side::Local(to)) => {
             let pod = find(ctx, namespace, &pod).await?;
-            let (remote, mut tried) = (remote(ctx, args, &pod)?, 0);
+            let remote = remote(ctx, args, &pod)?;
+            let mut tried = 0;
             loop {
                 match remote.download(ctx, &path, &to).await {
                     Err(e) if args.retries < 0 || tried < args.retries => {

@@ -142,7 +142,8 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     if args.force && grace == Some(0) {
         ctx.io.note("Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely.");
     }
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for info in &infos {
         match delete_object(ctx, args, info, &options).await {
             Ok(uid) => deleted.push((info, uid)),
@@ -222,7 +223,8 @@ fn report(ctx: &Context, args: &DeleteArgs, info: &Info) {
     if args.output == "name" {
         return ctx.io.line(info.shown());
     }
-    let (kind, group) = (info.resource.kind.to_lowercase(), &info.resource.group);
+    let kind = info.resource.kind.to_lowercase();
+    let group = &info.resource.group;
     let kind = if group.is_empty() { kind } else { format!("{kind}.{group}") };
     let how = if args.grace_period == 0 || args.force { "force deleted" } else { "deleted" };
     let suffix = match args.dry_run {

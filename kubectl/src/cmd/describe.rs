@@ -299,8 +299,8 @@ async fn events_of(ctx: &Context, info: &Info) -> Vec<Value> {
     if let Some(ns) = &info.namespace {
         fields.insert(1, format!("involvedObject.namespace={ns}"));
     }
-    if let Some(uid) =
-        info.object["metadata"]["uid"].as_str().filter(|_| info.resource.kind != "Node")
+    if let Some(uid) = info.object["metadata"]["uid"].as_str()
+        && info.resource.kind != "Node"
     {
         fields.push(format!("involvedObject.uid={uid}"));
     }

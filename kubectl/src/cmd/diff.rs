@@ -74,7 +74,8 @@ async fn differences(ctx: &Context, args: &DiffArgs) -> Result<u8> {
         return Err(Error::msg("must specify one of -f and -k"));
     }
     let root = std::env::temp_dir().join(format!("rkubectl-diff-{}", std::process::id()));
-    let (live, merged) = (root.join("LIVE"), root.join("MERGED"));
+    let live = root.join("LIVE");
+    let merged = root.join("MERGED");
     let result = async {
         create_private_dir(&root)?;
         create_private_dir(&live)?;
@@ -116,7 +117,8 @@ type Versions = (Option<Value>, Value);
 async fn all_versions(ctx: &Context, args: &DiffArgs, infos: &[Info]) -> Result<Vec<Versions>> {
     let dry_runs = futures::stream::iter(infos).map(|info| versions(ctx, args, info, Mode::DryRun));
     let mut dry_runs = dry_runs.buffered(args.concurrency.max(1));
-    let (mut results, mut has_new_object) = (Vec::new(), false);
+    let mut results = Vec::new();
+    let mut has_new_object = false;
     while let Some(result) = dry_runs.next().await {
         match result {
             Err(e) if !has_new_object || !(e.is_not_found() || e.is_forbidden()) => return Err(e),
@@ -204,7 +206,8 @@ async fn versions(ctx: &Context, args: &DiffArgs, info: &Info, mode: Mode) -> Re
 
 fn displayed(args: &DiffArgs, info: &Info, (live, then): Versions) -> Versions {
     let clean = |o: Value| if args.show_managed_fields { o } else { without_managed_fields(o) };
-    let (mut live, mut then) = (live.map(clean), clean(then));
+    let mut live = live.map(clean);
+    let mut then = clean(then);
     if info.resource.kind == "Secret" {
         mask(live.as_mut(), &mut then);
     }

@@ -124,7 +124,9 @@ fn is_skipped(args: &DrainArgs, pod: &Value, now: Timestamp) -> bool {
 
 fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
-    let (mut daemons, mut bare, mut local) = (Vec::new(), Vec::new(), Vec::new());
+    let mut daemons = Vec::new();
+    let mut bare = Vec::new();
+    let mut local = Vec::new();
     for pod in pods {
         let o = &pod.object;
         let ended = is_finished(o);
@@ -157,12 +159,10 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
             "force" => "cannot delete cannot delete",
             _ => "cannot delete",
         };
-        match allowed {
-            true if !doing.is_empty() => plan.warnings.push(format!("{doing}: {names}")),
-            true => {}
-            false => {
-                plan.errors.push(format!("{prefix} {what} (use --{flag} to override): {names}"))
-            }
+        if !allowed {
+            plan.errors.push(format!("{prefix} {what} (use --{flag} to override): {names}"))
+        } else if !doing.is_empty() {
+            plan.warnings.push(format!("{doing}: {names}"))
         }
     };
     sort(
@@ -210,7 +210,8 @@ pub async fn simulate(simulation: &Simulation<'_>, args: &DrainArgs) -> Result<(
     let ctx = &simulation.copy;
     for node in nodes(ctx, &args.nodes, &args.select, "drain").await? {
         let stuck = |pod: &Info, cause: &str| {
-            let (node, namespace) = (&node.name, pod.namespace.as_deref().unwrap_or(""));
+            let node = &node.name;
+            let namespace = pod.namespace.as_deref().unwrap_or("");
             let pod = pod.shown();
             Error::msg(format!("draining {node} would not complete: {pod} in {namespace} {cause}"))
         };
@@ -314,7 +315,8 @@ async fn evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<()> {
 
 /// Evicts or deletes a pod. Returns the server's error if a PodDisruptionBudget currently blocks the eviction.
 async fn try_evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<Option<Error>> {
-    let (http, namespace) = (ctx.http().await?, pod.namespace.as_deref().unwrap_or(""));
+    let http = ctx.http().await?;
+    let namespace = pod.namespace.as_deref().unwrap_or("");
     let mut options = json!({});
     if args.grace_period >= 0 {
         options["gracePeriodSeconds"] = args.grace_period.into();
@@ -323,9 +325,10 @@ async fn try_evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<Option
         "apiVersion": "policy/v1", "kind": "Eviction",
         "metadata": {"name": pod.name, "namespace": namespace}, "deleteOptions": options,
     });
-    let result = match args.disable_eviction {
-        true => http.delete(&pod.path(), &options).await,
-        false => http.post(&format!("{}/eviction", pod.path()), &eviction).await,
+    let result = if args.disable_eviction {
+        http.delete(&pod.path(), &options).await
+    } else {
+        http.post(&format!("{}/eviction", pod.path()), &eviction).await
     };
     match result {
         Err(e) if e.status().is_some_and(|s| s.code == 429) => Ok(Some(e)),

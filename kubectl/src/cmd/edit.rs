@@ -86,10 +86,8 @@ async fn edit_until_accepted(
     let as_json = args.change.output.output == "json";
     let shown = args.change.output.shown(info.object.clone());
     let original = if as_json { json::pretty(&shown) } else { yaml::to_string(&shown) };
-    let mut text = match args.windows_line_endings {
-        true => original.replace('\n', "\r\n"),
-        false => original,
-    };
+    let mut text =
+        if args.windows_line_endings { original.replace('\n', "\r\n") } else { original };
     let mut why = String::new();
     loop {
         let edited = in_editor(info, &text, &why, as_json)?;
@@ -205,10 +203,9 @@ fn run_editor(path: &std::path::Path) -> Result<()> {
     let status = platform::shell_command(&editor, path)
         .status()
         .map_err(|e| Error::msg(format!("there was a problem with the editor {editor:?}: {e}")))?;
-    match status.success() {
-        true => Ok(()),
-        false => {
-            Err(Error::msg(format!("there was a problem with the editor {editor:?}: {status}")))
-        }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(Error::msg(format!("there was a problem with the editor {editor:?}: {status}")))
     }
 }

@@ -42,11 +42,10 @@ pub async fn run(ctx: &Context, args: &EventsArgs) -> Result<()> {
         return Err(Error::msg("valid --types are Normal or Warning"));
     }
     let namespace = ctx.namespace().await?;
-    let scope = match args.all_namespaces {
-        true => "/api/v1/events".to_owned(),
-        false => {
-            format!("/api/v1/namespaces/{}/events", rkube_kubectl_core::client::escape(&namespace))
-        }
+    let scope = if args.all_namespaces {
+        "/api/v1/events".to_owned()
+    } else {
+        format!("/api/v1/namespaces/{}/events", rkube_kubectl_core::client::escape(&namespace))
     };
     let fields = fields(ctx, args).await?;
     let http = ctx.http().await?;
@@ -107,9 +106,10 @@ fn show(
         return Ok(());
     }
     if events.is_empty() && !args.watch {
-        ctx.io.note(match args.all_namespaces {
-            true => "No events found.".to_owned(),
-            false => format!("No events found in {namespace} namespace."),
+        ctx.io.note(if args.all_namespaces {
+            "No events found.".to_owned()
+        } else {
+            format!("No events found in {namespace} namespace.")
         });
         return Ok(());
     }

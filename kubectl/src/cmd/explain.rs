@@ -91,9 +91,10 @@ fn explain(schemas: &Value, root: &Value, fields: &[&str], recursive: bool) -> R
     }
     out.push_str("DESCRIPTION:\n");
     let described: Vec<&str> = described.into_iter().filter(|d| !d.is_empty()).collect();
-    match described.is_empty() {
-        true => out.push_str("    <empty>\n"),
-        false => described.iter().for_each(|d| wrapped(&mut out, d, 4)),
+    if described.is_empty() {
+        out.push_str("    <empty>\n");
+    } else {
+        described.iter().for_each(|d| wrapped(&mut out, d, 4));
     }
     out.push_str("    \n");
     if inner(schemas, here)["properties"].is_object() {
@@ -173,12 +174,13 @@ fn reference(schema: &Value) -> Option<&str> {
 fn type_name(schemas: &Value, schema: &Value) -> String {
     if let Some(name) = reference(schema) {
         let target = &schemas[name];
-        return match target["properties"].is_object() || text(&target["type"]) == "object" {
-            true => name.rsplit('.').next().unwrap_or(name).to_owned(),
-            false => match text(&target["type"]) {
+        return if target["properties"].is_object() || text(&target["type"]) == "object" {
+            name.rsplit('.').next().unwrap_or(name).to_owned()
+        } else {
+            match text(&target["type"]) {
                 "" => name.rsplit('.').next().unwrap_or(name).to_owned(),
                 kind => kind.to_owned(),
-            },
+            }
         };
     }
     if schema["items"].is_object() {

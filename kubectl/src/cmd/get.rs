@@ -255,9 +255,10 @@ async fn tables(
     }
     if found.is_empty() && errors.is_empty() && !args.ignore_not_found {
         let namespaced = !args.all_namespaces && targets.iter().all(|t| t.namespace.is_some());
-        ctx.io.note(match namespaced {
-            true => format!("No resources found in {} namespace.", ctx.namespace().await?),
-            false => "No resources found".into(),
+        ctx.io.note(if namespaced {
+            format!("No resources found in {} namespace.", ctx.namespace().await?)
+        } else {
+            "No resources found".into()
         });
     }
     Error::collect(errors)

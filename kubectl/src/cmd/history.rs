@@ -137,7 +137,8 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
     let start = history.changes.last().filter(|_| history.next.is_some()).map(|first| first.time);
     let gaps = history.gaps.iter().rev().filter(|gap| start.is_none_or(|start| gap.to >= start));
     let mut gaps = gaps.map(|gap| {
-        let (from, to) = (seconds(gap.from), seconds(gap.to));
+        let from = seconds(gap.from);
+        let to = seconds(gap.to);
         (gap.from, format!("-- gap from {from} to {to}: {} --", escape(&gap.reason)))
     });
     let mut gap = gaps.next();
@@ -169,7 +170,8 @@ fn notes(history: &History, since: Option<Timestamp>) -> Vec<String> {
     if history.next.is_some() {
         notes.push("There may be earlier changes. Use --limit or --until to see them.".into());
     } else if let Some(start) = start {
-        let (member, start) = (&history.member, seconds(start));
+        let member = &history.member;
+        let start = seconds(start);
         notes.push(match history.start_reason.as_str() {
             "" => format!("The history of member {member} starts at {start}."),
             why => format!("The history of member {member} starts at {start}; before that, {why}."),

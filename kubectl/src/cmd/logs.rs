@@ -128,12 +128,15 @@ async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<(Vec<Info>, bool)
         ));
         return Ok((vec![pod], true));
     }
-    let mut found = found.map_err(|e| match e.is_not_found() {
-        true => Error::msg(format!(
-            "error from server (NotFound): {} in namespace {namespace:?}",
-            e.unprefixed()
-        )),
-        false => e,
+    let mut found = found.map_err(|e| {
+        if e.is_not_found() {
+            Error::msg(format!(
+                "error from server (NotFound): {} in namespace {namespace:?}",
+                e.unprefixed()
+            ))
+        } else {
+            e
+        }
     })?;
     if found.len() > 1 && !args.all_pods {
         ctx.io.note(format!("Found {} pods, using pod/{}", found.len(), found[0].name));

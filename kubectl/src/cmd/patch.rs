@@ -94,7 +94,8 @@ async fn patch_object(
 
 fn apply_locally(info: &Info, kind: PatchType, patch: &Value) -> Result<Value> {
     let mut object = info.object.clone();
-    let (schema, resource) = (rkube_api::schema::builtin(), &info.resource);
+    let schema = rkube_api::schema::builtin();
+    let resource = &info.resource;
     match (kind, schema.id_of_kind(&resource.group, &resource.version, &resource.kind)) {
         (PatchType::Strategic, Some(root)) => {
             object = rkube_api::patch::strategic::apply(schema, root, object, patch)

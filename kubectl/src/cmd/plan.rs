@@ -109,9 +109,10 @@ async fn simulate(ctx: &Context, args: &PlanArgs) -> Result<(Report, Result<()>)
             let input = apply::read(ctx, &apply).await?;
             on_copy(ctx, async |simulation| {
                 let applying = apply::apply_all(&simulation.copy, &apply, input);
-                match args.apply.waits() {
-                    true => simulation.while_settling(applying).await,
-                    false => applying.await,
+                if args.apply.waits() {
+                    simulation.while_settling(applying).await
+                } else {
+                    applying.await
                 }
             })
             .await

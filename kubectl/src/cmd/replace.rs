@@ -65,10 +65,7 @@ pub async fn run(ctx: &Context, args: &ReplaceArgs) -> Result<()> {
 }
 
 async fn replace_object(ctx: &Context, args: &ReplaceArgs, info: &Info) -> Result<()> {
-    let object = match args.save_config {
-        true => modified(&info.object),
-        false => info.object.clone(),
-    };
+    let object = if args.save_config { modified(&info.object) } else { info.object.clone() };
     let mut pairs = args.change.query("kubectl-replace");
     pairs.push(args.validate.pair()?);
     let object = match (args.force, args.change.dry_run) {

@@ -130,7 +130,9 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
         save_config: args.save_config,
         ..Default::default()
     };
-    if let Some(port) = args.port.filter(|_| args.expose) {
+    if let Some(port) = args.port
+        && args.expose
+    {
         create_from_flags(ctx, &flags, "", service(args, port)?).await?;
         // kubectl prints a separator in addition to the one before the next document.
         if args.change.output.output == "yaml" {
@@ -166,9 +168,10 @@ fn check_image(image: &str) -> Result<()> {
         "^(?:{HOST}/)?{PATH_COMPONENT}(?:/{PATH_COMPONENT})*{TAG_AND_DIGEST}$"
     ))
     .map_err(|e| Error::msg(e.to_string()))?;
-    match reference.is_match(image) {
-        true => Ok(()),
-        false => Err(Error::msg(format!("Invalid image name {image:?}: invalid reference format"))),
+    if reference.is_match(image) {
+        Ok(())
+    } else {
+        Err(Error::msg(format!("Invalid image name {image:?}: invalid reference format")))
     }
 }
 

@@ -47,11 +47,12 @@ fn parse(text: &str) -> Result<Change> {
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
     let known = ["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect);
     if key.is_empty() || !(known || (remove && effect.is_empty())) {
-        return Err(match known || effect.is_empty() {
-            true => bad(),
-            false => Error::Plain(format!(
+        return Err(if known || effect.is_empty() {
+            bad()
+        } else {
+            Error::Plain(format!(
                 "error: invalid taint effect: {effect}, unsupported taint effect\nSee 'rkubectl taint -h' for help and examples"
-            )),
+            ))
         });
     }
     if let Some(error) = rkube_api::selector::qualified_name_error(key) {
@@ -95,7 +96,8 @@ async fn taint_node(
     info: &Info,
     changes: &[Change],
 ) -> Result<()> {
-    let (mut object, mut retries) = (info.object.clone(), CONFLICT_RETRIES);
+    let mut object = info.object.clone();
+    let mut retries = CONFLICT_RETRIES;
     loop {
         let mut taints: Vec<Value> = list(&object["spec"]["taints"]).to_vec();
         for change in changes {
@@ -112,7 +114,8 @@ async fn taint_node(
         });
         let mut pairs = args.change.query("kubectl-taint");
         pairs.push(args.validate.pair()?);
-        let (http, path) = (ctx.http().await?, format!("{}{}", info.path(), query(&pairs)));
+        let http = ctx.http().await?;
+        let path = format!("{}{}", info.path(), query(&pairs));
         match http.patch(&path, PatchType::Merge, &patch).await {
             // The node's agent writes its status at any time.
             Err(e) if e.is_conflict() && retries > 0 => {

@@ -197,7 +197,8 @@ fn sort(found: &mut [Value], by: &str, usage: impl Fn(&Value) -> Usage) {
         let name = |m: &Value| {
             (text(&m["metadata"]["namespace"]).to_owned(), text(&m["metadata"]["name"]).to_owned())
         };
-        let (ua, ub) = (usage(a), usage(b));
+        let ua = usage(a);
+        let ub = usage(b);
         match by {
             "cpu" => ub.cpu.cmp(&ua.cpu),
             "memory" => ub.memory.cmp(&ua.memory),
@@ -209,9 +210,10 @@ fn sort(found: &mut [Value], by: &str, usage: impl Fn(&Value) -> Usage) {
 
 async fn pods(ctx: &Context, args: &PodArgs) -> Result<()> {
     let namespace = ctx.namespace().await?;
-    let collection = match args.all_namespaces {
-        true => "pods".to_owned(),
-        false => format!("namespaces/{}/pods", escape(&namespace)),
+    let collection = if args.all_namespaces {
+        "pods".to_owned()
+    } else {
+        format!("namespaces/{}/pods", escape(&namespace))
     };
     let mut found = metrics(
         ctx,
@@ -228,9 +230,10 @@ async fn pods(ctx: &Context, args: &PodArgs) -> Result<()> {
         if !pods.is_empty() {
             return Err(without_metrics(pods, ctx.now()));
         }
-        ctx.io.note(match args.all_namespaces {
-            true => "No resources found".to_owned(),
-            false => format!("No resources found in {namespace} namespace."),
+        ctx.io.note(if args.all_namespaces {
+            "No resources found".to_owned()
+        } else {
+            format!("No resources found in {namespace} namespace.")
         });
         return Ok(());
     }
@@ -249,8 +252,8 @@ fn without_metrics(pods: &[Value], now: Timestamp) -> Error {
     let old = pods.iter().filter_map(|pod| Some((pod, age(pod)?)));
     match old.into_iter().find(|(_, age)| *age > FIRST_METRICS_DELAY) {
         Some((pod, age)) => {
-            let (namespace, name) =
-                (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
+            let namespace = text(&pod["metadata"]["namespace"]);
+            let name = text(&pod["metadata"]["name"]);
             let age = duration::text(i64::try_from(age.as_nanos()).unwrap_or(i64::MAX));
             Error::msg(format!("Metrics not available for pod {namespace}/{name}, age: {age}"))
         }
@@ -267,7 +270,8 @@ fn pod_table(args: &PodArgs, found: &[Value]) -> String {
     }
     let mut sum = Usage::default();
     for m in found {
-        let (namespace, name) = (text(&m["metadata"]["namespace"]), text(&m["metadata"]["name"]));
+        let namespace = text(&m["metadata"]["namespace"]);
+        let name = text(&m["metadata"]["name"]);
         let space = if args.all_namespaces { format!("{namespace}\t") } else { String::new() };
         sum = sum.plus(pod_usage(m));
         if !args.containers {

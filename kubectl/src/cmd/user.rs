@@ -100,7 +100,9 @@ pub async fn run(ctx: &Context, command: UserCommand) -> Result<()> {
 }
 
 async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
-    let (http, name, role) = (ctx.http().await?, &args.name, &args.role);
+    let http = ctx.http().await?;
+    let name = &args.name;
+    let role = &args.role;
     if args.all_namespaces && ctx.flags.namespace.is_some() {
         return Err(Error::msg("--namespace and --all-namespaces exclude each other"));
     }
@@ -113,11 +115,10 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         Timestamp::from_second((ctx.now() + args.expires).as_second()).unwrap_or_default();
     let secret = User { name: name.clone(), digest, expires }.secret();
     http.post(&SECRET.collection(NAMESPACE), &secret).await.map_err(|error| {
-        match error.is_already_exists() {
-            true => Error::msg(format!(
-                "user {name} exists; `rkubectl user revoke {name}` frees the name"
-            )),
-            false => error,
+        if error.is_already_exists() {
+            Error::msg(format!("user {name} exists; `rkubectl user revoke {name}` frees the name"))
+        } else {
+            error
         }
     })?;
     if let Err(error) = grant(http, args, &namespace, &token).await {
@@ -152,7 +153,8 @@ async fn cluster_entry(ctx: &Context, args: &CreateArgs) -> Result<Value> {
     if ["//127.", "//localhost", "//[::1]"].iter().any(|host| server.contains(host)) {
         ctx.io.warn("the kubeconfig works only on this machine; --endpoint sets another address");
     }
-    let (mut cluster, others) = (json!({"server": server}), members(&own));
+    let mut cluster = json!({"server": server});
+    let others = members(&own);
     if let authority @ [_, ..] = &kubeconfig::authority(&own)?[..] {
         cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
     }
@@ -177,7 +179,8 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
             "the server does not accept the user's token; it needs a newer rkube",
         ));
     }
-    let (name, group) = (&args.name, "rbac.authorization.k8s.io");
+    let name = &args.name;
+    let group = "rbac.authorization.k8s.io";
     unbind(http, name).await?;
     let kind = if args.all_namespaces { CLUSTER_ROLE_BINDING } else { ROLE_BINDING };
     let binding = json!({"metadata": {"name": format!("rkube:user:{name}"), "labels": {LABEL: name}},
@@ -188,7 +191,8 @@ async fn grant(http: &Http, args: &CreateArgs, namespace: &str, token: &str) -> 
 
 /// The role bindings of both kinds that match a label selector.
 async fn bindings(http: &Http, selector: String) -> Result<Vec<(Kind, Value)>> {
-    let (mut all, query) = (Vec::new(), query(&[("labelSelector", selector)]));
+    let mut all = Vec::new();
+    let query = query(&[("labelSelector", selector)]);
     for kind in [CLUSTER_ROLE_BINDING, ROLE_BINDING] {
         let items = kind.items(http.get(&(kind.collection("") + &query)).await?);
         all.extend(items.into_iter().map(|item| (kind, item)));

@@ -52,7 +52,8 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
     } else {
         // As in `get`, a type without a name stands for all its objects.
         let is_type = matches!(&args.target.resources[..], [only] if !only.contains('/'));
-        let (all, all_namespaces) = (args.target.all || is_type, args.all_namespaces);
+        let all = args.target.all || is_type;
+        let all_namespaces = args.all_namespaces;
         let wanted = ObjectQuery { all, all_namespaces, ..args.target.wanted() };
         let (infos, errors) = resource::fetch(ctx, &wanted).await?;
         if infos.is_empty() && errors.is_empty() {

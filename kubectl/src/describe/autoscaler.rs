@@ -7,7 +7,8 @@ use serde_json::Value;
 
 /// Describes an autoscaler with its last observed metrics.
 pub fn describe(page: &mut Page, autoscaler: &Value, events: Option<&[Value]>) {
-    let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
+    let spec = &autoscaler["spec"];
+    let status = &autoscaler["status"];
     page.header(autoscaler, true);
     page.field(0, "CreationTimestamp", date(&autoscaler["metadata"]["creationTimestamp"]));
     let target = &spec["scaleTargetRef"];
@@ -24,7 +25,8 @@ pub fn describe(page: &mut Page, autoscaler: &Value, events: Option<&[Value]>) {
     page.field(0, "Min replicas", min_replicas);
     page.field(0, "Max replicas", number(&spec["maxReplicas"]).to_string());
     behavior(page, &spec["behavior"]);
-    let (current, desired) = (&status["currentReplicas"], &status["desiredReplicas"]);
+    let current = &status["currentReplicas"];
+    let desired = &status["desiredReplicas"];
     let replicas = format!("{} current / {} desired", number(current), number(desired));
     page.field(0, &format!("{kind} pods"), replicas);
     conditions(page, list(&status["conditions"]));
@@ -67,7 +69,8 @@ fn behavior(page: &mut Page, behavior: &Value) {
         page.line(2, format!("Select Policy: {select}"));
         page.line(2, "Policies:");
         for policy in policies {
-            let (kind, value) = (text(&policy["type"]), number(&policy["value"]));
+            let kind = text(&policy["type"]);
+            let value = number(&policy["value"]);
             let period = number(&policy["periodSeconds"]);
             page.line(3, format!("- Type: {kind}\tValue: {value}\tPeriod: {period} seconds"));
         }
@@ -85,9 +88,11 @@ fn metric(metric: &Value, current: &Value) -> String {
         "External" => "external",
         _ => return format!("<unknown metric type {kind:?}>"),
     };
-    let (source, now) = (&metric[key], &current[key]["current"]);
+    let source = &metric[key];
+    let now = &current[key]["current"];
     let target = &source["target"];
-    let (name, metric_name) = (text(&source["name"]), text(&source["metric"]["name"]));
+    let name = text(&source["name"]);
+    let metric_name = text(&source["metric"]["name"]);
     let average = !target["averageValue"].is_null();
     let value = if average { "averageValue" } else { "value" };
     let target_label = if average { "target average value" } else { "target value" };
@@ -166,7 +171,8 @@ Conditions:
         let metric_spec = |kind: &str, key: &str, source: Value| json!({"type": kind, key: source});
         let utilization = json!({"type": "Utilization", "averageUtilization": 50});
         let average = |amount| json!({"type": "AverageValue", "averageValue": amount});
-        let (queue, hits) = (json!({"name": "queue"}), json!({"name": "hits"}));
+        let queue = json!({"name": "queue"});
+        let hits = json!({"name": "hits"});
         let ingress = json!({"kind": "Ingress", "name": "i"});
         let metrics = [
             metric_spec("Resource", "resource", json!({"name": "cpu", "target": utilization})),
@@ -214,8 +220,8 @@ Conditions:
 
     #[test]
     fn all_metric_types_are_described_like_kubectl() {
-        let (mut page, autoscaler) =
-            (Page::new(jiff::Timestamp::UNIX_EPOCH), autoscaler_with_all_metrics());
+        let mut page = Page::new(jiff::Timestamp::UNIX_EPOCH);
+        let autoscaler = autoscaler_with_all_metrics();
         describe(&mut page, &autoscaler, None);
         let local_date = date(&autoscaler["metadata"]["creationTimestamp"]);
         assert_eq!(page.finish(), EXPECTED.replace("Thu, 01 Jan 2026 00:00:00 +0000", &local_date));

@@ -7,7 +7,9 @@ use serde_json::Value;
 
 /// Describes a Deployment and the ReplicaSets that it owns.
 pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&d["metadata"], &d["spec"], &d["status"]);
+    let metadata = &d["metadata"];
+    let spec = &d["spec"];
+    let status = &d["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "CreationTimestamp", date(&metadata["creationTimestamp"]));
@@ -27,7 +29,8 @@ pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Op
     page.field(0, "MinReadySeconds", number(&spec["minReadySeconds"]).to_string());
     let rolling = &spec["strategy"]["rollingUpdate"];
     if rolling.is_object() {
-        let (unavailable, surge) = (plain(&rolling["maxUnavailable"]), plain(&rolling["maxSurge"]));
+        let unavailable = plain(&rolling["maxUnavailable"]);
+        let surge = plain(&rolling["maxSurge"]);
         page.field(
             0,
             "RollingUpdateStrategy",
@@ -46,9 +49,10 @@ pub fn deployment(page: &mut Page, d: &Value, replica_sets: &[Value], events: Op
 /// Whether a ReplicaSet has the Deployment's revision or, if none has it, the highest revision.
 pub fn is_newest(deployment: &Value, rs: &Value, all: &[Value]) -> bool {
     let deployment_revision = revision(deployment);
-    let newest = match all.iter().any(|rs| revision(rs) == deployment_revision) {
-        true => deployment_revision,
-        false => all.iter().map(revision).max().unwrap_or(0),
+    let newest = if all.iter().any(|rs| revision(rs) == deployment_revision) {
+        deployment_revision
+    } else {
+        all.iter().map(revision).max().unwrap_or(0)
     };
     revision(rs) == newest
 }
@@ -71,7 +75,8 @@ fn replica_sets_text(sets: &[&Value]) -> String {
     let shown: Vec<String> = sets
         .iter()
         .map(|rs| {
-            let (have, want) = (number(&rs["status"]["replicas"]), number(&rs["spec"]["replicas"]));
+            let have = number(&rs["status"]["replicas"]);
+            let want = number(&rs["spec"]["replicas"]);
             format!("{} ({have}/{want} replicas created)", text(&rs["metadata"]["name"]))
         })
         .collect();
@@ -97,7 +102,8 @@ pub fn conditions(page: &mut Page, conditions: &Value) {
 
 /// Describes a ReplicaSet and counts its pods by phase.
 pub fn replica_set(page: &mut Page, rs: &Value, pods: &[Value], events: Option<&[Value]>) {
-    let (metadata, spec) = (&rs["metadata"], &rs["spec"]);
+    let metadata = &rs["metadata"];
+    let spec = &rs["spec"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Selector", selector_text(&spec["selector"]));
@@ -106,7 +112,8 @@ pub fn replica_set(page: &mut Page, rs: &Value, pods: &[Value], events: Option<&
     if let Some(owner) = controller(rs) {
         page.field(0, "Controlled By", owner);
     }
-    let (have, want) = (number(&rs["status"]["replicas"]), number(&spec["replicas"]));
+    let have = number(&rs["status"]["replicas"]);
+    let want = number(&spec["replicas"]);
     page.field(0, "Replicas", format!("{have} current / {want} desired"));
     let count = |phase: &str| pods.iter().filter(|p| p["status"]["phase"] == phase).count();
     page.field(

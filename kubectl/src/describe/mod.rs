@@ -139,9 +139,10 @@ impl Page {
         } else {
             (&event["lastTimestamp"], event["count"].as_i64().unwrap_or(0))
         };
-        match count > 1 || series.is_object() {
-            true => format!("{} (x{count} over {first})", self.age(last)),
-            false => first,
+        if count > 1 || series.is_object() {
+            format!("{} (x{count} over {first})", self.age(last))
+        } else {
+            first
         }
     }
 

@@ -14,7 +14,9 @@ pub fn node(
     pods: &[Value],
     events: Option<&[Value]>,
 ) {
-    let (metadata, spec, status) = (&node["metadata"], &node["spec"], &node["status"]);
+    let metadata = &node["metadata"];
+    let spec = &node["spec"];
+    let status = &node["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Roles", roles(metadata));
     page.labels("Labels", &metadata["labels"]);
@@ -54,7 +56,9 @@ pub fn node(
 
 /// Formats a taint as `key=value:Effect`.
 fn taint_text(taint: &Value) -> String {
-    let (key, value, effect) = (text(&taint["key"]), text(&taint["value"]), text(&taint["effect"]));
+    let key = text(&taint["key"]);
+    let value = text(&taint["value"]);
+    let effect = text(&taint["effect"]);
     match (value, effect) {
         ("", "") => key.into(),
         ("", effect) => format!("{key}:{effect}"),
@@ -174,8 +178,8 @@ fn pods(page: &mut Page, allocatable: &Value, pods: &[Value]) {
                 .map(|p| effective_amount(p, field, resource))
                 .fold(Quantity::from_i64(0), |a, b| a + b)
         };
-        let (requests, limits) =
-            (shown(total("requests"), resource), shown(total("limits"), resource));
+        let requests = shown(total("requests"), resource);
+        let limits = shown(total("limits"), resource);
         page.line(1, format!("{resource}\t{requests}\t{limits}"));
     }
 }

@@ -9,7 +9,8 @@ use serde_json::Value;
 /// Describes a Pod.
 pub fn pod(page: &mut Page, pod: &Value, events: Option<&[Value]>) {
     header(page, pod);
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     let init = list(&spec["initContainers"]);
     if !init.is_empty() {
         containers(page, "Init Containers", init, Some(&status["initContainerStatuses"]), pod, "");
@@ -41,7 +42,9 @@ pub fn pod(page: &mut Page, pod: &Value, events: Option<&[Value]>) {
 }
 
 fn header(page: &mut Page, pod: &Value) {
-    let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     if let Some(priority) = spec["priority"].as_i64() {
@@ -315,11 +318,14 @@ fn variable(page: &mut Page, v: &Value, container: &Value, pod: &Value) {
         let r = &from["resourceFieldRef"];
         format!("{} ({})", resolve_resource_ref(container, r), text(&r["resource"]))
     } else {
-        let (r, kind) = match from["secretKeyRef"].is_object() {
-            true => (&from["secretKeyRef"], "in secret"),
-            false => (&from["configMapKeyRef"], "of config map"),
+        let (r, kind) = if from["secretKeyRef"].is_object() {
+            (&from["secretKeyRef"], "in secret")
+        } else {
+            (&from["configMapKeyRef"], "of config map")
         };
-        let (key, name, optional) = (text(&r["key"]), text(&r["name"]), r["optional"] == true);
+        let key = text(&r["key"]);
+        let name = text(&r["name"]);
+        let optional = r["optional"] == true;
         format!("<set to the key '{key}' {kind} '{name}'>\tOptional: {optional}")
     };
     page.line(3, format!("{name}:\t{shown}"));
@@ -449,7 +455,9 @@ fn tolerations(page: &mut Page, title: &str, tolerations: &Value) {
     let mut sorted: Vec<&Value> = list(tolerations).iter().collect();
     sorted.sort_by_key(|t| text(&t["key"]));
     let lines = sorted.into_iter().map(|t| {
-        let (key, value, effect) = (text(&t["key"]), text(&t["value"]), text(&t["effect"]));
+        let key = text(&t["key"]);
+        let value = text(&t["value"]);
+        let effect = text(&t["effect"]);
         let mut line = key.to_owned();
         if !value.is_empty() {
             line.push_str(&format!("={value}"));

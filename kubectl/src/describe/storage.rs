@@ -26,16 +26,19 @@ fn finalizers(page: &mut Page, metadata: &Value) {
 
 /// Describes a PersistentVolumeClaim and lists the pods that use it.
 pub fn claim(page: &mut Page, c: &Value, pods: &[Value], events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&c["metadata"], &c["spec"], &c["status"]);
+    let metadata = &c["metadata"];
+    let spec = &c["spec"];
+    let status = &c["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "StorageClass", text(&spec["storageClassName"]));
     page.field(
         0,
         "Status",
-        match metadata["deletionTimestamp"].is_string() {
-            true => format!("Terminating (lasts {})", page.age(&metadata["deletionTimestamp"])),
-            false => text(&status["phase"]).to_owned(),
+        if metadata["deletionTimestamp"].is_string() {
+            format!("Terminating (lasts {})", page.age(&metadata["deletionTimestamp"]))
+        } else {
+            text(&status["phase"]).to_owned()
         },
     );
     page.field(0, "Volume", text(&spec["volumeName"]));
@@ -76,7 +79,9 @@ pub fn claim(page: &mut Page, c: &Value, pods: &[Value], events: Option<&[Value]
 
 /// Describes a PersistentVolume.
 pub fn volume(page: &mut Page, v: &Value, events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&v["metadata"], &v["spec"], &v["status"]);
+    let metadata = &v["metadata"];
+    let spec = &v["spec"];
+    let status = &v["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.labels("Labels", &metadata["labels"]);
     page.annotations("Annotations", &metadata["annotations"]);
@@ -276,7 +281,8 @@ pub fn services_of(i: &Value) -> BTreeSet<String> {
 /// Describes an Ingress and the endpoints of its backend Services.
 pub fn ingress(page: &mut Page, i: &Value, services: &Services, events: Option<&[Value]>) {
     let backend = |b: &Value| backend(b, services);
-    let (metadata, spec) = (&i["metadata"], &i["spec"]);
+    let metadata = &i["metadata"];
+    let spec = &i["spec"];
     page.field(0, "Name", text(&metadata["name"]));
     page.labels("Labels", &metadata["labels"]);
     page.field(0, "Namespace", text(&metadata["namespace"]));
@@ -386,7 +392,8 @@ pub fn ingress_class(page: &mut Page, c: &Value, events: Option<&[Value]>) {
 
 /// Describes a NetworkPolicy.
 pub fn network_policy(page: &mut Page, p: &Value) {
-    let (metadata, spec) = (&p["metadata"], &p["spec"]);
+    let metadata = &p["metadata"];
+    let spec = &p["spec"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Created on", created(&metadata["creationTimestamp"]));
@@ -394,21 +401,21 @@ pub fn network_policy(page: &mut Page, p: &Value) {
     page.annotations("Annotations", &metadata["annotations"]);
     page.line(0, "Spec:");
     let everything = spec["podSelector"].as_object().is_none_or(serde_json::Map::is_empty);
-    let selector = match everything {
-        true => "<none> (Allowing the specific traffic to all pods in this namespace)".to_owned(),
-        false => selector_text(&spec["podSelector"]),
+    let selector = if everything {
+        "<none> (Allowing the specific traffic to all pods in this namespace)".to_owned()
+    } else {
+        selector_text(&spec["podSelector"])
     };
     page.line(1, format!("PodSelector:     {selector}"));
     let types: Vec<&str> = list(&spec["policyTypes"]).iter().map(text).collect();
     for (direction, title, field, peers) in
         [("ingress", "Ingress", "ingress", "from"), ("egress", "Egress", "egress", "to")]
     {
-        match types.contains(&title) {
-            true => {
-                page.line(1, format!("Allowing {direction} traffic:"));
-                traffic(page, direction, list(&spec[field]), peers);
-            }
-            false => page.line(1, format!("Not affecting {direction} traffic")),
+        if types.contains(&title) {
+            page.line(1, format!("Allowing {direction} traffic:"));
+            traffic(page, direction, list(&spec[field]), peers);
+        } else {
+            page.line(1, format!("Not affecting {direction} traffic"))
         }
     }
     page.line(1, format!("Policy Types: {}", types.join(", ")));

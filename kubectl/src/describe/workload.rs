@@ -21,7 +21,8 @@ fn pods_status(page: &mut Page, pods: &[Value]) {
 
 /// Describes a StatefulSet and counts its pods by phase.
 pub fn stateful_set(page: &mut Page, s: &Value, pods: &[Value], events: Option<&[Value]>) {
-    let (metadata, spec) = (&s["metadata"], &s["spec"]);
+    let metadata = &s["metadata"];
+    let spec = &s["spec"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "CreationTimestamp", date(&metadata["creationTimestamp"]));
@@ -73,7 +74,9 @@ fn or_default<'a>(text: &'a str, default: &'a str) -> &'a str {
 
 /// Describes a DaemonSet and counts its pods by phase.
 pub fn daemon_set(page: &mut Page, d: &Value, pods: &[Value], events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&d["metadata"], &d["spec"], &d["status"]);
+    let metadata = &d["metadata"];
+    let spec = &d["spec"];
+    let status = &d["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Selector", selector_text(&spec["selector"]));
@@ -96,7 +99,9 @@ pub fn daemon_set(page: &mut Page, d: &Value, pods: &[Value], events: Option<&[V
 
 /// Describes a Job.
 pub fn job(page: &mut Page, j: &Value, events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&j["metadata"], &j["spec"], &j["status"]);
+    let metadata = &j["metadata"];
+    let spec = &j["spec"];
+    let status = &j["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Selector", selector_text(&spec["selector"]));
@@ -143,8 +148,9 @@ pub fn job(page: &mut Page, j: &Value, events: Option<&[Value]>) {
             format!("{}s", plain(&spec["activeDeadlineSeconds"])),
         );
     }
-    let (active, done, failed) =
-        (number(&status["active"]), number(&status["succeeded"]), number(&status["failed"]));
+    let active = number(&status["active"]);
+    let done = number(&status["succeeded"]);
+    let failed = number(&status["failed"]);
     let statuses = match status["ready"].as_i64() {
         Some(ready) => {
             format!("{active} Active ({ready} Ready) / {done} Succeeded / {failed} Failed")
@@ -165,7 +171,8 @@ fn seconds(time: &Value) -> Option<i64> {
 
 /// Describes a CronJob.
 pub fn cron_job(page: &mut Page, c: &Value, events: Option<&[Value]>) {
-    let (spec, status) = (&c["spec"], &c["status"]);
+    let spec = &c["spec"];
+    let status = &c["status"];
     page.header(c, true);
     page.field(0, "Schedule", text(&spec["schedule"]));
     page.field(0, "Concurrency Policy", text(&spec["concurrencyPolicy"]));
@@ -212,7 +219,9 @@ pub fn cron_job(page: &mut Page, c: &Value, events: Option<&[Value]>) {
 
 /// Describes a PodDisruptionBudget.
 pub fn disruption_budget(page: &mut Page, b: &Value, events: Option<&[Value]>) {
-    let (metadata, spec, status) = (&b["metadata"], &b["spec"], &b["status"]);
+    let metadata = &b["metadata"];
+    let spec = &b["spec"];
+    let status = &b["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     for (title, field) in [("Min available", "minAvailable"), ("Max unavailable", "maxUnavailable")]
@@ -246,7 +255,9 @@ pub fn replication_controller(
     pods: &[Value],
     events: Option<&[Value]>,
 ) {
-    let (metadata, spec, status) = (&rc["metadata"], &rc["spec"], &rc["status"]);
+    let metadata = &rc["metadata"];
+    let spec = &rc["spec"];
+    let status = &rc["status"];
     page.field(0, "Name", text(&metadata["name"]));
     page.field(0, "Namespace", text(&metadata["namespace"]));
     page.field(0, "Selector", labels_text(&spec["selector"]));

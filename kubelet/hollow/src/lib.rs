@@ -111,9 +111,10 @@ mod tests {
                 std::future::pending::<()>().await;
             }
             let taken = post && body["metadata"]["name"] == "hollow-1" && body["kind"] == "Node";
-            let payload = match line.starts_with("GET ") {
-                true => pods(),
-                false => json!({"metadata": {"uid": "node-uid"}}),
+            let payload = if line.starts_with("GET ") {
+                pods()
+            } else {
+                json!({"metadata": {"uid": "node-uid"}})
             };
             self.seen.lock().push((line, body));
             self.request_seen.notify_one();
@@ -153,7 +154,8 @@ mod tests {
 
     #[tokio::test]
     async fn nodes_are_registered_and_their_pods_run() {
-        let (fake, stop) = (Fake::default(), CancellationToken::new());
+        let fake = Fake::default();
+        let stop = CancellationToken::new();
         let running = run(HollowConfig::new(0..2, "hollow-"), fake.client(), stop.clone());
         let (outcome, ()) = tokio::join!(running, async {
             check_requests(&fake).await;

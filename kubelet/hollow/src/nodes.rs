@@ -40,7 +40,8 @@ pub async fn register_all(fleet: &Fleet) -> Result<(), HollowError> {
 
 /// Registers a node as Ready, reusing any objects of an earlier run.
 async fn register(fleet: &Fleet, index: usize) -> Result<(), HollowError> {
-    let (client, name) = (&fleet.client, fleet.name(index));
+    let client = &fleet.client;
+    let name = fleet.name(index);
     let now = Timestamp::now();
     let annotations = fleet.annotations(index);
     let mut object = node::node(&name, index, fleet.port, now);

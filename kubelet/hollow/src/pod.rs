@@ -108,21 +108,24 @@ fn follows_controls(pod: &Pod) -> bool {
 pub fn decide_at_start(pod: &Pod) -> Action {
     let is_unready = |c: &Condition| c.kind == "Ready" && c.status != "True";
     let is_marked = |s: &Status| s.phase == "Running" && s.conditions.iter().any(is_unready);
-    match pod.metadata.deletion_timestamp.is_none() && pod.status.as_ref().is_some_and(is_marked) {
-        true => Action::Report,
-        false => decide(pod),
+    if pod.metadata.deletion_timestamp.is_none() && pod.status.as_ref().is_some_and(is_marked) {
+        Action::Report
+    } else {
+        decide(pod)
     }
 }
 
 /// The status patch that reports all containers as running and ready. If the restart policy is not `Always`, it reports
 /// them as completed successfully instead. A kept container runs unless it is stopped.
 pub fn report(pod: &Pod, host: Ipv4Addr, address: Ipv4Addr, now: Timestamp) -> Value {
-    let (now, host) = (seconds(now), host.to_string());
+    let now = seconds(now);
+    let host = host.to_string();
     let address = address.to_string();
     let controls = controls(pod);
-    let runs = match controls.is_empty() {
-        true => matches!(pod.spec.restart_policy.as_str(), "" | "Always"),
-        false => controls.iter().any(|(_, control)| !control.stopped),
+    let runs = if controls.is_empty() {
+        matches!(pod.spec.restart_policy.as_str(), "" | "Always")
+    } else {
+        controls.iter().any(|(_, control)| !control.stopped)
     };
     let is_stopped =
         |c: &Container| controls.iter().any(|(o, control)| o.name == c.name && control.stopped);
@@ -175,12 +178,13 @@ fn statuses(
     let status = |container: &Container| {
         let id = format!("hollow://{uid}-{}", container.name);
         let running = runs(container);
-        let state = match running {
-            true => json!({"running": {"startedAt": now}}),
-            false => json!({"terminated": {
+        let state = if running {
+            json!({"running": {"startedAt": now}})
+        } else {
+            json!({"terminated": {
                 "exitCode": 0, "reason": "Completed", "containerID": id,
                 "startedAt": now, "finishedAt": now,
-            }}),
+            }})
         };
         json!({
             "name": container.name, "image": container.image, "imageID": container.image,

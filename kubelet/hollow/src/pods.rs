@@ -87,9 +87,12 @@ async fn attempt(fleet: &Fleet, pod: &Pod, action: Action) -> Result<(), HollowE
         }
         Action::Report => {
             let node = fleet.index(&pod.spec.node_name).unwrap_or_default();
-            let address = pod::address(pod).unwrap_or_else(|| match pod.spec.host_network {
-                true => host_network_address(node),
-                false => fleet.next_address(),
+            let address = pod::address(pod).unwrap_or_else(|| {
+                if pod.spec.host_network {
+                    host_network_address(node)
+                } else {
+                    fleet.next_address()
+                }
             });
             let change = pod::report(pod, node_address(node), address, Timestamp::now());
             let path = format!("{path}/status");

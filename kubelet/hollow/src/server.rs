@@ -82,7 +82,8 @@ async fn serve(
 }
 
 async fn handle(fleet: &Fleet, index: usize, request: Request<Incoming>) -> Response<Full<Bytes>> {
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
     let Some(name) = path.strip_prefix("/volumes/").filter(|name| !name.contains('/')) else {
         let text = "the node is simulated: it runs no containers, so it has no logs, exec, \
                     port forwarding, images or metrics\n";

@@ -16,9 +16,11 @@ impl Volumes {
     /// There is not enough space.
     pub fn put(&mut self, name: &str, bytes: u64) -> Result<u64, String> {
         let has = self.0.get(name).copied().unwrap_or(0);
-        let (more, free) = (bytes.saturating_sub(has), self.free());
+        let more = bytes.saturating_sub(has);
+        let free = self.free();
         if more > free {
-            let (more, free) = (more >> 20, free >> 20);
+            let more = more >> 20;
+            let free = free >> 20;
             return Err(format!(
                 "not enough space for volume {name}: it needs {more} MiB, and {free} MiB are free\n"
             ));

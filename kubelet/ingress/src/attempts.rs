@@ -89,10 +89,11 @@ fn choose(
     };
     let in_turn = || all[turn..].iter().chain(&all[..turn]).filter(|e| !failed.contains(e));
     let mut near = in_turn().filter(|endpoint| !is_avoided(endpoint));
-    let chosen = match running.upstream.is_sticky {
+    let chosen = if running.upstream.is_sticky {
         // Rendezvous hashing: most clients keep their endpoint when another one is added or removed.
-        true => near.max_by_key(|endpoint| rank(client, endpoint)),
-        false => near.next(),
+        near.max_by_key(|endpoint| rank(client, endpoint))
+    } else {
+        near.next()
     };
     chosen.or_else(|| in_turn().next()).copied()
 }
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn client_ip_affinity_survives_removal_of_other_endpoints() {
-        let (four, three) = (running(4, true), running(3, true));
+        let four = running(4, true);
+        let three = running(3, true);
         let mut used = BTreeSet::new();
         for n in 0..100 {
             let client = IpAddr::from([192, 0, 2, n]);

@@ -39,7 +39,8 @@ impl Certificate {
     pub fn self_signed() -> Result<Self, String> {
         let names = vec!["ingress.invalid".to_owned()];
         let made = rcgen::generate_simple_self_signed(names).map_err(|error| error.to_string())?;
-        let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+        let chain = made.cert.pem();
+        let key = made.signing_key.serialize_pem();
         tls_secret::from_pem(chain.as_bytes(), key.as_bytes()).map(Arc::new).map(Certificate)
     }
 

@@ -35,7 +35,9 @@ impl Client {
     pub fn peer(ip: IpAddr, is_secure: bool) -> Self {
         let ip = ip.to_canonical();
         let text = HeaderValue::from_str(&ip.to_string()).expect("an address is ASCII");
-        let (real_ip, forwarded_for, host) = (text.clone(), text, HeaderValue::from_static(""));
+        let real_ip = text.clone();
+        let forwarded_for = text;
+        let host = HeaderValue::from_static("");
         Client {
             ip,
             real_ip,

@@ -83,7 +83,8 @@ pub async fn connect(
             AppProtocol::TlsHttp1 => &["http/1.1"],
         };
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let (connector, name) = (TlsConnector::from(tls.clone()), ServerName::from(address.ip()));
+        let connector = TlsConnector::from(tls.clone());
+        let name = ServerName::from(address.ip());
         let stream = connector.with_alpn(protocols).connect(name, stream).await?;
         match stream.get_ref().1.alpn_protocol() {
             Some(b"h2") => handshake_http2(stream).await,

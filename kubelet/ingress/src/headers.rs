@@ -65,9 +65,10 @@ pub fn host(head: &request::Parts) -> Result<HeaderValue, &'static str> {
 pub fn name(host: &str) -> Cow<'_, str> {
     let end = host.rfind(':').filter(|end| !host[*end..].contains(']')).unwrap_or(host.len());
     let name = host[..end].trim_end_matches('.');
-    match name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        true => Cow::Owned(name.to_ascii_lowercase()),
-        false => Cow::Borrowed(name),
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        Cow::Owned(name.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(name)
     }
 }
 
@@ -232,7 +233,8 @@ mod tests {
     }
 
     fn sent(mut head: request::Parts) -> Vec<String> {
-        let (host, upgrade) = (host(&head).unwrap(), upgrade(&head));
+        let host = host(&head).unwrap();
+        let upgrade = upgrade(&head);
         prepare_request(
             &mut head,
             &Client { host, ..Client::peer([192, 0, 2, 1].into(), true) },

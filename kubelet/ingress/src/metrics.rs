@@ -54,9 +54,11 @@ impl Metrics {
 
     /// The metrics of one Ingress. An empty name stands for requests that match none.
     pub(crate) fn of(&self, (namespace, ingress): &Name) -> Counts {
-        let (namespace, ingress) = (namespace.clone(), ingress.clone());
+        let namespace = namespace.clone();
+        let ingress = ingress.clone();
         let requests = STATUS_CLASSES.map(|code| {
-            let (namespace, ingress) = (namespace.clone(), ingress.clone());
+            let namespace = namespace.clone();
+            let ingress = ingress.clone();
             self.requests.get_or_create_owned(&ResponseLabels { namespace, ingress, code })
         });
         Counts {
@@ -67,9 +69,11 @@ impl Metrics {
 
     /// Removes the metrics of a deleted Ingress.
     pub fn forget(&self, (namespace, ingress): &Name) {
-        let (namespace, ingress) = (namespace.clone(), ingress.clone());
+        let namespace = namespace.clone();
+        let ingress = ingress.clone();
         for code in STATUS_CLASSES {
-            let (namespace, ingress) = (namespace.clone(), ingress.clone());
+            let namespace = namespace.clone();
+            let ingress = ingress.clone();
             self.requests.remove(&ResponseLabels { namespace, ingress, code });
         }
         self.seconds.remove(&IngressLabels { namespace, ingress });

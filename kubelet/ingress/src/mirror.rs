@@ -45,7 +45,8 @@ impl Mirrors {
         {
             let Ok(permit) = self.permits.clone().try_acquire_owned() else { return };
             let request = Request::from_parts(head.clone(), body.tee());
-            let (pool, routing) = (self.pool.clone(), routing.clone());
+            let pool = self.pool.clone();
+            let routing = routing.clone();
             tokio::spawn(tokio::time::timeout(MIRROR_TIMEOUT, async move {
                 let _permit = permit;
                 match forward(&pool, &routing.running[backend], &mut Delivery::new(client), request)

@@ -11,7 +11,9 @@ use tokio::net::TcpStream;
 
 /// Reads the ClientHello, and returns its server name and all bytes read. rustls limits its length.
 pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
-    let (mut acceptor, mut read, mut parsed) = (Acceptor::default(), Vec::with_capacity(2048), 0);
+    let mut acceptor = Acceptor::default();
+    let mut read = Vec::with_capacity(2048);
+    let mut parsed = 0;
     loop {
         if parsed == read.len() && stream.read_buf(&mut read).await? == 0 {
             return Err(ErrorKind::UnexpectedEof.into());

@@ -59,7 +59,8 @@ fn basic_credentials(authorization: &HeaderValue) -> Option<(String, Vec<u8>)> {
     let decoded =
         STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     let colon = decoded.iter().position(|byte| *byte == b':')?;
-    let (user, password) = (&decoded[..colon], &decoded[colon + 1..]);
+    let user = &decoded[..colon];
+    let password = &decoded[colon + 1..];
     (password.len() <= MAX_PASSWORD_LEN)
         .then(|| (String::from_utf8_lossy(user).into(), password.into()))
 }

@@ -107,7 +107,8 @@ impl Port {
             connections: handover.connections.clone(),
             end: end.clone(),
         };
-        let (tasks, shared) = (tasks.clone(), Arc::new(state));
+        let tasks = tasks.clone();
+        let shared = Arc::new(state);
         // Until the task has ended, it may accept another connection, so no thread may exit.
         let running_threads =
             Vec::from_iter(workers.all.iter().map(|worker| worker.connections.token()));
@@ -134,11 +135,13 @@ async fn accept(state: Arc<PortState>) {
             }
         };
         let Ok(stream) = stream.into_std() else { continue };
-        let (worker, port) = (least_loaded(&state.workers), state.clone());
+        let worker = least_loaded(&state.workers);
+        let port = state.clone();
         let counted = ConnectionGuard::new(&port.workers, worker);
         let core = worker.core.clone();
         let serve = async move {
-            let (_place, _counted) = (permit, counted);
+            let _place = permit;
+            let _counted = counted;
             if let Ok(stream) = TcpStream::from_std(stream) {
                 serve_connection(core, stream, from.ip(), &port).await;
             }

@@ -73,7 +73,9 @@ impl Found<'_> {
 impl Routing {
     /// An empty routing.
     pub fn none(of_ingresses: Vec<Socket>, own: Certificate, metrics: &Metrics) -> Self {
-        let (table, running, certificates) = (Arc::default(), Vec::new(), Certificates::default());
+        let table = Arc::default();
+        let running = Vec::new();
+        let certificates = Certificates::default();
         Routing {
             counts: counts(&table, metrics),
             table,
@@ -92,13 +94,15 @@ impl Routing {
         certificates: Certificates,
         metrics: &Metrics,
     ) -> Self {
-        let counts = match Arc::ptr_eq(&table, &self.table) {
-            true => self.counts.clone(),
-            false => counts(&table, metrics),
+        let counts = if Arc::ptr_eq(&table, &self.table) {
+            self.counts.clone()
+        } else {
+            counts(&table, metrics)
         };
         let pairs = table.backends.iter().cloned().zip(upstreams);
         let running = pairs.map(|(backend, upstream)| Running::new(backend, upstream)).collect();
-        let (of_ingresses, own) = (self.ingress_sockets.clone(), self.fallback.clone());
+        let of_ingresses = self.ingress_sockets.clone();
+        let own = self.fallback.clone();
         Routing {
             table,
             running,

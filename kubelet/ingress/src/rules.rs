@@ -39,7 +39,8 @@ struct Builder<'a> {
 impl Table {
     /// Builds the table for the Ingresses that are to be served. Of two rules for one path, the older one applies.
     pub fn new<'a>(ingresses: impl IntoIterator<Item = &'a Ingress>) -> Self {
-        let (ingresses, mut builder) = (by_precedence(ingresses), Builder::default());
+        let ingresses = by_precedence(ingresses);
+        let mut builder = Builder::default();
         let defaults = Arc::new(Options::default());
         for ingress in &ingresses {
             builder.add_ingress(ingress, &defaults);
@@ -61,7 +62,8 @@ impl Table {
 
 impl<'a> Builder<'a> {
     fn add_ingress(&mut self, ingress: &'a Ingress, defaults: &Arc<Options>) {
-        let (name, index) = (name_of(ingress), self.table.ingresses.len());
+        let name = name_of(ingress);
+        let index = self.table.ingresses.len();
         let Annotations { options, blocked, .. } = Annotations::of(ingress);
         self.table.add_certificates(ingress, &name.0);
         let uses_regex =
@@ -106,7 +108,8 @@ impl<'a> Builder<'a> {
         if !self.taken.insert(key.clone()) {
             return;
         }
-        let (options, is_blocked) = (self.table.options[index].clone(), self.blocked[index]);
+        let options = self.table.options[index].clone();
+        let is_blocked = self.blocked[index];
         let path = rule.source.map_or("/", |source| source.path.as_deref().unwrap_or("/"));
         let is_regex = rule.source.is_some() && options.is_regex(path);
         // The original controller may match more requests than the path type does here. Those requests must not

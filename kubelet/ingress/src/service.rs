@@ -69,7 +69,8 @@ impl ClientConnection {
         if let Some((method, host, path)) = logged {
             let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
             let ingress = ingress.map(|(namespace, name)| format!("{namespace}/{name}"));
-            let (client, status) = (client.ip, reply.status().as_u16());
+            let client = client.ip;
+            let status = reply.status().as_u16();
             let seconds = began.elapsed().as_secs_f64();
             tracing::info!(target: "ingress", %client, %method, host, path, status, seconds, ingress);
         }
@@ -116,8 +117,8 @@ impl ClientConnection {
                             .await
                     }
                     None => {
-                        let (running, delivery) =
-                            (&routing.running[backend], &mut Delivery::new(client.ip));
+                        let running = &routing.running[backend];
+                        let delivery = &mut Delivery::new(client.ip);
                         self.pass(running, client, delivery, request, |_, _| Ok(())).await
                     }
                 };
@@ -182,9 +183,10 @@ impl ClientConnection {
     ) -> Reply {
         let Some((backend, running)) = routing.choose(target) else {
             // gRPC clients must see UNAVAILABLE, which they derive from 503.
-            let status = match target.is_grpc {
-                true => StatusCode::SERVICE_UNAVAILABLE,
-                false => StatusCode::INTERNAL_SERVER_ERROR,
+            let status = if target.is_grpc {
+                StatusCode::SERVICE_UNAVAILABLE
+            } else {
+                StatusCode::INTERNAL_SERVER_ERROR
             };
             return text_reply(status, "the route has no valid backend for this request");
         };
@@ -250,7 +252,8 @@ impl ClientConnection {
 
 /// Responds to an ACME challenge for a host with an automatic certificate, unless its own namespace may do that.
 fn challenge(table: &Table, host: &str, path: &str, found: Option<&Found>) -> Option<Reply> {
-    let (token, host) = (path.strip_prefix(CHALLENGE_PATH)?, table.acme_hosts.get(host)?);
+    let token = path.strip_prefix(CHALLENGE_PATH)?;
+    let host = table.acme_hosts.get(host)?;
     if let Some(response) = host.responses.get(token) {
         return Some(Response::new(ResponseBody::Whole(Some(response.clone().into()))));
     }

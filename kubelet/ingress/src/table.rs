@@ -109,8 +109,10 @@ impl Table {
     }
 
     fn add_route(&mut self, route: &gateway::Route) -> Vec<Entry> {
-        let (kind, (namespace, name)) = (route.object.kind, route.object.name());
-        let (owner, is_grpc) = (self.ingresses.len() + self.routes.len(), kind == Kind::GRPCRoute);
+        let kind = route.object.kind;
+        let (namespace, name) = route.object.name();
+        let owner = self.ingresses.len() + self.routes.len();
+        let is_grpc = kind == Kind::GRPCRoute;
         self.routes.push((namespace, format!("{}/{name}", kind.name().to_lowercase())));
         let backend = if is_grpc { Backend::Grpc } else { Backend::Service };
         let mut place = |service: &Result<(Name, u16), _>| {
@@ -174,7 +176,8 @@ impl Table {
     /// Finds the route of the most specific host that has one for the path. The longest path wins, and exact matches
     /// take precedence. `host` must be lower case.
     pub fn find(&self, host: &str, path: &str) -> Option<(Specificity, Route)> {
-        let (path, mut near) = (canonical(path), self.matching_hosts(host));
+        let path = canonical(path);
+        let mut near = self.matching_hosts(host);
         near.clone()
             .find_map(|(specificity, paths)| Some((specificity, paths.find(&path)?)))
             .or_else(|| near.find_map(|(specificity, paths)| Some((specificity, paths.rest?))))
@@ -360,8 +363,10 @@ mod tests {
     fn requests_for_a_blocked_ingress_do_not_reach_another_one() {
         let open = [("/", "root"), ("/admin/public/x", "public")];
         let open = annotated("i", &rule("h", &open), &[("proxy-body-size", "1m")]);
-        let (auth, regex) = (("auth-type", "basic"), ("use-regex", "true"));
-        let (prefix, specific) = ("Prefix", "ImplementationSpecific");
+        let auth = ("auth-type", "basic");
+        let regex = ("use-regex", "true");
+        let prefix = "Prefix";
+        let specific = "ImplementationSpecific";
         for (kind, path, annotations, blocked, served) in [
             (prefix, "/admin", &[auth][..], &["/admin", "/x/../admin/y"][..], &["/admins"][..]),
             (specific, "/admin", &[auth], &["/admin.php", "/Admin"], &["/", "/admin/public/x"]),
@@ -419,7 +424,8 @@ mod tests {
             |secret: &str| json!([{"hosts": ["h"], "secretName": secret}, {"secretName": "d"}]);
         let old = json!({"rules": [rule("h", &[("/a", "old")])], "tls": tls("old")});
         let new = json!({"rules": [rule("h", &[("/a", "new"), ("/b", "new")])], "tls": tls("new")});
-        let (old, new) = (ingress("i", &old), ingress("ii", &new));
+        let old = ingress("i", &old);
+        let new = ingress("ii", &new);
         let table = Table::new([&new, &old]);
         assert_eq!((reached(&table, "h", "/a"), reached(&table, "h", "/b")), ("old", "new"));
         assert_eq!(table, Table::new([&old, &new]), "whatever the order");

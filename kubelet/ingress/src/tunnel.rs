@@ -10,7 +10,8 @@ pub async fn join(client: OnUpgrade, application: OnUpgrade) {
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "failed to upgrade a connection"),
     };
-    let (mut client, mut application) = (TokioIo::new(client), TokioIo::new(application));
+    let mut client = TokioIo::new(client);
+    let mut application = TokioIo::new(application);
     if let Err(error) = copy_bidirectional(&mut client, &mut application).await {
         tracing::debug!(%error, "upgraded connection failed");
     }

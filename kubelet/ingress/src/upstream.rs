@@ -45,7 +45,8 @@ impl Upstream {
         if matches!(service.target, Target::External(_)) {
             return none;
         }
-        let (mut all, mut from_slice) = (Vec::new(), none.app_protocol);
+        let mut all = Vec::new();
+        let mut from_slice = none.app_protocol;
         for slice in services.primary_slices(name) {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
             let Some(at) = ports.find(|p| p.name == port.name) else { continue };
@@ -138,10 +139,9 @@ mod tests {
 
     #[test]
     fn terminating_endpoints_are_used_only_if_none_is_ready() {
-        let (both, ending) = (
-            [("10.42.0.2", true, true), ("10.42.0.3", false, true), ("10.42.0.4", false, false)],
-            [("10.42.0.3", false, true), ("10.42.0.4", false, false)],
-        );
+        let both =
+            [("10.42.0.2", true, true), ("10.42.0.3", false, true), ("10.42.0.4", false, false)];
+        let ending = [("10.42.0.3", false, true), ("10.42.0.4", false, false)];
         let at = |address: &str| vec![address.parse::<SocketAddr>().unwrap()];
         let found =
             |endpoints: &[_]| upstream(&spec(json!({})), Port::Number(80), endpoints).endpoints;

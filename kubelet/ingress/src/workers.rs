@@ -48,16 +48,21 @@ impl Workers {
         let tls = for_endpoints();
         let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let end = CancellationToken::new();
-        let (mut all, limiter) = (Vec::new(), Arc::new(Limiter::default()));
+        let mut all = Vec::new();
+        let limiter = Arc::new(Limiter::default());
         for index in 0..cores {
             let pool = Arc::new(Pool::new(tls.clone(), routing.clone()));
-            let (mirrors, routing) = (Mirrors::new(pool.clone()), routing.clone());
-            let (limiter, settings) = (limiter.clone(), settings.clone());
+            let mirrors = Mirrors::new(pool.clone());
+            let routing = routing.clone();
+            let limiter = limiter.clone();
+            let settings = settings.clone();
             let swept = (index == 0).then(|| limiter.clone());
             let core = Arc::new(Core { pool: pool.clone(), mirrors, routing, limiter, settings });
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let (connections, ended) = (TaskTracker::new(), end.clone());
-            let (handle, open) = (runtime.handle().clone(), connections.clone());
+            let connections = TaskTracker::new();
+            let ended = end.clone();
+            let handle = runtime.handle().clone();
+            let open = connections.clone();
             let work = async move {
                 while ended.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some()
                 {

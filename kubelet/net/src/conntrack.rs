@@ -130,8 +130,11 @@ fn side(attribute: &ConntrackAttribute, original: bool) -> Option<(AddressPair, 
         ConntrackAttribute::CtaTupleReply(tuple) if !original => tuple,
         _ => return None,
     };
-    let (mut from, mut to) = (None::<IpAddr>, None::<IpAddr>);
-    let (mut protocol, mut from_port, mut to_port) = (None, None, None);
+    let mut from = None::<IpAddr>;
+    let mut to = None::<IpAddr>;
+    let mut protocol = None;
+    let mut from_port = None;
+    let mut to_port = None;
     for part in tuple {
         match part {
             Tuple::Ip(addresses) => addresses.iter().for_each(|address| match address {

@@ -21,7 +21,8 @@ pub struct Echo {
 impl Echo {
     /// Opens a raw socket, which requires `CAP_NET_RAW`.
     pub fn open(from: IpAddr, to: IpAddr) -> io::Result<Self> {
-        let (is_ipv4, to) = (to.is_ipv4(), SocketAddr::new(to, 0));
+        let is_ipv4 = to.is_ipv4();
+        let to = SocketAddr::new(to, 0);
         let protocol = if is_ipv4 { Protocol::ICMPV4 } else { Protocol::ICMPV6 };
         let socket = Socket::new(Domain::for_address(to), Type::RAW, Some(protocol))?;
         socket.set_nonblocking(true)?;
@@ -53,7 +54,8 @@ impl Echo {
     /// Whether a reply has arrived since the last call. The other node's own requests do not count, because they prove
     /// only one direction.
     pub fn take_reply(&self) -> bool {
-        let (mut packet, mut has_reply) = ([0; 64], false);
+        let mut packet = [0; 64];
+        let mut has_reply = false;
         for _ in 0..MAX_READS {
             match (&self.socket).read(&mut packet) {
                 Ok(length) => {

@@ -90,9 +90,10 @@ fn request(table: &str, change: ElementChange) -> (NfTablesMessage, u16) {
         SetElementList::Set(change.map),
         SetElementList::Elements(vec![ListAttribute::Element(element)]),
     ];
-    match is_added {
-        true => (NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE),
-        false => (NfTablesMessage::DeleteSetElement(SetElementMessage { attributes }), 0),
+    if is_added {
+        (NfTablesMessage::NewSetElement(SetElementMessage { attributes }), NLM_F_CREATE)
+    } else {
+        (NfTablesMessage::DeleteSetElement(SetElementMessage { attributes }), 0)
     }
 }
 

@@ -35,7 +35,8 @@ pub fn ndp(frame: &[u8]) {
 
 /// Asserts that a reply is well-formed, names the requested address, and does not cause another reply.
 fn check_reply(parse: fn(&[u8], Mac) -> Option<Received>, frame: &[u8]) {
-    let (own, other) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
+    let own = [2, 0, 0, 0, 0, 1];
+    let other = [2, 0, 0, 0, 0, 2];
     let Some((ip, reply)) = parse(frame, own).and_then(|received| received.request) else { return };
     let parsed_reply = parse(&reply, other).expect("our own reply");
     assert_eq!(parsed_reply.request, None);

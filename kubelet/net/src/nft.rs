@@ -82,8 +82,10 @@ pub struct PortMapping {
 /// Loopback is excluded from host ports: [`crate::loopback`] serves them there.
 pub fn base_rules(pod_cidr: IpNet, cluster_cidr: IpNet) -> String {
     let family = pod_cidr.family();
-    let (table, ip) = (family.table(NAME), family.word());
-    let (address, loopback) = (family.addresses(), family.loopback());
+    let table = family.table(NAME);
+    let ip = family.word();
+    let address = family.addresses();
+    let loopback = family.loopback();
     let key = "meta l4proto . th dport";
     let nat = format!(
         "dnat {ip} to {ip} daddr . {key} map @hostports_ip\n\

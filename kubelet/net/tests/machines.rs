@@ -49,7 +49,9 @@ impl Machine {
     /// Sets the machine up as a node with these peers, and returns what it would publish.
     async fn meet(&self, peers: &[Peer]) -> Peer {
         self.enter();
-        let (n, node_ip, mode) = (self.number, self.ip(), Mode::Wireguard);
+        let n = self.number;
+        let node_ip = self.ip();
+        let mode = Mode::Wireguard;
         let pod_cidrs = format!("10.42.{n}.0/24,fd42:{n}::/64").parse().unwrap();
         links::set_up(pod_cidrs).await.unwrap();
         let local = Local { node_ip, pod_cidrs, mode, links: Links::read(node_ip).await.unwrap() };
@@ -67,7 +69,8 @@ impl Machine {
 #[ignore = "needs a kernel with WireGuard: make vm"]
 async fn a_node_behind_a_router_is_reached_by_the_kernels_wireguard() {
     let [cloud, home] = Machine::pair().await;
-    let (of_cloud, mut of_home) = (cloud.meet(&[]).await, home.meet(&[]).await);
+    let of_cloud = cloud.meet(&[]).await;
+    let mut of_home = home.meet(&[]).await;
     let listener = TcpListener::bind("[::]:80").await.unwrap();
     // The published endpoint is wrong, as behind NAT.
     of_home.wireguard.as_mut().unwrap().endpoint.set_port(9);

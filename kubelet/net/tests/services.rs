@@ -39,7 +39,8 @@ impl Node {
             Family::V4 => ("10.43.0.0/16", "10.42.0.0/16", "10.0.0.1", ""),
             Family::V6 => ("fd43::/112", "fd42::/64", "fd00::1", "nodad"),
         };
-        let (services, pods) = (services.parse().unwrap(), pods.parse().unwrap());
+        let services = services.parse().unwrap();
+        let pods = pods.parse().unwrap();
         let mut script = format!(
             "link add eth0 type veth peer name eth1\nlink set lo up\nlink set eth1 up\nlink set eth0 up\n\
              addr add {ip} dev eth0 {nodad}\nroute add {services} dev eth0\n"
@@ -133,7 +134,8 @@ fn connect(pods: &TcpListener, to: impl Into<SocketAddr>) -> std::io::Result<IpA
 #[tokio::test]
 async fn connections_are_spread_evenly_over_the_current_endpoints() {
     for family in Family::ALL {
-        let (mut node, pods) = (Node::new(family).await, listen());
+        let mut node = Node::new(family).await;
+        let pods = listen();
         let frontends = [(node.cluster_ip(1), 80), (node.here.addresses[0], 30_001)];
         for wanted in [1..=1, 2..=4, 1..=16, 1..=17, 19..=20] {
             node.set(1, json!({}), wanted.clone());
@@ -157,7 +159,8 @@ async fn connections_are_spread_evenly_over_the_current_endpoints() {
 
 #[tokio::test]
 async fn contested_address_goes_to_its_owner_and_then_to_the_first_service() {
-    let (mut node, pods) = (Node::new(Family::V4).await, listen());
+    let mut node = Node::new(Family::V4).await;
+    let pods = listen();
     let contested = node.cluster_ip(3);
     node.set(1, json!({"externalIPs": [contested], "sessionAffinity": "ClientIP"}), [1]);
     node.set(2, json!({"externalIPs": [contested]}), [2]);
@@ -173,7 +176,8 @@ async fn contested_address_goes_to_its_owner_and_then_to_the_first_service() {
 
 #[tokio::test]
 async fn table_with_a_chain_per_service_is_replaced_without_breaking_connections() {
-    let (mut node, pods) = (Node::new(Family::V4).await, listen());
+    let mut node = Node::new(Family::V4).await;
+    let pods = listen();
     let earlier = "table ip rkube-services {
         chain service/shop/s1/tcp/80 { meta l4proto tcp dnat to 10.42.0.1:8080; }
         map addresses {
@@ -218,7 +222,8 @@ async fn rejected_change_has_no_effect_and_the_next_sync_rewrites_the_table() {
 
 #[tokio::test]
 async fn changes_of_any_size_are_applied() {
-    let (mut node, pods) = (Node::new(Family::V6).await, listen());
+    let mut node = Node::new(Family::V6).await;
+    let pods = listen();
     node.sync().await.unwrap();
     // The largest transaction for netlink; then more than fit into the socket's buffer, or into one netlink attribute.
     for (last, endpoints) in [(32, 1..=16), (1500, 1..=1), (1500, 2..=2)] {
@@ -235,7 +240,8 @@ fn random_service(node: &Node, n: u32, random: &mut StdRng) -> Service {
     let port = json!({"port": 80, "protocol": (["TCP", "TCP", "UDP", "SCTP"].choose(random)),
         "nodePort": random.random_bool(0.5).then(|| random.random_range(30_000..30_003))});
     let mut spec = json!({"ports": [port]});
-    let (other, seconds) = (node.cluster_ip(random.random_range(1..6)), random.random_range(1..3));
+    let other = node.cluster_ip(random.random_range(1..6));
+    let seconds = random.random_range(1..3);
     for (field, value, probability) in [
         ("externalIPs", json!([other]), 0.5),
         ("sessionAffinity", json!("ClientIP"), 0.2),
@@ -287,7 +293,8 @@ fn random_change(node: &mut Node, random: &mut StdRng) {
 #[tokio::test]
 async fn incremental_updates_equal_a_full_rebuild() {
     for (seed, family) in (0..).zip(Family::ALL) {
-        let (mut node, mut random) = (Node::new(family).await, StdRng::seed_from_u64(seed));
+        let mut node = Node::new(family).await;
+        let mut random = StdRng::seed_from_u64(seed);
         node.here.addresses = vec![node.cluster_ip(9)];
         (1..5).for_each(|n| node.set(n, json!({}), 1..=n));
         for step in 0..40 {

@@ -378,7 +378,8 @@ impl Containerd {
         std::fs::create_dir_all(self.cni_conf_dir())?;
         std::fs::create_dir_all(self.dir.join("root"))?;
         std::fs::create_dir_all(self.additions_dir())?;
-        let (path, text) = (self.config_file(), self.config()?);
+        let path = self.config_file();
+        let text = self.config()?;
         let before = std::fs::read_to_string(&path).ok();
         write(path, &text)?;
         self.remove_stale_mirrors()?;

@@ -78,7 +78,8 @@ mod tests {
 
     #[tokio::test]
     async fn pods_of_other_clients_keep_running() {
-        let (pods, runtime) = (tempfile::tempdir().unwrap(), FakeRuntime::new(Script::default()));
+        let pods = tempfile::tempdir().unwrap();
+        let runtime = FakeRuntime::new(Script::default());
         fs::create_dir(pods.path().join("ours")).unwrap();
         for uid in ["ours", "theirs"] {
             let metadata = Some(PodSandboxMetadata { uid: uid.into(), ..Default::default() });

@@ -268,7 +268,8 @@ impl Node {
         tasks: &Tasks,
         stop: CancellationToken,
     ) -> Result<()> {
-        let (client, membership) = (servers.client(), &joined.membership);
+        let client = servers.client();
+        let membership = &joined.membership;
         let dns = cluster_dns::new(membership);
         let pods = Arc::new(pod_network::Pods::new(
             dns.clone(),
@@ -322,7 +323,9 @@ impl Node {
             handover: handover.clone(),
         };
         let kubelet = || {
-            let (client, runtime, pods) = (client.clone(), runtime.clone(), pods.clone());
+            let client = client.clone();
+            let runtime = runtime.clone();
+            let pods = pods.clone();
             rkube_kubelet::run(config.clone(), client, runtime, pods, tasks.clone(), stop.clone())
         };
         let keep_runtime = async {

@@ -78,7 +78,8 @@ mod tests {
             let key = rkube_apiserver::pki::private_key::generate().unwrap();
             rcgen::CertificateParams::default().self_signed(&key).unwrap().pem()
         };
-        let (ca, other) = (pem(), Authority::parse(&pem()).unwrap().hash);
+        let ca = pem();
+        let other = Authority::parse(&pem()).unwrap().hash;
         let own = Membership {
             certificate: String::new(),
             cluster_cidr: "10.42.0.0/16".parse().unwrap(),

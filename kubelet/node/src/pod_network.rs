@@ -190,7 +190,8 @@ impl PodNetwork for Pods {
         if !self.delays_stops {
             return false;
         }
-        let (services, mut changes) = (self.dns.resolver.services(), self.dns.changes.subscribe());
+        let services = self.dns.resolver.services();
+        let mut changes = self.dns.changes.subscribe();
         let departure = || services.read().departure(namespace, pod_uid);
         let left = changes.wait_for(|()| departure() != Departure::Pending);
         let _ = tokio::time::timeout(DEPARTURE_TIMEOUT, left).await;

@@ -172,7 +172,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_skips_dead_and_silent_servers_and_discovers_members() {
-        let (cluster, node) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let cluster = tempfile::tempdir().unwrap();
+        let node = tempfile::tempdir().unwrap();
         let (server, live) = serve(cluster.path()).await;
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dead = format!("https://{}", closed.local_addr().unwrap());
@@ -183,7 +184,8 @@ mod tests {
 
         let token = server.create_token(Duration::from_secs(60)).await.unwrap();
         let files = NodeFiles::new(node.path());
-        let (ways, at) = ([dead.clone(), live.clone()], [IpAddr::from([127, 0, 0, 1])]);
+        let ways = [dead.clone(), live.clone()];
+        let at = [IpAddr::from([127, 0, 0, 1])];
         let member = join::ensure_member(&files, &ways, Some(&token), "n1", &at).await.unwrap();
 
         let endpoints = connect(&[dead, mute, live], &files, &member).unwrap();
@@ -214,7 +216,8 @@ mod tests {
         let life = Duration::from_secs(60);
         let tokens = [old.create_token(life).await.unwrap(), new.create_token(life).await.unwrap()];
         let joins = async |url: &String, token: Option<&String>| {
-            let (ways, at) = ([url.clone()], [IpAddr::from([127, 0, 0, 1])]);
+            let ways = [url.clone()];
+            let at = [IpAddr::from([127, 0, 0, 1])];
             let token = token.map(String::as_str);
             join::ensure_member(&files, &ways, token, "n1", &at).await.unwrap().ca
         };

@@ -37,7 +37,8 @@ impl ServiceEvents {
     }
 
     fn events(&mut self) -> &Recorder {
-        let (client, node) = (&self.client, &self.node);
+        let client = &self.client;
+        let node = &self.node;
         self.events.get_or_insert_with(|| Recorder::alone(client.clone(), "kube-proxy", node))
     }
 }

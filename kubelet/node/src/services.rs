@@ -50,7 +50,8 @@ pub struct NodeState {
 impl NodeState {
     /// Waits until something changes.
     async fn changed(&mut self) {
-        let (here, ports) = (self.here.changed(), self.host_ports.changed());
+        let here = self.here.changed();
+        let ports = self.host_ports.changed();
         tokio::select! {
             Ok(()) = here => {}
             Ok(()) = ports => {}
@@ -69,7 +70,8 @@ pub async fn follow(
     ingress_args: &IngressArgs,
     tasks: &Tasks,
 ) {
-    let (services, address) = (resolver.services(), membership.cluster_dns);
+    let services = resolver.services();
+    let address = membership.cluster_dns;
     // The virtual IP of all Ingresses.
     let ingress_address = watch::Sender::new(None);
     let rules = || async {
@@ -77,7 +79,8 @@ pub async fn follow(
         match keep_rules(client.clone(), state.clone(), serving, services, &changes).await {}
     };
     let ingresses = || async {
-        let (here, changed) = (state.here.clone(), changes.subscribe());
+        let here = state.here.clone();
+        let changed = changes.subscribe();
         let known = ingress::Known {
             services,
             here,
@@ -90,7 +93,8 @@ pub async fn follow(
     };
     let taken = || async {
         let events = ServiceEvents::new(client.clone(), &state.name);
-        let (changed, of_ingresses) = (changes.subscribe(), ingress_address.subscribe());
+        let changed = changes.subscribe();
+        let of_ingresses = ingress_address.subscribe();
         match addresses::keep(&state.name, services, &state.here, changed, of_ingresses, events)
             .await {}
     };
@@ -286,7 +290,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_catches_up_after_a_partition_longer_than_the_watch_history() {
-        let (cluster, node) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let cluster = tempfile::tempdir().unwrap();
+        let node = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let cable = PartitionProxy::to(listener.local_addr().unwrap().port()).await;
         let mut config = ApiServerConfig::new(cluster.path());
@@ -297,13 +302,15 @@ mod tests {
         let admin = Client::new(server.local(Identity::component("test")), "default");
 
         let token = server.create_token(Duration::from_secs(60)).await.unwrap();
-        let (files, ways) = (NodeFiles::new(node.path()), [cable.url.clone()]);
+        let files = NodeFiles::new(node.path());
+        let ways = [cable.url.clone()];
         let at = [IpAddr::from([127, 0, 0, 1])];
         let member = join::ensure_member(&files, &ways, Some(&token), "n1", &at).await.unwrap();
         let client = servers::connect(&ways, &files, &member).unwrap().client();
 
         create(&admin, "first").await;
-        let (mut source, mut known) = (Source::new(client), Services::default());
+        let mut source = Source::new(client);
+        let mut known = Services::default();
         learn(&mut source, &mut known, "first").await;
 
         cable.is_cut.send_replace(true);

@@ -48,7 +48,8 @@ struct Guards {
 impl Serving {
     /// Creates the empty state. `ips` are the node's IPs.
     pub fn new(client: Client, node: &str, ips: Dual<IpAddr>, membership: &Membership) -> Self {
-        let (service_cidrs, dns) = (membership.service_cidr, membership.cluster_dns);
+        let service_cidrs = membership.service_cidr;
+        let dns = membership.cluster_dns;
         let proxy = |(services, pods)| Proxy::new(Ranges { services, pods, dns });
         Serving {
             ips,
@@ -125,7 +126,8 @@ impl Serving {
         if fronts == self.fronts && !withdrawn.exceeds(&before) {
             return;
         }
-        let (changed, here) = (fronts.since(&self.fronts), here.clone());
+        let changed = fronts.since(&self.fronts);
+        let here = here.clone();
         self.fronts = fronts;
         let families = self.service_cidrs.families();
         let forget = move || -> std::io::Result<usize> {

@@ -129,8 +129,8 @@ mod tests {
         let host = listener.local_addr().unwrap();
         let _server = AbortOnDropHandle::new(tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (stream, service) =
-                    (hyper_util::rt::TokioIo::new(stream), hyper::service::service_fn(respond));
+                let stream = hyper_util::rt::TokioIo::new(stream);
+                let service = hyper::service::service_fn(respond);
                 let server = hyper::server::conn::http1::Builder::new();
                 let _ = server.serve_connection(stream, service).await;
             }

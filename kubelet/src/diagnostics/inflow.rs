@@ -96,7 +96,8 @@ mod tests {
     #[test]
     fn new_connection_is_counted() {
         let count = || accepted(Path::new("/proc/self/net")).unwrap();
-        let (server, before) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), count());
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let before = count();
         let _client = std::net::TcpStream::connect(server.local_addr().unwrap()).unwrap();
         server.accept().unwrap();
         assert!(count() > before);

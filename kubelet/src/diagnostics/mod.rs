@@ -110,9 +110,11 @@ pub async fn sockets(
     cgroup: &str,
 ) -> Option<Vec<Socket>> {
     let listed = tokio::time::timeout(RUNTIME_TIMEOUT, runtime.list_containers()).await;
-    let (mut running, uid) = (listed.ok()?.ok()?, pod.uid()?);
+    let mut running = listed.ok()?.ok()?;
+    let uid = pod.uid()?;
     running.retain(|c| c.state == ContainerState::Running && c.labels.get(POD_UID) == Some(&uid));
-    let (cgroups, cgroup) = (cgroups.clone(), cgroup.to_owned());
+    let cgroups = cgroups.clone();
+    let cgroup = cgroup.to_owned();
     let read = move || {
         let processes = |id: &str| cgroups.processes(&names::of_container(&cgroup, id));
         let containers = running.iter().map(|c| (c.name.as_str(), processes(&c.id)));

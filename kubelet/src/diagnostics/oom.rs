@@ -85,7 +85,8 @@ mod tests {
         let v2 = |peak, limit, ooms| {
             v1(peak, limit).map(|v1| MemoryPeak { limit_ooms: Some(ooms), kills: 1, ..v1 })
         };
-        let (small, large) = (Some(100), Some(500));
+        let small = Some(100);
+        let large = Some(500);
         for (limit, pod_limit, own, pod, expected) in [
             (small, None, v1(100, small), None, (ContainerLimit, small, Some(100), false)),
             (large, None, v1(100, small), None, (ContainerLimit, small, Some(100), false)),

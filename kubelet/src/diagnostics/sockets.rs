@@ -25,7 +25,8 @@ const UNCONNECTED: &str = "07";
 
 /// The sockets of containers, each given by its name and its processes. `None` unless the result is complete.
 pub fn listening(proc: &Path, containers: &[(&str, Vec<i32>)]) -> Option<Vec<Socket>> {
-    let (mut found, mut budget) = (BTreeSet::new(), MAX_DESCRIPTORS);
+    let mut found = BTreeSet::new();
+    let mut budget = MAX_DESCRIPTORS;
     for (container, pids) in containers {
         let dirs = Vec::from_iter(pids.iter().map(|pid| proc.join(pid.to_string())));
         let inodes = socket_inodes(dirs.iter().map(|dir| dir.as_path()), &mut budget)?;

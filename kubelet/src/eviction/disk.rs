@@ -90,7 +90,8 @@ fn pod_limit(pod: &Pod) -> Option<u64> {
 /// The eviction message for a pod that exceeds a limit.
 pub fn excess(pod: &Pod, written: &StorageUsage) -> Option<String> {
     for volume in empty_dirs(pod) {
-        let (name, limit) = (&volume.name, size_limit(volume));
+        let name = &volume.name;
+        let limit = size_limit(volume);
         let used = written.volumes.get(name).map_or(0, |usage| usage.bytes);
         if let Some(limit) = limit.filter(|limit| used > *limit) {
             let limit = format_quantity(limit);
@@ -162,8 +163,8 @@ mod tests {
     fn disk_usage_includes_layers_logs_and_empty_dirs() {
         let dir = tempfile::tempdir().unwrap();
         let config = KubeletConfig { data_dir: dir.path().to_owned(), ..KubeletConfig::default() };
-        let (logs, volume) =
-            (config.log_dir("n", "p", "u"), config.pod_dir("u").join("volumes/free"));
+        let logs = config.log_dir("n", "p", "u");
+        let volume = config.pod_dir("u").join("volumes/free");
         for subdir in [logs.join("a"), volume.clone()] {
             std::fs::create_dir_all(&subdir).unwrap();
             std::fs::write(subdir.join("file"), vec![1; 2 * MIB as usize]).unwrap();

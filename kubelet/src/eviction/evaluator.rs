@@ -125,8 +125,8 @@ mod tests {
             let of = |(signal, available): &(Signal, u64)| {
                 (*signal, Observation { available: *available, capacity: 1000 * MIB })
             };
-            let (seen, now) =
-                (seen.iter().map(of).collect(), self.start + Duration::from_secs(second));
+            let seen = seen.iter().map(of).collect();
+            let now = self.start + Duration::from_secs(second);
             self.judge.evaluate(&self.thresholds, &seen, now, Duration::from_secs(300))
         }
     }

@@ -115,7 +115,8 @@ impl Manager {
         ]);
         let inodes = |dir: &std::path::Path| {
             let stat = nix::sys::statvfs::statvfs(dir).ok()?;
-            let (available, capacity) = (stat.files_available(), stat.files());
+            let available = stat.files_available();
+            let capacity = stat.files();
             // Some filesystems allocate inodes dynamically and report none.
             (capacity > 0).then_some(Observation { available, capacity })
         };
@@ -147,7 +148,8 @@ impl Manager {
             return None;
         }
         let threshold = evaluation.starved.as_ref()?;
-        let (config, resource) = (&self.context.config, threshold.signal.resource());
+        let config = &self.context.config;
+        let resource = threshold.signal.resource();
         if is_new_signal {
             let text = format!("Attempting to reclaim {resource}");
             let recorder = &self.context.recorder;

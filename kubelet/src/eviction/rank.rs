@@ -42,7 +42,8 @@ pub fn message(threshold: &Threshold, seen: Option<Observation>, pod: &Candidate
     let resource = threshold.signal.resource();
     let mut text = format!("The node was low on resource: {resource}. ");
     if let Some(seen) = seen {
-        let (wanted, free) = (threshold.required(seen.capacity), seen.available);
+        let wanted = threshold.required(seen.capacity);
+        let free = seen.available;
         text += &format!(
             "Threshold quantity: {}, available: {}. ",
             format_quantity(wanted),
@@ -50,8 +51,9 @@ pub fn message(threshold: &Threshold, seen: Option<Observation>, pod: &Candidate
         );
     }
     for part in pod.containers.iter().filter(|part| part.used > part.requested) {
-        let (name, used, requested) =
-            (&part.name, format_quantity(part.used), format_quantity(part.requested));
+        let name = &part.name;
+        let used = format_quantity(part.used);
+        let requested = format_quantity(part.requested);
         text += &format!(
             "Container {name} was using {used}, request is {requested}, has larger consumption of \
              {resource}. "

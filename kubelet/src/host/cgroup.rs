@@ -372,7 +372,8 @@ mod tests {
     #[test]
     fn zombies_do_not_count_as_foreign_processes() {
         let dir = tempfile::tempdir().unwrap();
-        let (pids, unified) = (dir.path().join("pids"), dir.path().join("unified"));
+        let pids = dir.path().join("pids");
+        let unified = dir.path().join("unified");
         for root in [&pids, &unified] {
             fs::create_dir_all(root.join("podx")).unwrap();
         }

@@ -32,9 +32,10 @@ pub fn unmount_except(dir: &Path, keeps: impl Fn(&Path) -> bool) -> io::Result<u
     let mut mounts = below(dir)?;
     mounts.retain(|(target, _)| !keeps(target));
     for (target, kind) in &mounts {
-        match is_network(kind) {
-            true => detach_from_server(target)?,
-            false => umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?,
+        if is_network(kind) {
+            detach_from_server(target)?
+        } else {
+            umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?
         }
     }
     Ok(mounts.len())
@@ -44,7 +45,8 @@ pub fn unmount_except(dir: &Path, keeps: impl Fn(&Path) -> bool) -> io::Result<u
 /// process makes it; the mount itself disappears at once.
 fn detach_from_server(target: &Path) -> io::Result<()> {
     let count = || below(target).map(|mounts| mounts.len());
-    let (began, before) = (Instant::now(), count()?);
+    let began = Instant::now();
+    let before = count()?;
     let mut umount = Command::new("umount");
     umount.args(["--lazy", "--internal-only", "--no-canonicalize"]).arg(target);
     let mut child = umount.stdin(Stdio::null()).stderr(Stdio::null()).spawn()?;

@@ -145,9 +145,10 @@ async fn create(crun: &Path, dir: &Path) -> io::Result<()> {
     command.env_remove("NOTIFY_SOCKET").kill_on_drop(true);
     let status = tokio::time::timeout(RUN_TIMEOUT, command.status()).await??;
     let output = std::process::Output { status, stdout: Vec::new(), stderr: fs::read(log)? };
-    match status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(rkube_process::child::failure(&output))),
+    if status.success() {
+        Ok(())
+    } else {
+        Err(io::Error::other(rkube_process::child::failure(&output)))
     }
 }
 

@@ -42,7 +42,8 @@ fn mount_in(probe: &Path) -> io::Result<()> {
     let open = File::open(probe)?;
     let base = format!("/proc/self/fd/{}", open.as_raw_fd());
     let options = format!("lowerdir={base}/lower,upperdir={base}/upper,workdir={base}/work");
-    let (kind, target) = (Some("overlay"), probe.join("merged"));
+    let kind = Some("overlay");
+    let target = probe.join("merged");
     Ok(mount(kind, &target, kind, MsFlags::empty(), Some(options.as_str()))?)
 }
 

@@ -66,9 +66,10 @@ impl Handle {
     /// Sets the owner, and the mode unless this is a link.
     pub fn set_access(&self, (user, group): (u32, u32), mode: u32) -> io::Result<()> {
         chown(self.path(), Some(user), Some(group))?;
-        match self.metadata()?.is_symlink() {
-            true => Ok(()),
-            false => fs::set_permissions(self.path(), Permissions::from_mode(mode & 0o7777)),
+        if self.metadata()?.is_symlink() {
+            Ok(())
+        } else {
+            fs::set_permissions(self.path(), Permissions::from_mode(mode & 0o7777))
         }
     }
 
@@ -93,7 +94,8 @@ impl Handle {
     }
 
     fn walk(&self, path: &Path, mut links: usize, owner: Option<(u32, u32)>) -> io::Result<Self> {
-        let (mut remaining, mut opened) = (reversed(path), Vec::<Self>::new());
+        let mut remaining = reversed(path);
+        let mut opened = Vec::<Self>::new();
         while let Some(name) = remaining.pop() {
             if name == ".." {
                 opened.pop();

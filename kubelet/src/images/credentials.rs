@@ -100,7 +100,8 @@ impl RegistryLocation {
     }
 
     fn covers(&self, image: &RegistryLocation) -> bool {
-        let (own, other) = (self.host.split('.'), image.host.split('.'));
+        let own = self.host.split('.');
+        let other = image.host.split('.');
         self.port == image.port
             && image.path.starts_with(&self.path)
             && own.clone().count() == other.clone().count()
@@ -133,9 +134,10 @@ fn entry_location(key: &str) -> RegistryLocation {
 fn image_location(image: &str) -> RegistryLocation {
     let (address, path) = images::registry_and_path(images::repository(image));
     let place = RegistryLocation::new(address, &format!("/{path}"));
-    match place.host == DOCKER_HUB && !path.contains('/') {
-        true => RegistryLocation { path: format!("/library/{path}"), ..place },
-        false => place,
+    if place.host == DOCKER_HUB && !path.contains('/') {
+        RegistryLocation { path: format!("/library/{path}"), ..place }
+    } else {
+        place
     }
 }
 

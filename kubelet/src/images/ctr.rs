@@ -28,8 +28,9 @@ pub async fn snapshotter_flag(socket: &Path) -> Option<String> {
 
 /// The standard output of a successful run, or the cause of its failure.
 pub fn stdout(output: &Output) -> io::Result<String> {
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(io::Error::other(rkube_process::child::failure(output))),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(io::Error::other(rkube_process::child::failure(output)))
     }
 }

@@ -24,8 +24,8 @@ const MIN_IMAGE_AGE_SECONDS: i64 = 120;
 
 /// Runs housekeeping until dropped.
 pub async fn run(context: Arc<Context>) {
-    let (mut logs, mut images) =
-        (tokio::time::interval(LOG_CHECK_INTERVAL), tokio::time::interval(IMAGE_GC_INTERVAL));
+    let mut logs = tokio::time::interval(LOG_CHECK_INTERVAL);
+    let mut images = tokio::time::interval(IMAGE_GC_INTERVAL);
     images.tick().await;
     let mut last_used = BTreeMap::new();
     loop {

@@ -72,8 +72,10 @@ impl Images {
         objects: Arc<Objects>,
         recorder: Recorder,
     ) -> Self {
-        let (reported, changed) = (watch::Sender::new(None), AtomicBool::new(true));
-        let (endpoint, node) = (&config.container_runtime_endpoint, config.node_name.clone());
+        let reported = watch::Sender::new(None);
+        let changed = AtomicBool::new(true);
+        let endpoint = &config.container_runtime_endpoint;
+        let node = config.node_name.clone();
         let store = Store::new(endpoint);
         let sharing = Sharing::new(client, runtime.clone(), store.clone(), endpoint.into(), node);
         Self {
@@ -152,15 +154,16 @@ impl Images {
     /// apply.
     async fn ensure_shared(&self, events: &PullEvents<'_>) -> sharing::Result<Option<String>> {
         let Some(shared) = self.sharing.find(events.image).await? else { return Ok(None) };
-        let (began, is_present) =
-            (Instant::now(), self.sharing.copy(&shared.digest).await?.is_some());
+        let began = Instant::now();
+        let is_present = self.sharing.copy(&shared.digest).await?.is_some();
         if !is_present {
             events.pulling();
         }
         let manifest = self.prepare(events.image, &shared).await?.manifest;
-        match is_present {
-            true => events.present(),
-            false => events.pulled(began, began, manifest.blobs().map(|blob| blob.size).sum()),
+        if is_present {
+            events.present();
+        } else {
+            events.pulled(began, began, manifest.blobs().map(|blob| blob.size).sum());
         }
         Ok(Some(manifest.config.digest))
     }
@@ -212,9 +215,10 @@ impl Images {
         let digest = record.target.digest;
         let is_pulled =
             self.store.image(&format!("{}@{digest}", repository(&full))).await?.is_some();
-        let reference = match is_pulled && digest_of(name).is_none() {
-            true => format!("{name}@{digest}"),
-            false => name.to_owned(),
+        let reference = if is_pulled && digest_of(name).is_none() {
+            format!("{name}@{digest}")
+        } else {
+            name.to_owned()
         };
         Ok(Some(Resolved { reference, digest, image, is_shared: false }))
     }
@@ -244,7 +248,8 @@ impl Images {
     }
 
     async fn pull(&self, events: &PullEvents<'_>, policy: &str) -> Result<String, ImageError> {
-        let (image, waited) = (events.image, Instant::now());
+        let image = events.image;
+        let waited = Instant::now();
         let _guard = self.pull_locks.acquire(image).await;
         if policy != "Always"
             && let Some(found) = self.inspect(image).await?

@@ -306,7 +306,8 @@ mod tests {
     #[test]
     fn sandbox_is_found_by_its_ip_and_removal_releases_the_ip() {
         let dir = tempfile::tempdir().unwrap();
-        let (ours, other) = ("a".repeat(64), "b".repeat(64));
+        let ours = "a".repeat(64);
+        let other = "b".repeat(64);
         let ipam = dir.path().join("containerd/ipam/rkube-n");
         fs::create_dir_all(&ipam).unwrap();
         fs::write(ipam.join("10.42.0.2"), format!("{ours}\r\neth0")).unwrap();

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn only_resources_that_stay_orphaned_are_removed() {
-        let (a, b) = (HostResource::Container("a".into()), HostResource::Container("b".into()));
+        let a = HostResource::Container("a".into());
+        let b = HostResource::Container("b".into());
         let mut suspects = Suspects::default();
         let start = Instant::now();
         let mut see = |traces: &[&HostResource], seconds| {

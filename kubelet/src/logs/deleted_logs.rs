@@ -62,7 +62,8 @@ impl DeletedLogs {
 
     /// Enforces the limits until dropped.
     pub async fn run(self) {
-        let (mut measured, mut ticks) = (Measured::new(), tokio::time::interval(PRUNE_INTERVAL));
+        let mut measured = Measured::new();
+        let mut ticks = tokio::time::interval(PRUNE_INTERVAL);
         loop {
             ticks.tick().await;
             let logs = self.clone();
@@ -92,9 +93,12 @@ impl DeletedLogs {
         }
         // The largest namespace loses its oldest pod, so that no tenant can displace the logs of another.
         for (limit, counts_bytes) in [(self.max_bytes, true), (MAX_PODS, false)] {
-            let usage = |pods: &[(String, (_, u64))]| match counts_bytes {
-                true => pods.iter().map(|(_, (_, bytes))| bytes).sum(),
-                false => pods.len() as u64,
+            let usage = |pods: &[(String, (_, u64))]| {
+                if counts_bytes {
+                    pods.iter().map(|(_, (_, bytes))| bytes).sum()
+                } else {
+                    pods.len() as u64
+                }
             };
             while namespaces.iter().map(|pods| usage(pods)).sum::<u64>() > limit
                 && let Some(largest) = namespaces.iter_mut().max_by_key(|pods| usage(pods))
@@ -143,7 +147,8 @@ mod tests {
     /// Deletes a pod whose log directory is old, and returns where its logs would be kept.
     fn delete(config: &KubeletConfig, pod: &str, bytes: usize) -> PathBuf {
         let (namespace, pod) = pod.split_once('/').unwrap_or(("n", pod));
-        let (logs, dir) = (DeletedLogs::new(config), config.log_dir(namespace, pod, "u"));
+        let logs = DeletedLogs::new(config);
+        let dir = config.log_dir(namespace, pod, "u");
         fs::create_dir_all(dir.join("c")).unwrap();
         fs::write(dir.join("c/0.log"), vec![b'x'; bytes]).unwrap();
         fs::File::open(&dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
@@ -157,7 +162,8 @@ mod tests {
     fn logs_expire_counted_from_the_deletion() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), 3600);
-        let (kept, logs) = (delete(&config, "p", KIB), DeletedLogs::new(&config));
+        let kept = delete(&config, "p", KIB);
+        let logs = DeletedLogs::new(&config);
         let measured = logs.prune(Measured::new(), SystemTime::now());
         assert!(kept.join("c/0.log").exists());
         logs.prune(measured, SystemTime::now() + Duration::from_secs(3601));
@@ -167,7 +173,8 @@ mod tests {
     #[test]
     fn oldest_and_oversized_logs_are_dropped_first() {
         let dir = tempfile::tempdir().unwrap();
-        let (config, now) = (config(dir.path(), 3600), SystemTime::now());
+        let config = config(dir.path(), 3600);
+        let now = SystemTime::now();
         let pods = [("a", 200, 4), ("b", 200, 3), ("c", 200, 2), ("d", 600, 1)];
         let kept = pods.map(|(pod, size, age)| {
             let kept = delete(&config, pod, size * KIB);

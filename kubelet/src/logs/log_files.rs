@@ -146,7 +146,8 @@ pub fn fold_earlier(dir: &Path, attempt: u32, max_bytes: u64) -> io::Result<()> 
     if earlier.is_empty() {
         return Ok(());
     }
-    let (mut parts, mut left) = (Vec::new(), max_bytes);
+    let mut parts = Vec::new();
+    let mut left = max_bytes;
     for path in earlier.iter().rev() {
         let segment = Segment::open(path)?;
         let from = segment.to.saturating_sub(left);

@@ -113,7 +113,8 @@ fn append(log: &Path, output: &Output) -> io::Result<()> {
     while length.replace(file.metadata()?.len()) != length {
         std::thread::sleep(SETTLE_DELAY);
     }
-    let (now, mut text) = (Timestamp::now(), Vec::new());
+    let now = Timestamp::now();
+    let mut text = Vec::new();
     for (stream, bytes) in ["stdout", "stderr"].iter().zip(output) {
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             let whole = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n"));

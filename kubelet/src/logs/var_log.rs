@@ -93,8 +93,10 @@ pub fn withdraw(config: &KubeletConfig, root: &Path) -> io::Result<Vec<PathBuf>>
 fn link_of(config: &KubeletConfig, id: &str, log: &Path) -> Option<(String, PathBuf)> {
     let relative = log.strip_prefix(config.log_root()).ok()?;
     let mut parts = relative.iter().filter_map(|part| part.to_str());
-    let (mut pod_dir, container) = (parts.next()?.split('_'), parts.next()?);
-    let (namespace, pod) = (pod_dir.next()?, pod_dir.next()?);
+    let mut pod_dir = parts.next()?.split('_');
+    let container = parts.next()?;
+    let namespace = pod_dir.next()?;
+    let pod = pod_dir.next()?;
     let stem = format!("{pod}_{namespace}_{container}-{id}");
     let name = format!("{}.log", stem.get(..MAX_STEM_BYTES).unwrap_or(&stem));
     Some((name, Path::new(ROOT).join("pods").join(relative)))
@@ -134,7 +136,8 @@ mod tests {
     fn links_follow_the_containers_and_have_upstream_names() {
         let dir = tempfile::tempdir().unwrap();
         let config = KubeletConfig { data_dir: dir.path().into(), ..KubeletConfig::default() };
-        let (links, logs) = (config.log_links_dir(), config.log_dir("ns", "web", "u").join("app"));
+        let links = config.log_links_dir();
+        let logs = config.log_dir("ns", "web", "u").join("app");
         [&links, &logs].iter().for_each(|dir| fs::create_dir_all(dir).unwrap());
         fs::write(logs.join("1.log"), "").unwrap();
         link(&config, "gone", &logs.join("0.log"));

@@ -96,7 +96,8 @@ pub fn boot_id() -> String {
 pub fn storage(dir: &Path) -> Option<(u64, u64)> {
     let stat = nix::sys::statvfs::statvfs(dir).ok()?;
     let unit = stat.fragment_size();
-    let (used, free) = (stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
+    let used = stat.blocks().saturating_sub(stat.blocks_free());
+    let free = stat.blocks_available();
     Some(((used + free) * unit, free * unit))
 }
 
@@ -109,7 +110,8 @@ pub struct DiskUsage {
 
 /// The disk usage of a directory tree. Walks all its files.
 pub fn disk_usage(dir: &Path) -> DiskUsage {
-    let (mut sum, mut open) = (DiskUsage::default(), vec![dir.to_owned()]);
+    let mut sum = DiskUsage::default();
+    let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let Ok(meta) = entry.metadata() else { continue };

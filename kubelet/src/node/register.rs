@@ -92,17 +92,22 @@ async fn try_register(client: &Client, config: &KubeletConfig, view: &View) -> k
 
 /// Registers the node, then keeps its lease and status up to date until the future is dropped.
 pub async fn run(context: Arc<Context>, machine: Machine) {
-    let (client, config) = (&context.client, &context.config);
-    let (images, mut volumes) = (context.images.reported(), context.volumes.changes());
-    let (mut pressures, mut in_use) = (context.pressures.subscribe(), context.csi.in_use());
-    let (mut devices, mut shutdown) = (context.devices.changes(), context.shutdown.subscribe());
+    let client = &context.client;
+    let config = &context.config;
+    let images = context.images.reported();
+    let mut volumes = context.volumes.changes();
+    let mut pressures = context.pressures.subscribe();
+    let mut in_use = context.csi.in_use();
+    let mut devices = context.devices.changes();
+    let mut shutdown = context.shutdown.subscribe();
     let mut view = View { machine, free: Free::measure(&config.data_dir), ..View::default() };
     let node = register(client, config, &view).await;
     let starting = "Starting kubelet.";
     context.recorder.node(&config.node_name, EventType::Normal, "Starting", starting);
     let uid = node.uid().unwrap_or_default();
     context.csi.on_node(&uid);
-    let (lease_client, settings) = (client.clone(), config.clone());
+    let lease_client = client.clone();
+    let settings = config.clone();
     let _renewing = context
         .tasks
         .spawn("lease", move || lease::run(lease_client.clone(), settings.clone(), uid.clone()));
@@ -152,7 +157,9 @@ async fn refresh_view(context: &Context, view: &mut View) {
     view.host_error = context.network.host_error();
     view.network_error = context.network.setup_error();
     let stall = context.starts.stall(Instant::now());
-    if let Some(why) = stall.as_ref().filter(|_| stall != view.start_stall) {
+    if let Some(why) = stall.as_ref()
+        && stall != view.start_stall
+    {
         tracing::error!(why, "failed to start pods");
         let node = &context.config.node_name;
         context.recorder.node(node, EventType::Warning, POD_START_STALLED, why);
@@ -189,7 +196,8 @@ struct Reporter {
 
 impl Reporter {
     async fn report(&mut self, context: &Context, view: &View) {
-        let (client, config) = (&context.client, &context.config);
+        let client = &context.client;
+        let config = &context.config;
         if self.gone {
             let node = register(client, config, view).await;
             context.csi.on_node(&node.uid().unwrap_or_default());

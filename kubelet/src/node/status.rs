@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn node_stays_ready_during_a_short_runtime_outage() {
-        let (mut view, start) = (ready_view(), Instant::now());
+        let mut view = ready_view();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let refused = || Err("connection refused".to_owned());
         let response = view.runtime.take().unwrap();
@@ -342,7 +343,8 @@ mod tests {
 
     #[test]
     fn last_transition_time_changes_only_on_transition() {
-        let (config, view) = (KubeletConfig::default(), ready_view());
+        let config = KubeletConfig::default();
+        let view = ready_view();
         let at = |second| Timestamp::from_second(second).unwrap();
         let first = node_status(&config, &view, None, at(1));
         let second = node_status(&config, &view, Some(&first), at(2));

@@ -19,8 +19,8 @@ pub fn status_patch(
     if let (Some(new), Some(old)) = (value.as_object_mut(), old.as_object()) {
         for field in ["podIPs", "hostIPs"] {
             let changed = old.get(field).is_some() && old.get(field) != new.get(field);
-            if let Some(list) =
-                new.get_mut(field).and_then(|ips| ips.as_array_mut()).filter(|_| changed)
+            if let Some(list) = new.get_mut(field).and_then(|ips| ips.as_array_mut())
+                && changed
             {
                 list.push(json!({"$patch": "replace"}));
             }
@@ -28,7 +28,8 @@ pub fn status_patch(
         let types = |status: &PodStatus| -> Vec<String> {
             status.conditions.iter().flatten().map(|c| c.type_.clone()).collect()
         };
-        let (had, has) = (before.map(types).unwrap_or_default(), types(status));
+        let had = before.map(types).unwrap_or_default();
+        let has = types(status);
         let is_optional = |c: &str| {
             super::rules::resize::CONDITIONS.contains(&c)
                 || c.starts_with(rkube_api::extensions::kept::PREFIX)

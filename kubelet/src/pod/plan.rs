@@ -329,9 +329,10 @@ impl Draft<'_> {
             return;
         }
         // After a reboot, such an instance of a kept container may have its files.
-        let current = match self.state.is_kept() {
-            true => self.state.current(&spec.name),
-            false => self.state.current_here(&spec.name),
+        let current = if self.state.is_kept() {
+            self.state.current(&spec.name)
+        } else {
+            self.state.current_here(&spec.name)
         };
         match current {
             // It never ran, so the next instance reuses its attempt number.
@@ -341,7 +342,8 @@ impl Draft<'_> {
     }
 
     fn remove(&mut self, instance: &cri::Container) {
-        let (id, container) = (instance.id.clone(), instance.name.clone());
+        let id = instance.id.clone();
+        let container = instance.name.clone();
         self.push(Action::Remove { id, container, attempt: instance.attempt });
     }
 
@@ -373,7 +375,8 @@ impl Draft<'_> {
         for stop in stopping {
             if !state.busy(&format!("stop/{}/", stop.0.id)) {
                 let (container, grace, message) = stop;
-                let (name, id) = (container.name.clone(), container.id.clone());
+                let name = container.name.clone();
+                let id = container.id.clone();
                 let deadline = after(self.now, grace);
                 let hook = !state.is_superseded(container);
                 self.push(Action::Stop { container: name, id, deadline, hook, message });
@@ -523,7 +526,8 @@ impl Draft<'_> {
 
     /// Stops a container, or moves the deadline of its stop.
     fn stop(&mut self, container: &cri::Container, deadline: Timestamp) {
-        let (name, id) = (container.name.clone(), container.id.clone());
+        let name = container.name.clone();
+        let id = container.id.clone();
         let hook = !self.state.busy(&format!("stop/{id}/"));
         let message = format!("Stopping container {name}");
         self.push(Action::Stop { container: name, id, deadline, hook, message });

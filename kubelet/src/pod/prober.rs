@@ -73,7 +73,9 @@ impl Prober {
         path: &str,
         headers: &[(String, String)],
     ) -> Result<Success> {
-        let (mut path, mut headers, mut requests) = (path.to_owned(), headers.to_vec(), 0);
+        let mut path = path.to_owned();
+        let mut headers = headers.to_vec();
+        let mut requests = 0;
         loop {
             let scheme = if https { "https" } else { "http" };
             let url = format!("{scheme}://{}{path}", authority(host, port));

@@ -64,9 +64,10 @@ impl Count {
         self.run =
             if self.run > 0 && self.success == success { self.run.saturating_add(1) } else { 1 };
         self.success = success;
-        let threshold = match success {
-            true => probe.success_threshold.unwrap_or(1),
-            false => probe.failure_threshold.unwrap_or(3),
+        let threshold = if success {
+            probe.success_threshold.unwrap_or(1)
+        } else {
+            probe.failure_threshold.unwrap_or(3)
         };
         (self.run >= threshold.max(1)).then_some(success)
     }

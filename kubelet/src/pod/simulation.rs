@@ -558,7 +558,8 @@ impl Simulation {
                 self.state.volumes = Volumes::Failed { message: "x".into(), due: after(now, 1) };
             }
             Action::Pull { container } => {
-                let (reason, message) = ("ErrImagePull", "x".to_owned());
+                let reason = "ErrImagePull";
+                let message = "x".to_owned();
                 let error = ImageError { reason, message, image: "web:1".into() };
                 self.state.on_image_error(container, &error, now)
             }

@@ -304,8 +304,8 @@ impl State {
         if self.allocated.is_empty() {
             self.allocated = resize::recall(&pod);
         }
-        if let Some(report) =
-            self.reported.as_mut().filter(|_| revision(&pod) < revision(&self.pod))
+        if let Some(report) = self.reported.as_mut()
+            && revision(&pod) < revision(&self.pod)
         {
             // The API server was restored to an earlier state, which lacks the last update.
             report.revision = 0;
@@ -524,9 +524,10 @@ impl State {
         let exits = current.attempt.saturating_sub(self.control(name).map_or(0, |c| c.from));
         let previous = self.backoff.get(name).copied().unwrap_or(BackOff::nth(exits.min(7), ended));
         let limits = if self.is_kept() { Limits::DOCKER } else { Limits::KUBERNETES };
-        let next = match is_outdated || self.is_restart_requested(current) {
-            true => BackOff::nth(0, ended),
-            false => BackOff::after(Some(previous), ended, ran, limits),
+        let next = if is_outdated || self.is_restart_requested(current) {
+            BackOff::nth(0, ended)
+        } else {
+            BackOff::after(Some(previous), ended, ran, limits)
         };
         if restarts_all {
             (self.round, self.round_due) = (self.round + 1, Some(next.due));

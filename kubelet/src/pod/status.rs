@@ -44,7 +44,8 @@ pub const OWN_CONDITIONS: [&str; 8] = [
 pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
     let pod = &state.pod;
     let before = pod.status.as_ref();
-    let (mut init, mut main) = (Vec::new(), Vec::new());
+    let mut init = Vec::new();
+    let mut main = Vec::new();
     // A rejected pod has no container statuses, so that `kubectl get` shows the reason.
     for (spec, role) in specs(pod).filter(|_| state.rejection.is_none()) {
         let status = container_status(state, spec, role, now);
@@ -162,7 +163,8 @@ fn pod_ips(state: &State, node: &Node) -> Vec<String> {
         Some(_) if host => node.ips.clone(),
         Some(sandbox) if !sandbox.ips.is_empty() => {
             // The API server accepts one address per IP family.
-            let (first, is_ipv6) = (&sandbox.ips[0], |ip: &String| ip.contains(':'));
+            let first = &sandbox.ips[0];
+            let is_ipv6 = |ip: &String| ip.contains(':');
             let second = sandbox.ips.iter().find(|ip| is_ipv6(ip) != is_ipv6(first));
             [first].into_iter().chain(second).cloned().collect()
         }
@@ -201,22 +203,21 @@ fn phase(state: &State) -> String {
         return unfinished.to_owned();
     }
     let over = state.ending.is_some() && state.running().next().is_none();
-    let phase = match is_terminal(state) {
-        _ if matches!(
-            state.ending,
-            Some(Ending::Deadline | Ending::Rejected | Ending::Evicted)
-        ) =>
-        {
+    let has_terminated = is_terminal(state);
+    let phase =
+        if matches!(state.ending, Some(Ending::Deadline | Ending::Rejected | Ending::Evicted)) {
             "Failed"
-        }
-        false if over && !state.busy("start/") => match state.ending {
-            Some(Ending::Shutdown) if state.is_kept() => unfinished,
-            Some(Ending::Shutdown) => "Failed",
-            _ => ended_phase(state),
-        },
-        true => ended_phase(state),
-        false => unfinished,
-    };
+        } else if !has_terminated && over && !state.busy("start/") {
+            match state.ending {
+                Some(Ending::Shutdown) if state.is_kept() => unfinished,
+                Some(Ending::Shutdown) => "Failed",
+                _ => ended_phase(state),
+            }
+        } else if has_terminated {
+            ended_phase(state)
+        } else {
+            unfinished
+        };
     phase.to_owned()
 }
 
@@ -467,9 +468,10 @@ fn mounted(spec: &Container, current: Option<&cri::Container>) -> Vec<VolumeMoun
 
 /// The image's name; the spec's if the runtime reports only an ID.
 fn named(container: &cri::Container, spec: &Container) -> String {
-    match container.image.starts_with("sha256:") || container.image.is_empty() {
-        true => spec.image.clone().unwrap_or_default(),
-        false => container.image.clone(),
+    if container.image.starts_with("sha256:") || container.image.is_empty() {
+        spec.image.clone().unwrap_or_default()
+    } else {
+        container.image.clone()
     }
 }
 
@@ -526,7 +528,8 @@ fn image_wait(state: &ImageState, now: Timestamp) -> Option<ContainerState> {
 
 fn crash_loop(state: &State, spec: &Container, now: Timestamp) -> Option<ContainerState> {
     let backoff = state.backoff.get(&spec.name).filter(|b| b.due > now)?;
-    let (namespace, name) = (state.pod.namespace().unwrap_or_default(), state.pod.name_any());
+    let namespace = state.pod.namespace().unwrap_or_default();
+    let name = state.pod.name_any();
     let text = format!(
         "back-off {} restarting failed container={} pod={name}_{namespace}({})",
         duration(backoff.delay_seconds),

@@ -292,7 +292,8 @@ impl Worker {
 
     /// Records the pod's allocation, and allocates a pending resize if it fits on the node.
     fn allocate(&mut self) {
-        let (state, allocations) = (&mut self.state, &self.context.allocations);
+        let state = &mut self.state;
+        let allocations = &self.context.allocations;
         let uid = state.uid();
         if state.ending.is_some() && state.running().next().is_none()
             || status::is_terminal(state)
@@ -430,7 +431,8 @@ impl Worker {
 
     /// Polls until the runtime's status reflects its exit event.
     fn inspect(&mut self, id: String) {
-        let (job, key) = (self.job(), format!("inspect/{id}"));
+        let job = self.job();
+        let key = format!("inspect/{id}");
         if self.state.sandbox.as_ref().is_some_and(|s| s.id == id) {
             return self.launch(key, async move {
                 let found = job.wait_for_sandbox_exit(&id).await;
@@ -497,9 +499,10 @@ impl Worker {
         let has_ended = self.context.own(&listed.id, &self.state.uid());
         self.launch(format!("look/{}", listed.id), async move {
             let spec = job.spec_of(&listed.name);
-            let found = match has_ended {
-                true => job.wait_for_exit(&listed.id, &spec).await,
-                false => job.inspect(&listed.id, &spec).await,
+            let found = if has_ended {
+                job.wait_for_exit(&listed.id, &spec).await
+            } else {
+                job.inspect(&listed.id, &spec).await
             };
             let found = found.map(|full| cri::Container { sandbox: listed.sandbox, ..full });
             Outcome::Inspected { id: listed.id, found }
@@ -527,7 +530,8 @@ impl Worker {
             }
             Err(other) => ("Unhealthy", "errored and resulted in unknown state", other.text()),
         };
-        let (pod, message) = (&self.state.pod, format!("{} probe {what}: {text}", kind.name()));
+        let pod = &self.state.pod;
+        let message = format!("{} probe {what}: {text}", kind.name());
         if result.is_err() {
             self.context.diagnostics.record_probe_failure(pod, container, kind, &message);
         }
@@ -691,7 +695,8 @@ impl Worker {
     }
 
     fn on_found(&mut self, container: cri::Container, now: Timestamp) {
-        let (name, id) = (container.name.clone(), container.id.clone());
+        let name = container.name.clone();
+        let id = container.id.clone();
         let ended = container.state == ContainerState::Exited;
         self.state.on_container(container, now);
         if ended {

@@ -101,7 +101,8 @@ impl Addresses {
 
     /// The free addresses that a pod should get.
     fn wanted(&self, pod: &Pod) -> Option<Vec<IpAddr>> {
-        let (name, mut entries) = (name_of(pod)?, self.entries());
+        let name = name_of(pod)?;
+        let mut entries = self.entries();
         let is_free = |ip: &IpAddr| !self.ipam.join(ip.to_string()).exists();
         entries.retain(|entry| entry.name == name && entry.ips.iter().all(is_free));
         let own = entries.iter().position(|entry| Some(&entry.uid) == pod.metadata.uid.as_ref());
@@ -165,8 +166,8 @@ impl Addresses {
         entries.retain(|old| old.uid != new.uid && !old.ips.iter().any(|ip| new.ips.contains(ip)));
         entries.drain(..entries.len().saturating_sub(MAX_ENTRIES - 1));
         entries.push(new);
-        let (path, text) =
-            (self.record.clone(), serde_json::to_vec(&Record { version: VERSION, entries })?);
+        let path = self.record.clone();
+        let text = serde_json::to_vec(&Record { version: VERSION, entries })?;
         Ok(tokio::task::spawn_blocking(move || file::write(&path, &text, file::PUBLIC)).await??)
     }
 }
@@ -216,7 +217,8 @@ mod tests {
     #[tokio::test]
     async fn pod_gets_its_own_address_or_else_a_free_one_of_a_predecessor() {
         let dir = tempfile::tempdir().unwrap();
-        let (record, ipam) = (dir.path().join("addresses.json"), dir.path().to_owned());
+        let record = dir.path().join("addresses.json");
+        let ipam = dir.path().to_owned();
         let (writing, allocating) = Default::default();
         let addresses = Addresses { record, ipam, writing, allocating };
         let cursor = dir.path().join("last_reserved_ip.0");

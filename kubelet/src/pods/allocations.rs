@@ -46,7 +46,8 @@ impl Allocations {
     /// The requests do not fit alongside the other pods and the higher-ranked deferred resizes. The resize then stays
     /// queued until it succeeds or is withdrawn.
     pub fn resize(&self, pod: &Pod, capacity: Amount) -> Result<(), Pending> {
-        let (uid, amount) = (pod.uid().unwrap_or_default(), pod_requests(pod));
+        let uid = pod.uid().unwrap_or_default();
+        let amount = pod_requests(pod);
         let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
         let rank = Reverse((priority, qos_class(pod) == "Guaranteed"));
         let mut state = self.state.lock();

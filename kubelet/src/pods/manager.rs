@@ -89,8 +89,8 @@ pub async fn run(
         .spawn("runtime-events", move || listen(listener_context.clone(), events_sender.clone()));
     let leftovers = list_runtime(&context).await;
     let mut pods = Pods::new(context, ended, leftovers);
-    let (mut relist, mut persist_ticks) =
-        (tokio::time::interval(RELIST_INTERVAL), tokio::time::interval(PERSIST_INTERVAL));
+    let mut relist = tokio::time::interval(RELIST_INTERVAL);
+    let mut persist_ticks = tokio::time::interval(PERSIST_INTERVAL);
     relist.tick().await;
     loop {
         tokio::select! {
@@ -165,9 +165,10 @@ async fn try_list_runtime(context: &Context) -> rkube_cri::Result<Leftovers> {
     let containers = context.runtime.list_containers().await?;
     let mut found = Leftovers::new();
     let looks = sandboxes.into_iter().map(|listed| async move {
-        match listed.ready {
-            true => status_or_listed(context.runtime.sandbox_status(&listed.id).await, listed),
-            false => Ok(Some(listed)),
+        if listed.ready {
+            status_or_listed(context.runtime.sandbox_status(&listed.id).await, listed)
+        } else {
+            Ok(Some(listed))
         }
     });
     let looks = futures::stream::iter(looks).buffer_unordered(MAX_CONCURRENT_INSPECTS);
@@ -225,7 +226,9 @@ impl Pods {
     fn new(context: Arc<Context>, ended: mpsc::Sender<WorkerExit>, leftovers: Leftovers) -> Self {
         let seen = Seen::read(&context.config.data_dir.join("seen.json"));
         let persisted = seen.clone();
-        let (workers, panicked, rejected) = (HashMap::new(), Vec::new(), BTreeSet::new());
+        let workers = HashMap::new();
+        let panicked = Vec::new();
+        let rejected = BTreeSet::new();
         Self { context, workers, ended, panicked, rejected, leftovers, seen, persisted }
     }
 

@@ -285,7 +285,9 @@ impl Objects {
         // A claim is watched only after it was read, so its first watched version counts as a change.
         let read = matches!(key, Key::Claim(..)).then_some(None);
         let versions = Arc::new(Mutex::new(Versions { read, seen: None }));
-        let (name, key, shared) = (name.to_owned(), key.clone(), versions.clone());
+        let name = name.to_owned();
+        let key = key.clone();
+        let shared = versions.clone();
         let changed = self.changed.clone();
         let task = self.tasks.spawn(task, move || {
             watch_one(api.clone(), name.clone(), key.clone(), shared.clone(), changed.clone())

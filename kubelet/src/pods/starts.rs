@@ -78,7 +78,8 @@ impl StartQueue {
             () = cancel.cancelled() => return None,
             permit = self.permits.acquire() => permit,
         };
-        let (began, mut start) = (Instant::now(), pin!(start));
+        let began = Instant::now();
+        let mut start = pin!(start);
         let in_time = tokio::time::timeout(self.permit_timeout, &mut start).await;
         drop(permit);
         let result = match in_time {
@@ -124,9 +125,10 @@ impl Progress {
 
     /// A prompt failure is progress too: the runtime responds, and the pod's events show the error.
     fn complete(&mut self, succeeded: bool, began: Instant, now: Instant) {
-        match succeeded || now - began < self.stall_timeout {
-            true => (self.since, self.timed_out) = (now, None),
-            false => self.timed_out = Some(now),
+        if succeeded || now - began < self.stall_timeout {
+            (self.since, self.timed_out) = (now, None);
+        } else {
+            self.timed_out = Some(now);
         }
     }
 
@@ -157,7 +159,8 @@ mod tests {
 
     #[tokio::test]
     async fn cancellation_removes_queued_starts_and_keeps_running_ones() {
-        let (queue, cancel) = (StartQueue::new(MINUTE), CancellationToken::new());
+        let queue = StartQueue::new(MINUTE);
+        let cancel = CancellationToken::new();
         let mut running = fill(&queue, &cancel);
         let mut queued = pin!(queue.run(&cancel, ready(Ok::<_, ()>(()))));
         assert_eq!((&mut queued).now_or_never(), None);
@@ -169,7 +172,8 @@ mod tests {
 
     #[tokio::test]
     async fn starts_that_hang_release_their_permits() {
-        let (queue, cancel) = (StartQueue::new(MINUTE / 1000), CancellationToken::new());
+        let queue = StartQueue::new(MINUTE / 1000);
+        let cancel = CancellationToken::new();
         let hanging = fill(&queue, &cancel);
         let next = tokio::time::timeout(MINUTE, queue.run(&cancel, ready(Ok::<_, ()>(7))));
         tokio::select! {

@@ -43,7 +43,8 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
 
 /// Applies a batch to a volume, or responds with the manifest if there is none.
 async fn upload(shared: &Shared, name: &str, body: Option<Bytes>) -> Handled {
-    let (volumes, name) = (shared.context.volumes.clone(), name.to_owned());
+    let volumes = shared.context.volumes.clone();
+    let name = name.to_owned();
     let state_dir = volumes.uploads_dir(&name);
     let state_dir = state_dir.map_err(|error| text(StatusCode::BAD_REQUEST, error.to_string()))?;
     let guard = shared.context.writing.acquire(&name).await;

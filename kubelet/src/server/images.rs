@@ -48,7 +48,8 @@ pub async fn load(shared: &Shared, request: Request<Incoming>) -> Response<Body>
 }
 
 async fn offer(shared: &Shared, names: Vec<String>) -> sharing::Result<Loaded> {
-    let (images, mut loaded) = (&shared.context.images, Loaded::default());
+    let images = &shared.context.images;
+    let mut loaded = Loaded::default();
     for name in names {
         let removed = || sharing::Error(format!("{name} was removed during the import"));
         let target = images.store.image(&name).await?.ok_or_else(removed)?.target;
@@ -61,7 +62,8 @@ async fn offer(shared: &Shared, names: Vec<String>) -> sharing::Result<Loaded> {
 
 /// Removes an image with all its names, unless a container uses it. Responds with those names, one per line.
 pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriError> {
-    let (context, runtime) = (&shared.context, &shared.context.runtime);
+    let context = &shared.context;
+    let runtime = &shared.context.runtime;
     let id = runtime.image_status(name).await?.map(|image| image.id);
     // The runtime marks the sandbox image as pinned only in list results.
     let images = runtime.list_images().await?;

@@ -90,13 +90,12 @@ pub async fn serve(
     let uid = found.uid().unwrap_or_default();
     let dir = shared.context.config.log_dir(namespace, pod, &uid).join(container);
     let Some((attempt, log)) = choose(&dir, options.previous) else {
-        let message = match options.previous {
-            true => {
-                format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
-            }
-            false => format!(
+        let message = if options.previous {
+            format!("previous terminated container \"{container}\" in pod \"{pod}\" not found")
+        } else {
+            format!(
                 "container \"{container}\" in pod \"{pod}\" is waiting to start: ContainerCreating"
-            ),
+            )
         };
         return text(StatusCode::BAD_REQUEST, message);
     };
@@ -121,7 +120,8 @@ pub async fn serve_deleted(shared: &Shared, names: [&str; 4], query: &Query) -> 
     if !names.iter().all(|name| is_name(name)) {
         return text(StatusCode::BAD_REQUEST, "the path contains an invalid name");
     }
-    let ([namespace, pod, uid, container], config) = (names, &shared.context.config);
+    let [namespace, pod, uid, container] = names;
+    let config = &shared.context.config;
     let live = config.log_dir(namespace, pod, uid);
     let kept = DeletedLogs::new(config).kept(&live);
     // The directory is moved at about the time at which the pod is deleted. Open files are not affected.
@@ -462,7 +462,8 @@ mod tests {
         fs::write(&log, "t stdout F a\n").unwrap();
         let (sender, mut receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let options = Options { follow: true, ..Options::default() };
-        let (path, follow) = (log.clone(), options);
+        let path = log.clone();
+        let follow = options;
         tokio::spawn(async move { send(&path, &follow, sender, || async { true }).await });
         assert_eq!(receiver.recv().await.unwrap().unwrap(), "a\n");
         fs::rename(&log, dir.path().join("0.log.1")).unwrap();

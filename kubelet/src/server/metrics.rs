@@ -100,8 +100,8 @@ pub fn probes(shared: &Shared) -> Response<Body> {
 
 /// Serves the result of `/healthz` as SLI metrics.
 pub fn slis(shared: &Shared) -> Response<Body> {
-    let (mut registry, checks) =
-        (Registry::default(), Family::<[(&str, &str); 2], Gauge>::default());
+    let mut registry = Registry::default();
+    let checks = Family::<[(&str, &str); 2], Gauge>::default();
     let is_healthy = shared.context.tasks.failure().is_none();
     checks.get_or_create(&[("name", "tasks"), ("type", "healthz")]).set(is_healthy.into());
     registry.register("kubernetes_healthcheck", "Whether a health check passes", checks);

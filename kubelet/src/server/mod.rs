@@ -96,7 +96,8 @@ async fn accept(
     let mut connections = tokio::task::JoinSet::new();
     while let Some((stream, _, permit)) = shutdown.run_until_cancelled(listener.next()).await {
         while connections.try_join_next().is_some() {}
-        let (files, shared) = (Arc::clone(&files), shared.clone());
+        let files = Arc::clone(&files);
+        let shared = shared.clone();
         connections.spawn(async move {
             tokio::select! {
                 () = serve(stream, files.current(), shared, &permit) => {}
@@ -120,9 +121,12 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &Connect
         permit.mark_authenticated();
     }
     let service = service_fn(move |request| {
-        let (shared, caller) = (shared.clone(), Arc::clone(&caller));
+        let shared = shared.clone();
+        let caller = Arc::clone(&caller);
         async move {
-            if let Some(node) = caller.node().filter(|_| is_for_standby(&request)) {
+            if let Some(node) = caller.node()
+                && is_for_standby(&request)
+            {
                 return Ok(volumes::standby(shared, node.to_owned(), request));
             }
             Ok::<_, Infallible>(match admit(&request, &shared, &caller).await {
@@ -179,18 +183,24 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             diagnostics::test_route(&shared, namespace, &Query::of(&request)).await
         }
         ["exec", namespace, pod, container] | ["exec", namespace, pod, _, container] => {
-            let (namespace, pod, container) = (*namespace, *pod, *container);
+            let namespace = *namespace;
+            let pod = *pod;
+            let container = *container;
             stream::exec(&shared, namespace, pod, container, request).await
         }
         ["attach", namespace, pod, container] | ["attach", namespace, pod, _, container] => {
-            let (namespace, pod, container) = (*namespace, *pod, *container);
+            let namespace = *namespace;
+            let pod = *pod;
+            let container = *container;
             stream::attach(&shared, namespace, pod, container, request).await
         }
         ["portForward", namespace, pod] | ["portForward", namespace, pod, _] => {
             stream::port_forward(&shared, namespace, pod, request).await
         }
         ["dial", namespace, pod, port] => {
-            let (namespace, pod, port) = (*namespace, *pod, *port);
+            let namespace = *namespace;
+            let pod = *pod;
+            let port = *port;
             stream::dial(&shared, namespace, pod, port, request).await
         }
         ["restart", namespace, pod, container] if request.method() == Method::POST => {

@@ -44,7 +44,8 @@ pub async fn serve(
     path: &[&str],
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Response<Body>> {
-    let (context, pod) = (&shared.context, find(shared, namespace, name)?);
+    let context = &shared.context;
+    let pod = find(shared, namespace, name)?;
     let id = running(shared, namespace, name, container).await?.id;
     match (request.method().clone(), path) {
         (Method::GET, []) => {
@@ -70,7 +71,8 @@ pub async fn serve(
 fn describe(pid: i32) -> Option<ContainerProcess> {
     let read = |name| fs::read(format!("/proc/{pid}/{name}")).ok();
     let read = |name| Some(String::from_utf8_lossy(&read(name)?).into_owned());
-    let (stat, status) = (read("stat")?, read("status")?);
+    let stat = read("stat")?;
+    let status = read("status")?;
     let field = |index| crate::host::processes::stat_field::<u64>(&stat, index);
     let uids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     Some(ContainerProcess {
@@ -119,8 +121,10 @@ async fn exec(
     id: &str,
     mut request: Request<Incoming>,
 ) -> Result<Response<Body>> {
-    let (config, query) = (&shared.context.config, Query::of(&request));
-    let (command, (tty, stdin, ..)) = (query.all("command"), streams(&query));
+    let config = &shared.context.config;
+    let query = Query::of(&request);
+    let command = query.all("command");
+    let (tty, stdin, ..) = streams(&query);
     ensure!(
         is_spdy(&request) && !command.is_empty(),
         "a command and an upgrade to SPDY are required"
@@ -135,7 +139,8 @@ async fn exec(
     // Reading the FIFO of stdin is left to the shim. The receiver only keeps its data if the client closes it early.
     let [held, stdout, stderr] =
         paths.each_ref().map(|path| pipe::OpenOptions::new().open_receiver(path));
-    let (held, outputs) = (held?, [Some(stdout?), Some(stderr?).filter(|_| !tty)]);
+    let held = held?;
+    let outputs = [Some(stdout?), Some(stderr?).filter(|_| !tty)];
     let input = pipe::OpenOptions::new().open_sender(&paths[0])?;
     let fifos = [stdin.then_some(&*paths[0]), Some(&*paths[1]), (!tty).then_some(&*paths[2])];
     let options = ProcessOptions {

@@ -76,8 +76,8 @@ async fn resolve(images: &Images, request: ResolveRequest) -> Result<Option<Imag
 }
 
 async fn push(shared: &Shared, request: PushRequest) -> Result<String> {
-    let (images, socket) =
-        (&shared.context.images, &shared.context.config.container_runtime_endpoint);
+    let images = &shared.context.images;
+    let socket = &shared.context.config.container_runtime_endpoint;
     let tag = check_tag(&request.tag).map_err(Error)?;
     let auth = credentials_for(&tag, request.docker_config.as_deref())?.into_iter().next();
     let target = copy(images, &request.digest).await?;

@@ -78,10 +78,8 @@ pub async fn attach(
         let is_once = find_any(&found, container).is_some_and(|(c, _)| c.stdin_once == Some(true));
         // Otherwise containerd may detach the client early, and the tail would follow a gap.
         let is_contiguous = !stdin || tty || is_once;
-        let missing = match is_spdy && is_contiguous {
-            true => missing_output(shared, &id).await,
-            false => None,
-        };
+        let missing =
+            if is_spdy && is_contiguous { missing_output(shared, &id).await } else { None };
         let options = AttachOptions { container: id, tty, stdin, stdout, stderr };
         let url = shared.context.runtime.attach_url(&options).await.map_err(runtime_error)?;
         Ok((url, missing))
@@ -97,8 +95,10 @@ pub async fn attach(
 
 /// The output that the runtime has omitted, to be awaited when it has ended the streams of a running container.
 async fn missing_output(shared: &Shared, id: &str) -> Option<BoxFuture<'static, Output>> {
-    let (tail, runtime) = (shared.context.tails.get(id)?, shared.context.runtime.clone());
-    let (pid, id) = (runtime.container_pid(id).await.ok()?, id.to_owned());
+    let tail = shared.context.tails.get(id)?;
+    let runtime = shared.context.runtime.clone();
+    let pid = runtime.container_pid(id).await.ok()?;
+    let id = id.to_owned();
     Some(Box::pin(async move {
         // The client has detached, or the runtime has read all output.
         if Path::new(&format!("/proc/{pid}")).exists() {
@@ -285,12 +285,13 @@ fn switch(
     let runtime = hyper::upgrade::on(&mut upstream);
     tokio::spawn(async move {
         let (Ok(client), Ok(runtime)) = tokio::join!(client, runtime) else { return };
-        let (client, runtime) = (TokioIo::new(client), TokioIo::new(runtime));
+        let client = TokioIo::new(client);
+        let runtime = TokioIo::new(runtime);
         let Some((options, missing)) = completion else {
             return rkube_streaming::join(client, runtime).await;
         };
-        let ((from, to), (reader, writer)) =
-            (tokio::io::split(runtime), tokio::io::duplex(RELAY_BYTES));
+        let (from, to) = tokio::io::split(runtime);
+        let (reader, writer) = tokio::io::duplex(RELAY_BYTES);
         let completing = spdy::server::complete(BufReader::new(from), writer, options, missing);
         // If either side fails, the client sees that the streams have not ended.
         let _ =

@@ -97,7 +97,8 @@ async fn terminate_pods(context: &Context, orders: &mpsc::Sender<WorkerMessage>)
         let all_ended = async {
             let mut ends = Vec::new();
             for (uid, grace_seconds) in stage.pods {
-                let ((ended, end), (reported, report)) = (oneshot::channel(), oneshot::channel());
+                let (ended, end) = oneshot::channel();
+                let (reported, report) = oneshot::channel();
                 // A pod without a worker has nothing running. The message is dropped, which signals completion.
                 let _ =
                     orders.send((uid, PodEvent::Shutdown { grace_seconds, ended, reported })).await;

@@ -40,7 +40,8 @@ impl Pauses {
 
     /// Returns once all processes of these pods are frozen.
     pub fn begin<'a>(&'a self, pods: &'a BTreeMap<String, Freezer>) -> io::Result<Pause<'a>> {
-        let (_turn, start) = (self.turn.lock(), Instant::now());
+        let _turn = self.turn.lock();
+        let start = Instant::now();
         let mut watchdog = Command::new("sh");
         watchdog.args(["-c", WATCHDOG, "rkube-thaw", &MAX_PAUSE.as_secs().to_string()]);
         for freezer in pods.values() {
@@ -80,9 +81,12 @@ impl Pause<'_> {
     /// Thaws the pods. Fails unless they were frozen until now.
     pub fn end(mut self) -> io::Result<()> {
         self.check()?;
-        self.pods.values().try_for_each(|freezer| match freezer.is_frozen()? {
-            true => Ok(()),
-            false => Err(io::Error::other("a pod was thawed during the pause")),
+        self.pods.values().try_for_each(|freezer| {
+            if freezer.is_frozen()? {
+                Ok(())
+            } else {
+                Err(io::Error::other("a pod was thawed during the pause"))
+            }
         })
     }
 

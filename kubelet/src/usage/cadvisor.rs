@@ -61,7 +61,7 @@ impl Names<'_> {
     fn labels(&self, (more, value): (&str, &str)) -> String {
         let mut all = vec![("container", self.container), ("id", self.id), ("image", self.image)];
         all.extend([("name", self.name), ("namespace", self.namespace), ("pod", self.pod)]);
-        all.extend(Some((more, value)).filter(|_| !more.is_empty()));
+        all.extend((!more.is_empty()).then_some((more, value)));
         labels(&all)
     }
 }
@@ -80,12 +80,15 @@ fn groups<'a>(measured: &'a Measured, cgroups: &Cgroups) -> Vec<Group<'a>> {
     let root = Names { id: "/", ..Names::default() };
     let mut all = vec![group(&root, measured.at, &measured.node)];
     for pod in &measured.pods {
-        let (namespace, name) = (&*pod.namespace, &*pod.name);
+        let namespace = &*pod.namespace;
+        let name = &*pod.name;
         let names = Names { id: &pod.cgroup, namespace, pod: name, ..Names::default() };
         let of_pod = group(&names, measured.at, &pod.usage);
         all.push(Group { started_at: pod.started_at, ..of_pod });
         for one in &pod.containers {
-            let (container, id, image) = (&*one.name, &*one.cgroup, &*one.image);
+            let container = &*one.name;
+            let id = &*one.cgroup;
+            let image = &*one.image;
             let names = Names { container, id, image, name: &one.id, namespace, pod: name };
             all.push(Group {
                 started_at: Some(one.started_at),
@@ -169,7 +172,8 @@ fn statistics(out: &mut Exposition, groups: &[Group<'_>]) {
 }
 
 fn block_io(out: &mut Exposition, groups: &[Group<'_>]) {
-    let (mut paths, mut devices) = (BTreeMap::new(), Vec::new());
+    let mut paths = BTreeMap::new();
+    let mut devices = Vec::new();
     for group in groups {
         for (device, io) in &group.statistics.io {
             let path = paths.entry(device).or_insert_with(|| device_path(device));
@@ -214,7 +218,8 @@ fn units(traffic: &Traffic) -> [(&'static str, u64); 4] {
 fn network(out: &mut Exposition, measured: &Measured) {
     let mut families: BTreeMap<String, Vec<(String, f64)>> = BTreeMap::new();
     for pod in &measured.pods {
-        let (namespace, name) = (&*pod.namespace, &*pod.name);
+        let namespace = &*pod.namespace;
+        let name = &*pod.name;
         let names = Names { id: &pod.cgroup, namespace, pod: name, ..Names::default() };
         for device in &pod.network {
             let labels = names.labels(("interface", &device.name));

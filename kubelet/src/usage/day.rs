@@ -63,9 +63,11 @@ impl Day {
     }
 
     pub async fn run(self: Arc<Self>, context: Arc<Context>) {
-        let (_saved, mut counters) = (SaveOnDrop(self.clone()), Counters::new());
+        let _saved = SaveOnDrop(self.clone());
+        let mut counters = Counters::new();
         loop {
-            let (day, context) = (self.clone(), context.clone());
+            let day = self.clone();
+            let context = context.clone();
             let sample = move || day.sample(&context, &counters);
             counters = tokio::task::spawn_blocking(sample).await.unwrap_or_default();
             // One second into the minute, so that an early timer cannot repeat a minute.
@@ -75,8 +77,10 @@ impl Day {
     }
 
     fn sample(&self, context: &Context, earlier: &Counters) -> Counters {
-        let (minute, now) = (Timestamp::now().as_second() / 60, Instant::now());
-        let (mut counters, mut new) = (Counters::new(), Vec::new());
+        let minute = Timestamp::now().as_second() / 60;
+        let now = Instant::now();
+        let mut counters = Counters::new();
+        let mut new = Vec::new();
         let mut add = |uid: String, usage: Usage, series: Series, is_new: bool| {
             let start = match earlier.get(&uid) {
                 Some(reading) => Some(*reading),

@@ -72,7 +72,8 @@ pub struct Traffic {
 pub async fn measure(context: &Arc<Context>) -> Result<Measured> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
-    let (stats, running) = (stats?, running?);
+    let stats = stats?;
+    let running = running?;
     let (context, pods) = (Arc::clone(context), context.known.all());
     let look = move || collect_usage(&context, &pods, &stats, running);
     Ok(tokio::task::spawn_blocking(look).await?)

@@ -145,8 +145,11 @@ mod tests {
             test.arg("-e").arg(access.dir.join(path)).uid(user).gid(user).current_dir("/");
             test.status().expect("this needs root").success()
         };
-        let (user, other, rootfs) = (1 << 16, 2 << 16, "containerd/run/rootfs");
-        let (first, second) = (access.grant(user).unwrap(), access.grant(user).unwrap());
+        let user = 1 << 16;
+        let other = 2 << 16;
+        let rootfs = "containerd/run/rootfs";
+        let first = access.grant(user).unwrap();
+        let second = access.grant(user).unwrap();
         assert!(reaches(user, rootfs) && !reaches(other, rootfs));
         assert!(!reaches(user, "pods/other") && !reaches(user, "containerd/certs.d/host"));
         let third = access.grant(other).unwrap();

@@ -44,16 +44,18 @@ impl HostIds {
     /// # Errors
     /// There is no such range, or a line of [`OWNER`] is malformed.
     pub fn ranges(&self) -> Result<Vec<IdRange>> {
-        let (mut pools, mut foreign) = ([Vec::new(), Vec::new()], Vec::new());
+        let mut pools = [Vec::new(), Vec::new()];
+        let mut foreign = Vec::new();
         for (text, pool) in self.subordinate.iter().zip(&mut pools) {
             for line in text.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
                 let Some((user, ids)) = line.split_once(':') else { continue };
                 let ids = ids.split_once(':').and_then(|(first, count)| interval(first, count));
-                match user == OWNER || Some(user) == self.owner_id.as_deref() {
-                    true => pool.push(ids.with_context(|| {
+                if user == OWNER || Some(user) == self.owner_id.as_deref() {
+                    pool.push(ids.with_context(|| {
                         format!("the line {line:?} in /etc/subuid or /etc/subgid is malformed")
-                    })?),
-                    false => foreign.extend(ids),
+                    })?)
+                } else {
+                    foreign.extend(ids)
                 }
             }
         }
@@ -152,7 +154,8 @@ mod tests {
             Vec::from_iter(0x7800..0x7ffe)
         );
         // One ID of the first range is a user ID of `ann`, and one of the second a group ID.
-        let (users, groups) = ("ann:2013265900:21\n", "ann:2013396991:1\n");
+        let users = "ann:2013265900:21\n";
+        let groups = "ann:2013396991:1\n";
         assert_eq!(indexes(users, groups, HOST).unwrap(), Vec::from_iter(0x7802..0x7ffe));
     }
 
@@ -186,7 +189,8 @@ mod tests {
     fn ranges_must_be_mapped_in_the_agents_user_namespace() {
         let error = indexes("", "", "0 1000 1\n1 100000 65536\n").error_text();
         assert!(error.contains("a user namespace with 65537 IDs"), "{error}");
-        let (own, map) = ("kubelet:65536:1000000", "0 1000 1\n1 500000 200000\n");
+        let own = "kubelet:65536:1000000";
+        let map = "0 1000 1\n1 500000 200000\n";
         assert_eq!(indexes(own, own, map).unwrap(), vec![1, 2]);
         assert!(indexes("", "", map).error_text().contains("no IDs for pods"));
     }

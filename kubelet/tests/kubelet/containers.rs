@@ -57,7 +57,8 @@ impl Machine {
              --base-name registry.rkube.local/web {d}/web.tar",
             images.display()
         ));
-        let (api, stop) = (Api::new(), CancellationToken::new());
+        let api = Api::new();
+        let stop = CancellationToken::new();
         let mut machine = Self { dir, containerd, api, stop, task: None };
         machine.run(KubeletConfig::default());
         machine
@@ -73,7 +74,9 @@ impl Machine {
         };
         self.stop = CancellationToken::new();
         let runtime = Arc::new(Containerd::new(self.dir.path().join("sock").to_str().unwrap()));
-        let (client, ports, stop) = (self.api.client(), Arc::new(NoPodNetwork), self.stop.clone());
+        let client = self.api.client();
+        let ports = Arc::new(NoPodNetwork);
+        let stop = self.stop.clone();
         let kubelet = run(config, client, runtime, ports, Tasks::default(), stop);
         self.task = Some(tokio::spawn(async { kubelet.await.unwrap() }));
     }
@@ -165,10 +168,12 @@ fn claim_device(machine: &Machine, name: &str) -> PathBuf {
 }
 
 async fn devices(machine: &Machine) {
-    let (disk, archive) = (claim_device(machine, "disk"), claim_device(machine, "archive"));
+    let disk = claim_device(machine, "disk");
+    let archive = claim_device(machine, "archive");
     fs::write(&archive, "archived").unwrap();
     let own = fs::metadata("/dev/vda").unwrap().rdev();
-    let (major, minor) = (nix::sys::stat::major(own), nix::sys::stat::minor(own));
+    let major = nix::sys::stat::major(own);
+    let minor = nix::sys::stat::minor(own);
     let script = format!(
         "exec >/dev/termination-log 2>&1; head -c 8 /dev/archive; echo; echo x >/dev/archive
         echo written >/dev/disk; mknod /tmp/vda b {major} {minor}; head -c 1 /tmp/vda"

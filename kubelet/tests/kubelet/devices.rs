@@ -48,7 +48,8 @@ async fn devices_of(node: &Node, pod: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn allocation_prefers_plugin_choice_of_healthy_devices_and_reuses_init_container_devices() {
-    let (node, widgets) = (Node::start().await, Widgets::of("/w"));
+    let node = Node::start().await;
+    let widgets = Widgets::of("/w");
     let _serving = plug(&node, &widgets, "device-plugins", &["a", "b", "c", "d"]).await;
     widgets.offer(&["a", "b", "c"], &["d"]);
     has(&node, 4, 3).await;
@@ -63,7 +64,8 @@ async fn allocation_prefers_plugin_choice_of_healthy_devices_and_reuses_init_con
 
 #[tokio::test]
 async fn a_resource_in_the_nodes_capacity_is_allocatable_until_it_is_removed() {
-    let (node, path) = (Node::start().await, "/api/v1/nodes/n1");
+    let node = Node::start().await;
+    let path = "/api/v1/nodes/n1";
     let mut object = node.api.until(path, "registered", |node| node.is_some()).await;
     object["status"]["capacity"][RESOURCE] = "4".into();
     node.api.put(path, object);
@@ -79,7 +81,8 @@ async fn a_resource_in_the_nodes_capacity_is_allocatable_until_it_is_removed() {
 
 #[tokio::test]
 async fn device_is_never_allocated_twice_across_restarts() {
-    let (mut node, widgets) = (Node::start().await, Widgets::of("/w"));
+    let mut node = Node::start().await;
+    let widgets = Widgets::of("/w");
     let serving = plug(&node, &widgets, "device-plugins", &["a", "b"]).await;
     let first = with_one(&node, "first");
     assert_eq!(devices_of(&node, &first).await, ["/w/b"]);
@@ -142,7 +145,10 @@ async fn registration_accepts_socket_path_as_http2_authority() {
     let frame = |kind: u8, flags: u8, stream: u8, payload: Vec<u8>| {
         [vec![0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
     };
-    let (data, headers, settings, continuation) = (0, 1, 4, 9);
+    let data = 0;
+    let headers = 1;
+    let settings = 4;
+    let continuation = 9;
     let request = [field(0x0a, "v1beta1"), field(0x12, "w.sock"), field(0x1a, RESOURCE)].concat();
     let call = [
         b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),

@@ -30,7 +30,8 @@ async fn lowest_priority_pod_is_evicted_under_memory_pressure() {
     };
     let node = Node::start_with(soft).await;
     node.runtime.add_image("web:1");
-    let (kept, gone) = (node.pod("kept", spec(2_000_000_000)), node.pod("gone", spec(0)));
+    let kept = node.pod("kept", spec(2_000_000_000));
+    let gone = node.pod("gone", spec(0));
     running(&node.api, &kept).await;
     running(&node.api, &gone).await;
     let evicted = node.api.until(&gone, "evicted", |pod| phase(pod) == "Failed").await;

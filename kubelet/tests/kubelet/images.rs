@@ -10,7 +10,8 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn image_volume_is_released_if_its_pod_was_deleted_while_the_agent_was_down() {
-    let (mut node, layer) = (Node::start().await, tempfile::tempdir().unwrap());
+    let mut node = Node::start().await;
+    let layer = tempfile::tempdir().unwrap();
     fs::write(layer.path().join("name"), "tools").unwrap();
     let view = View {
         kind: "bind".into(),

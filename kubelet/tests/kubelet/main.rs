@@ -48,7 +48,8 @@ impl Node {
 
     /// Starts a node with modified settings.
     async fn start_with(settings: fn(KubeletConfig) -> KubeletConfig) -> Self {
-        let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));
+        let api = Api::new();
+        let runtime = Arc::new(FakeRuntime::default());
         let dir = node_dir();
         with_own_mounts();
         let mut node =
@@ -69,7 +70,9 @@ impl Node {
             ..KubeletConfig::default()
         });
         self.stop = CancellationToken::new();
-        let (client, runtime, stop) = (self.api.client(), self.runtime.clone(), self.stop.clone());
+        let client = self.api.client();
+        let runtime = self.runtime.clone();
+        let stop = self.stop.clone();
         self.task = Some(tokio::spawn(async move {
             run(config, client, runtime, Arc::new(NoPodNetwork), Tasks::default(), stop)
                 .await

@@ -32,7 +32,8 @@ fn stops(node: &Node) -> Vec<String> {
 #[tokio::test]
 async fn pods_survive_an_agent_restart_and_terminate_by_priority_on_shutdown() {
     let mut node = Node::start_with(settings).await;
-    let (low, high) = (pod(&node, "low", 0), pod(&node, "high", 1000));
+    let low = pod(&node, "low", 0);
+    let high = pod(&node, "high", 1000);
     let slow = node.running(&low).await;
     node.running(&high).await;
     node.restart().await;

@@ -147,11 +147,10 @@ impl Api {
         state.revision += 1;
         state.objects.remove(path);
         object["metadata"]["resourceVersion"] = state.revision.to_string().into();
-        let event = match self.loses_deletions.load(Ordering::SeqCst) {
-            true => {
-                (path.into(), "ERROR", json!({"kind": "Status", "code": 410, "reason": "Expired"}))
-            }
-            false => (path.into(), "DELETED", object),
+        let event = if self.loses_deletions.load(Ordering::SeqCst) {
+            (path.into(), "ERROR", json!({"kind": "Status", "code": 410, "reason": "Expired"}))
+        } else {
+            (path.into(), "DELETED", object)
         };
         let _ = self.events.send(event);
     }
@@ -252,7 +251,8 @@ impl Api {
     fn watch(&self, path: &str, query: &str) -> ApiResponse {
         let from = query.split('&').find_map(|pair| pair.strip_prefix("resourceVersion="));
         let from: u64 = from.and_then(|from| from.parse().ok()).unwrap_or(0);
-        let (path, query) = (path.to_owned(), query.to_owned());
+        let path = path.to_owned();
+        let query = query.to_owned();
         // Replay the events between the list and this watch.
         let state = self.state.lock().unwrap();
         let revision = |object: &Value| -> u64 {

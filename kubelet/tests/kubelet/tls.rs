@@ -105,11 +105,13 @@ pub async fn served(dir: &Path, ca: &TestCa) -> KubeletConfig {
 
 #[tokio::test]
 async fn server_admits_masters_of_its_ca_and_authorized_monitors() {
-    let (ca, other) = (TestCa::default(), TestCa::default());
+    let ca = TestCa::default();
+    let other = TestCa::default();
     let dir = node_dir();
     let config = served(&dir, &ca).await;
     let port = config.kubelet_port;
-    let (api, runtime) = (Api::new(), Arc::new(FakeRuntime::default()));
+    let api = Api::new();
+    let runtime = Arc::new(FakeRuntime::default());
     runtime.add_image("web:1");
     let stop = CancellationToken::new();
     let task = tokio::spawn(run(

@@ -77,7 +77,8 @@ async fn ranges_survive_a_restart_and_are_released_with_their_pods() {
     let mut node = node(2).await;
     let job = pod(&node, "job", json!({"restartPolicy": "Never"}));
     let web = pod(&node, "web", json!({}));
-    let (of_job, of_web) = (host_root(&node, &job).await, host_root(&node, &web).await);
+    let of_job = host_root(&node, &job).await;
+    let of_web = host_root(&node, &web).await;
     assert_eq!([of_job.min(of_web), of_job.max(of_web)], [1 << 16, 2 << 16]);
 
     node.restart().await;

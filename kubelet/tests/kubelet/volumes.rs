@@ -19,13 +19,17 @@ fn free_bytes(node: Option<&Value>) -> Option<u64> {
 
 #[tokio::test]
 async fn provisioner_creates_and_removes_volumes() {
-    let (ca, dir, api) = (TestCa::default(), node_dir(), Api::new());
+    let ca = TestCa::default();
+    let dir = node_dir();
+    let api = Api::new();
     let config = KubeletConfig { eviction_disk_enough_mib: 0, ..served(&dir, &ca).await };
-    let (port, pod_dir) = (config.kubelet_port, config.pod_dir("u1"));
+    let port = config.kubelet_port;
+    let pod_dir = config.pod_dir("u1");
     let runtime = Arc::new(FakeRuntime::default());
     runtime.add_image("web:1");
     let stop = CancellationToken::new();
-    let (client, ports) = (api.client(), Arc::new(NoPodNetwork));
+    let client = api.client();
+    let ports = Arc::new(NoPodNetwork);
     let task = tokio::spawn(run(config, client, runtime, ports, Tasks::default(), stop.clone()));
     let pod = "/api/v1/namespaces/default/pods/web";
     let spec = json!({"nodeName": "n1", "containers": [{"name": "app", "image": "web:1"}]});

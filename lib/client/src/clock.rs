@@ -40,9 +40,10 @@ impl Clock {
         let differs = ahead.abs() > MAX_SKEW_SECONDS;
         self.skewed_samples = if differs { self.skewed_samples + 1 } else { 0 };
         let known = *self.ahead.borrow();
-        let changed = match differs {
-            true => self.skewed_samples >= MIN_SAMPLES && (ahead - known).abs() > MAX_SKEW_SECONDS,
-            false => known != 0,
+        let changed = if differs {
+            self.skewed_samples >= MIN_SAMPLES && (ahead - known).abs() > MAX_SKEW_SECONDS
+        } else {
+            known != 0
         };
         if changed {
             self.ahead.send_replace(if differs { ahead } else { 0 });

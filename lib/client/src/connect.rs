@@ -104,13 +104,15 @@ pub fn connect_to(
         None => Arc::new(DefaultServerNameResolver::default()),
     };
     let dial = tower::service_fn(move |_: Uri| {
-        let (server, proxy) = (server.clone(), proxy.clone());
+        let server = server.clone();
+        let proxy = proxy.clone();
         async move { proxy::connect(&server, proxy.as_ref()).await.map(TokioIo::new) }
     });
     let mut https = HttpsConnector::new(dial, tls, false, name);
     let timeout = config.connect_timeout.unwrap_or(CONNECT_TIMEOUT);
     let connector = tower::service_fn(move |uri: Uri| {
-        let (connecting, timed_out) = (https.call(uri), timed_out.clone());
+        let connecting = https.call(uri);
+        let timed_out = timed_out.clone();
         Box::pin(async move {
             tokio::time::timeout(timeout, connecting).await.unwrap_or_else(|_| Err(timed_out()))
         })

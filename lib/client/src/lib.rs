@@ -172,9 +172,10 @@ impl Endpoints {
             async move {
                 let watches = is_watch(&request);
                 let response = endpoints.send(request).await?;
-                match watches && response.status() == StatusCode::GONE {
-                    true => gone_as_event(response).await,
-                    false => Ok(response),
+                if watches && response.status() == StatusCode::GONE {
+                    gone_as_event(response).await
+                } else {
+                    Ok(response)
                 }
             }
         };
@@ -401,9 +402,12 @@ mod tests {
         let script: HashMap<_, _> = script.iter().map(|(u, s)| ((*u).to_owned(), *s)).collect();
         let script = Arc::new(Mutex::new(script));
         let requested = Arc::new(Mutex::new(Vec::new()));
-        let (responses, log) = (script.clone(), requested.clone());
+        let responses = script.clone();
+        let log = requested.clone();
         let make = move |url: &str| {
-            let (url, statuses, log) = (url.to_owned(), responses.clone(), log.clone());
+            let url = url.to_owned();
+            let statuses = responses.clone();
+            let log = log.clone();
             let send = move |_: Request<Body>| {
                 log.lock().push(url.clone());
                 let status = statuses.lock().get(&url).copied().flatten();
@@ -452,9 +456,10 @@ mod tests {
                 let only_stream = only_stream.clone();
                 async move {
                     let _taken = only_stream.lock().await;
-                    match request.method() == Method::GET {
-                        true => std::future::pending().await,
-                        false => Ok::<_, BoxError>(Response::new(Body::empty())),
+                    if request.method() == Method::GET {
+                        std::future::pending().await
+                    } else {
+                        Ok::<_, BoxError>(Response::new(Body::empty()))
                     }
                 }
             };
@@ -525,7 +530,8 @@ mod tests {
         let requested = Arc::new(Mutex::new(Vec::new()));
         let log = requested.clone();
         let make = move |url: &str| {
-            let (url, log) = (url.to_owned(), log.clone());
+            let url = url.to_owned();
+            let log = log.clone();
             let send = move |_: Request<Body>| {
                 log.lock().push(url.clone());
                 let full = url == "https://full";

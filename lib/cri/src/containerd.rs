@@ -194,8 +194,8 @@ fn amended(spec: &[u8], amendments: &Amendments<'_>) -> serde_json::Result<Vec<u
         }
     }
     for (name, soft, hard) in &amendments.rlimits {
-        let (all, kind) =
-            (&mut spec["process"]["rlimits"], format!("RLIMIT_{}", name.to_uppercase()));
+        let all = &mut spec["process"]["rlimits"];
+        let kind = format!("RLIMIT_{}", name.to_uppercase());
         let others = all.as_array().into_iter().flatten().filter(|other| other["type"] != *kind);
         *all = others
             .cloned()
@@ -431,7 +431,9 @@ impl Runtime for Containerd {
         grace_seconds: i64,
     ) -> Result<()> {
         let mut timeout = grace_seconds.max(0);
-        if let Some(signal) = signal.filter(|_| timeout > 0) {
+        if let Some(signal) = signal
+            && timeout > 0
+        {
             self.signal(id, signal).await?;
             self.wait_for_exit(id, seconds(timeout)).await;
             // A container that has not exited by now gets SIGKILL.

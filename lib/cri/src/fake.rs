@@ -240,7 +240,8 @@ impl State {
     }
 
     fn add_image(&mut self, name: &str) {
-        let (id, tags) = (format!("sha256:{name}"), vec![name.to_owned()]);
+        let id = format!("sha256:{name}");
+        let tags = vec![name.to_owned()];
         let image = Image { digests: vec![format!("{name}@{id}")], id, tags, ..Image::default() };
         self.images.insert(name.to_owned(), image);
     }
@@ -346,9 +347,11 @@ impl Runtime for FakeRuntime {
 
     async fn status(&self) -> Result<RuntimeStatus> {
         self.enter("Status", None).await?;
-        let network = match self.lock().script.network_down {
-            true => Readiness::NotReady("cni config uninitialized".into()),
-            false => Readiness::Ready,
+        let is_network_down = self.lock().script.network_down;
+        let network = if is_network_down {
+            Readiness::NotReady("cni config uninitialized".into())
+        } else {
+            Readiness::Ready
         };
         let handlers = self.lock().script.handler_features.clone();
         Ok(RuntimeStatus { runtime: Readiness::Ready, network, handlers })

@@ -23,7 +23,8 @@ impl Containerd {
             let text = "the container runtime does not report the image's layers";
             CriError::new("ImageStatus", image, Code::Other, text)
         })?;
-        let (snapshotter, key) = (self.snapshotter().await?, key.to_owned());
+        let snapshotter = self.snapshotter().await?;
+        let key = key.to_owned();
         let message = ViewSnapshotRequest {
             snapshotter: snapshotter.clone(),
             key: key.clone(),

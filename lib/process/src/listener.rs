@@ -123,7 +123,8 @@ impl LimitedListener {
                     Some(age) => EVICTION_GRACE_PERIOD.saturating_sub(age),
                     // Every connection is authenticated, so none can be evicted.
                     None => {
-                        let (connections, descriptors) = (open.total, descriptors::limit());
+                        let connections = open.total;
+                        let descriptors = descriptors::limit();
                         tracing::warn!(
                             connections,
                             descriptors,
@@ -138,7 +139,8 @@ impl LimitedListener {
     }
 
     fn admit(&self, from: IpAddr) -> ConnectionPermit {
-        let (since, evicted) = (Instant::now(), CancellationToken::new());
+        let since = Instant::now();
+        let evicted = CancellationToken::new();
         let mut open = self.shared.connections.lock();
         if open.unauthenticated.len() >= self.limits.unauthenticated {
             open.evict_one();

@@ -105,7 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn revocation_fails_a_blocked_reader_after_the_grace_period() {
-        let (revoked, (near, mut far)) = (CancellationToken::new(), duplex(8));
+        let revoked = CancellationToken::new();
+        let (near, mut far) = duplex(8);
         let mut near = Revocable::new(near, &revoked);
         let reader = tokio::spawn(async move {
             assert_eq!(near.read_u8().await.unwrap(), 7);

@@ -251,7 +251,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_task_is_reported_and_restarted() {
-        let (tasks, runs) = (Tasks::default(), Arc::new(AtomicU32::new(0)));
+        let tasks = Tasks::default();
+        let runs = Arc::new(AtomicU32::new(0));
         let counted = runs.clone();
         let beside = tasks.spawn("beside", std::future::pending);
         let task = tasks.spawn("t", move || {

@@ -275,7 +275,8 @@ mod tests {
     fn failed() -> View {
         let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
         let roles = Roles { armed: true, ..Roles::new("a", policy).with_roles("a", Some("b")) };
-        let (snapshot, standby) = ("1".into(), "b".into());
+        let snapshot = "1".into();
+        let standby = "b".into();
         let report = Report {
             roles: Some(roles.clone()),
             silence: Duration::from_secs(31),

@@ -123,7 +123,8 @@ impl World {
     }
 
     fn inject_fault(&mut self) {
-        let (node, other) = (self.rng.random_range(0..API), self.rng.random_range(0..=API));
+        let node = self.rng.random_range(0..API);
+        let other = self.rng.random_range(0..=API);
         let victim = if self.rng.random() { index(&self.roles.primary) } else { node };
         match self.rng.random_range(0..220) {
             0 => self.machines[victim].is_off = true,
@@ -139,14 +140,17 @@ impl World {
     }
 
     fn start(&mut self, node: usize) {
-        let (clock, is_up) = (self.clock(node), self.is_up(node));
+        let clock = self.clock(node);
+        let is_up = self.is_up(node);
         let machine = &mut self.machines[node];
         machine.replica.iter_mut().filter(|_| !is_up).for_each(|replica| replica.restart(clock));
         (machine.is_off, machine.is_agent_down) = (false, false);
     }
 
     fn run_node(&mut self, node: usize) {
-        let (now, clock, is_up) = (self.now, self.clock(node), self.is_up(node));
+        let now = self.now;
+        let clock = self.clock(node);
+        let is_up = self.is_up(node);
         let is_scheduled =
             self.roles.primary == NODES[node] && !self.is_held && self.reaches(node, API);
         let machine = &mut self.machines[node];
@@ -202,7 +206,8 @@ impl World {
         for node in Vec::from_iter(self.roles.holders().map(|node| index(node))) {
             self.send(Message::Assign(node, self.roles.clone()));
         }
-        let (mut view, other) = (self.view(), NODES[self.rng.random_range(0..API)]);
+        let mut view = self.view();
+        let other = NODES[self.rng.random_range(0..API)];
         let is_replaced = self.now < FAULTY_SECONDS && self.rng.random_ratio(1, 40);
         view.wanted = (other != self.roles.primary
             && (is_replaced || self.roles.standby.is_none()))
@@ -238,7 +243,8 @@ impl World {
                 let (replica, clock) = self.replica(from, to)?;
                 let is_newer = replica.copy.as_ref().is_none_or(|copy| copy.time <= time(taken));
                 (is_newer && replica.accept(NODES[from], NODES[to], clock)).then_some(())?;
-                let (snapshot, standby) = (String::new(), String::new());
+                let snapshot = String::new();
+                let standby = String::new();
                 replica.copy = Some(Checkpoint { snapshot, time: time(taken), epoch, standby });
             }
             Message::Update(old, new) if old == self.roles && !self.is_held => self.roles = new,
@@ -267,7 +273,9 @@ impl World {
 
     fn assign(&mut self, node: usize, roles: Roles) -> Option<()> {
         let clock = Some(self.clock(node)).filter(|_| self.reaches(API, node))?;
-        let (volume, group, epoch) = (String::new(), String::new(), roles.epoch);
+        let volume = String::new();
+        let group = String::new();
+        let epoch = roles.epoch;
         let new = Assignment { volume, roles, bytes: 0, address: None, group, release: false };
         let machine = &mut self.machines[node];
         let replica = machine.replica.get_or_insert_with(|| Replica::new(new.clone(), clock));
@@ -285,7 +293,8 @@ impl World {
 
     /// Returns the invariant that is violated.
     fn step(&mut self) -> Option<&'static str> {
-        let (former, promotions) = (index(&self.roles.primary), self.promotions);
+        let former = index(&self.roles.primary);
+        let promotions = self.promotions;
         if self.now.is_multiple_of(3) && !self.is_held {
             self.run_leader();
         }

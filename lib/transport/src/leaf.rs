@@ -89,8 +89,8 @@ impl<'a> Leaf<'a> {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
-        let (equivalent, original) =
-            (&*self.equivalent_tbs, self.original.tbs_certificate.as_ref());
+        let equivalent = &*self.equivalent_tbs;
+        let original = self.original.tbs_certificate.as_ref();
         let all = crypto::algorithms().all.iter();
         let all: Vec<_> = all.map(|&inner| OverOriginal { inner, equivalent, original }).collect();
         let all: Vec<_> = all.iter().map(|a| a as &dyn SignatureVerificationAlgorithm).collect();

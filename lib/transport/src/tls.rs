@@ -113,9 +113,10 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<Leaf<'a>, Error> {
         let leaf = Leaf::parse(certificate)?;
-        match self.trusted.iter().any(|trusted| trusted == certificate) {
-            true => leaf.verify_pinned(purpose, now)?,
-            false => leaf.verify_path(intermediates, &self.anchors.roots, purpose, now)?,
+        if self.trusted.iter().any(|trusted| trusted == certificate) {
+            leaf.verify_pinned(purpose, now)?;
+        } else {
+            leaf.verify_path(intermediates, &self.anchors.roots, purpose, now)?;
         }
         Ok(leaf)
     }

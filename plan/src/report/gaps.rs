@@ -45,8 +45,8 @@ pub fn write(outcome: &Outcome, edits: &[Edit], workloads: &[Workload], writer: 
             let target = objects.find(|o| {
                 o.namespace == namespace && target["kind"] == *o.kind && target["name"] == *o.name
             });
-            if let Some(target) =
-                target.filter(|_| !edits.iter().any(|edit| edit.object.key == autoscaler.key))
+            if let Some(target) = target
+                && !edits.iter().any(|edit| edit.object.key == autoscaler.key)
             {
                 add(
                     writer,
@@ -118,8 +118,8 @@ fn of_edit(outcome: &Outcome, edit: &Edit) -> Option<(Topic, String)> {
     if edit.action == Action::Delete {
         return None;
     }
-    let (old, new) =
-        (edit.before.as_deref().map_or(Value::Null, object::json), object::json(&edit.object));
+    let old = edit.before.as_deref().map_or(Value::Null, object::json);
+    let new = object::json(&edit.object);
     let adds_eviction = || {
         let mut taints = list(&new["spec"]["taints"]).iter();
         taints.any(|taint| {
@@ -132,7 +132,8 @@ fn of_edit(outcome: &Outcome, edit: &Edit) -> Option<(Topic, String)> {
         }
         AUTOSCALERS => {
             let target = &new["spec"]["scaleTargetRef"];
-            let (kind, name) = (text(&target["kind"]).to_lowercase(), text(&target["name"]));
+            let kind = text(&target["kind"]).to_lowercase();
+            let name = text(&target["name"]);
             (Topic::Autoscaler, format!("It may change the replicas of {kind}/{name}."))
         }
         NODES if adds_eviction() => (

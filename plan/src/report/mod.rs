@@ -60,9 +60,10 @@ impl Outcome<'_> {
 
     /// The workload of a pod or a ReplicaSet: its Deployment, else its controller, else the object itself.
     fn workload_of(&self, object: &Arc<Object>) -> Arc<Object> {
-        let owner = match *object.key.resource == *REPLICA_SETS {
-            true => Arc::clone(object),
-            false => self.controller(object).unwrap_or_else(|| Arc::clone(object)),
+        let owner = if *object.key.resource == *REPLICA_SETS {
+            Arc::clone(object)
+        } else {
+            self.controller(object).unwrap_or_else(|| Arc::clone(object))
         };
         let parent =
             (*owner.key.resource == *REPLICA_SETS).then(|| self.controller(&owner)).flatten();

@@ -23,12 +23,13 @@ impl Source<'_> {
     /// Whether the plan changes a value that the reference selects.
     fn affects(&self, reference: &Reference) -> bool {
         let Source { old, new, .. } = self;
-        match reference.keys.is_empty() {
-            true => ["data", "binaryData"].iter().any(|field| old[field] != new[field]),
-            false => reference
+        if reference.keys.is_empty() {
+            ["data", "binaryData"].iter().any(|field| old[field] != new[field])
+        } else {
+            reference
                 .keys
                 .iter()
-                .any(|(key, _)| references::value(old, key) != references::value(new, key)),
+                .any(|(key, _)| references::value(old, key) != references::value(new, key))
         }
     }
 }

@@ -101,8 +101,11 @@ pub fn desired(view: &View, key: &Key, active: usize) -> u32 {
 }
 
 fn measure<'a>(outcome: &Outcome, object: Arc<Object>, changes: Vec<&'a Change>) -> Workload<'a> {
-    let (start, end, key) = (&outcome.baseline.view, &outcome.end, &object.key);
-    let (before, after) = (active_pods(start, key), active_pods(end, key));
+    let start = &outcome.baseline.view;
+    let end = &outcome.end;
+    let key = &object.key;
+    let before = active_pods(start, key);
+    let after = active_pods(end, key);
     // A pod that is orphaned or adopted is neither gone nor new.
     let absent = |pods: &[Arc<Object>], view: &View| -> Vec<Arc<Object>> {
         pods.iter()
@@ -110,15 +113,17 @@ fn measure<'a>(outcome: &Outcome, object: Arc<Object>, changes: Vec<&'a Change>)
             .cloned()
             .collect()
     };
-    let (gone, new) = (absent(&before, end), absent(&after, start));
-    let (paired, moved) = (gone.len().min(new.len()), count_moved(&gone, &new));
+    let gone = absent(&before, end);
+    let new = absent(&after, start);
+    let paired = gone.len().min(new.len());
+    let moved = count_moved(&gone, &new);
     let replicas = |view: &View, pods: &[Arc<Object>], now: Timestamp| {
         let mut availability = Availability::new(outcome, view);
         let available = pods.iter().filter(|pod| availability.of(pod).is_some_and(|at| at <= now));
         Replicas { desired: desired(view, key, pods.len()), available: available.count() as u32 }
     };
-    let (first, last) =
-        (replicas(start, &before, outcome.baseline.time), replicas(end, &after, outcome.time));
+    let first = replicas(start, &before, outcome.baseline.time);
+    let last = replicas(end, &after, outcome.time);
     let state = |pods: &[Arc<Object>]| {
         BTreeSet::from_iter(pods.iter().map(|pod| (pod.header.uid.clone(), is_running(pod))))
     };

@@ -207,7 +207,8 @@ mod tests {
     async fn idle_link_stays_open_and_a_silent_one_closes() {
         let open = |stream| open_with(stream, Duration::from_secs(3));
         let (one, other) = tokio::io::duplex(1024);
-        let ((to, _unread), (_idle, mut from)) = (open(one), open(other));
+        let (to, _unread) = open(one);
+        let (_idle, mut from) = open(other);
         for _ in 0..2 {
             let (one, _silent) = tokio::io::duplex(1024);
             let (to, mut from) = open(one);
@@ -220,7 +221,8 @@ mod tests {
     #[tokio::test]
     async fn data_without_its_end_is_an_error() {
         let (one, other) = tokio::io::duplex(1024);
-        let ((to, _), (_idle, mut from)) = (open(one), open(other));
+        let (to, _) = open(one);
+        let (_idle, mut from) = open(other);
         for frame in [Frame::Data("a".into()), Frame::message(&()), Frame::Data("b".into())] {
             to.send(frame).await.unwrap();
         }

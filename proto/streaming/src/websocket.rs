@@ -68,7 +68,8 @@ where
     let (messages, queue) = mpsc::channel(1);
     let writer = send_all(sink, queue);
     let has_piped_input = process.stdin.is_some() && process.sizes.is_none();
-    let (stdin, sizes) = (process.stdin.take(), process.sizes.take());
+    let stdin = process.stdin.take();
+    let sizes = process.sizes.take();
     let mut has_exited = false;
     let output = async {
         // An empty message signals to the client that the streams are ready.

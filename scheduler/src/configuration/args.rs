@@ -140,9 +140,10 @@ fn resources(
         }
         all.push((resource, weight.unwrap_or(1)));
     }
-    match all.is_empty() {
-        true => Ok(default_resources().into_iter().map(|resource| (resource, 1)).collect()),
-        false => Ok(all),
+    if all.is_empty() {
+        Ok(default_resources().into_iter().map(|resource| (resource, 1)).collect())
+    } else {
+        Ok(all)
     }
 }
 
@@ -157,12 +158,13 @@ fn points(ratio: &Field<'_>) -> Read<Vec<(i64, i64)>> {
         }
         points.push((taken * BEST / 100, score * BEST / MAX_SHAPE_SCORE));
     }
-    match points.is_empty() {
-        true => Err(ratio
+    if points.is_empty() {
+        Err(ratio
             .required("shape")
             .err()
-            .unwrap_or_else(|| ratio.invalid("must have at least one point"))),
-        false => Ok(points),
+            .unwrap_or_else(|| ratio.invalid("must have at least one point")))
+    } else {
+        Ok(points)
     }
 }
 

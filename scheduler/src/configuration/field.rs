@@ -20,7 +20,8 @@ impl<'v> Field<'v> {
 
     /// An `Invalid` error for this field.
     pub fn invalid(&self, detail: impl Into<String>) -> FieldError {
-        let (path, value) = (self.path.clone(), self.value.clone());
+        let path = self.path.clone();
+        let value = self.value.clone();
         FieldError::Invalid { path, value, detail: detail.into() }
     }
 
@@ -71,7 +72,8 @@ impl<'v> Field<'v> {
         let Some(field) = self.get(name) else { return Ok(None) };
         let number = field.value.as_i64().filter(|number| range.contains(number));
         let wrong = || {
-            let (first, last) = (range.start(), range.end());
+            let first = range.start();
+            let last = range.end();
             field.invalid(format!("must be an integer from {first} to {last}"))
         };
         number.ok_or_else(wrong).map(Some)

@@ -112,7 +112,10 @@ pub(super) fn read(
     let points = ["multiPoint", "filter", "score", "postFilter"];
     plugins.only(&[&points[..], &OTHER_POINTS].concat())?;
     let [every, filter, score, post_filter] = points.map(|point| PluginSet::read(plugins, point));
-    let (every, filter, score, post_filter) = (every?, filter?, score?, post_filter?);
+    let every = every?;
+    let filter = filter?;
+    let score = score?;
+    let post_filter = post_filter?;
     for point in OTHER_POINTS {
         PluginSet::read(plugins, point)?;
         without_effect.extend(plugins.get(point).map(|field| field.path));

@@ -23,8 +23,10 @@ pub(crate) enum Change {
 impl Feed {
     /// Waits until the caches are synced, then starts with all existing objects.
     pub async fn open(caches: &Caches) -> Self {
-        let (claims, slices) = (caches.store(), caches.store());
-        let (classes, rules) = (caches.store(), caches.store());
+        let claims = caches.store();
+        let slices = caches.store();
+        let classes = caches.store();
+        let rules = caches.store();
         let feed = Feed {
             claims: Subscription::new(&claims),
             slices: Subscription::new(&slices),

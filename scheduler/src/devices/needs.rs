@@ -143,7 +143,8 @@ impl Needs {
         request: &'a [Alternative],
         supply: &Supply<'a>,
     ) -> Result<Vec<Offer<'a>>, String> {
-        let (mut offers, mut lacks) = (Vec::new(), Vec::new());
+        let mut offers = Vec::new();
+        let mut lacks = Vec::new();
         for alternative in request {
             let name = &alternative.name;
             let mut selected = Vec::new();
@@ -203,7 +204,8 @@ impl Needs {
                 "needs {count} devices, but the limit per claim is {MAX_PER_CLAIM}"
             ));
         }
-        let (mut free, mut hindered) = (Vec::new(), BTreeMap::<String, usize>::new());
+        let mut free = Vec::new();
+        let mut hindered = BTreeMap::<String, usize>::new();
         for &device in &selected {
             match self.hindrance(alternative, device, &supply.left) {
                 Some(why) => *hindered.entry(why).or_default() += 1,

@@ -277,7 +277,8 @@ impl Pools {
 
     /// The devices that a node can use, node-local ones first, and the error of a pool that was left out.
     pub fn on(&self, node: &NodeState) -> (Vec<&Device>, Option<&str>) {
-        let (mut devices, mut error) = (Vec::new(), None);
+        let mut devices = Vec::new();
+        let mut error = None;
         let slices = [&*node.name, ""].into_iter().filter_map(|name| self.by_node.get(name));
         for slice in slices.flat_map(BTreeMap::values) {
             let Some(pool) = self.pools.get(&slice.pool) else { continue };

@@ -61,9 +61,10 @@ pub(crate) fn release(pod: &PodInfo, claim: &ResourceClaim) -> Step {
     }
     let others: Vec<_> = consumers(claim).iter().filter(|other| *other.uid != *pod.uid).collect();
     let mut patch = precondition(claim);
-    patch["status"] = match others.is_empty() && is_protected(claim) {
-        true => json!({"reservedFor": null, "allocation": null, "devices": null}),
-        false => json!({"reservedFor": others}),
+    patch["status"] = if others.is_empty() && is_protected(claim) {
+        json!({"reservedFor": null, "allocation": null, "devices": null})
+    } else {
+        json!({"reservedFor": others})
     };
     Step::PatchStatus(patch)
 }

@@ -331,7 +331,8 @@ impl Model {
     /// Performs a pod's next write; `outcome` selects whether it is rejected, delayed, applied without a response, or
     /// applied.
     fn proceed(&mut self, index: usize, outcome: usize) {
-        let (pod, devices) = (self.binding[index].clone(), self.cluster.0.devices());
+        let pod = self.binding[index].clone();
+        let devices = self.cluster.0.devices();
         let step = |r: &Reservation| {
             (r.uid.clone(), progress::reserve(&pod, r, &devices.claims[&r.claim]))
         };

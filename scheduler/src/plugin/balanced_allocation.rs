@@ -20,7 +20,9 @@ impl Plugin for BalancedAllocation {
         if let Some(resources) = &pod.profile.balanced_resources {
             return evenness(resources, pod, node);
         }
-        let (requested, used, has) = (&pod.requests, &node.requested, &node.allocatable);
+        let requested = &pod.requests;
+        let used = &node.requested;
+        let has = &node.allocatable;
         if requested.cpu_milli == 0 && requested.memory == 0 {
             return 0;
         }

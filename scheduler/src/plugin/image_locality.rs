@@ -27,12 +27,11 @@ impl Plugin for ImageLocality {
     fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {
         let worth = |name: &Name| snapshot.images().worth(*name, snapshot.known());
         let all: i64 = pod.images.iter().map(worth).sum();
-        match all > MIN_BYTES {
-            true => {
-                let images = pod.images.iter().map(|name| (*name, worth(name))).collect();
-                ImageLocality { images }
-            }
-            false => ImageLocality::default(),
+        if all > MIN_BYTES {
+            let images = pod.images.iter().map(|name| (*name, worth(name))).collect();
+            ImageLocality { images }
+        } else {
+            ImageLocality::default()
         }
     }
 

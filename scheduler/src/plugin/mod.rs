@@ -121,7 +121,8 @@ macro_rules! plugins {
 
             /// Runs every filter. Returns the set of those that reject the node as a bit mask, and their reasons.
             pub(crate) fn failures(&self, pod: &PodInfo, node: &NodeState) -> (u32, Vec<Reason>) {
-                let (mut filters, mut reasons) = (0, Vec::new());
+                let mut filters = 0;
+                let mut reasons = Vec::new();
                 $(if is_on(pod, PluginIndex::$Plugin)
                     && let Err(reason) = self.$module.filter(pod, node).map_err(Reason::$Plugin)
                 {
@@ -226,17 +227,19 @@ plugins! {
 impl Plugins {
     /// The volumes chosen for the pod's unbound claims on a feasible node.
     pub(crate) fn volumes(&self, pod: &PodInfo, node: &NodeState) -> Vec<Choice> {
-        match is_on(pod, PluginIndex::VolumeBinding) {
-            true => self.volume_binding.choices(node),
-            false => Vec::new(),
+        if is_on(pod, PluginIndex::VolumeBinding) {
+            self.volume_binding.choices(node)
+        } else {
+            Vec::new()
         }
     }
 
     /// The allocations of the pod's resource claims on a feasible node.
     pub(crate) fn devices(&self, pod: &PodInfo, node: &NodeState) -> Vec<Reservation> {
-        match is_on(pod, PluginIndex::DynamicResources) {
-            true => self.dynamic_resources.on(node).unwrap_or_default(),
-            false => Vec::new(),
+        if is_on(pod, PluginIndex::DynamicResources) {
+            self.dynamic_resources.on(node).unwrap_or_default()
+        } else {
+            Vec::new()
         }
     }
 }

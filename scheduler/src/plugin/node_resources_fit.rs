@@ -51,7 +51,8 @@ impl Plugin for NodeResourcesFit {
             left if has > 0 && left > 0 => left.saturating_mul(100) / has,
             _ => 0,
         };
-        let (used, requested) = (node.non_zero_requested, pod.non_zero_requests);
+        let used = node.non_zero_requested;
+        let requested = pod.non_zero_requests;
         let cpu = left(used.0, requested.0, node.allocatable.cpu_milli);
         let memory = left(used.1, requested.1, node.allocatable.memory);
         // Rounded to whole percent, so that nearly equal nodes tie and are chosen in rotation.
@@ -112,7 +113,9 @@ fn covers(pod: &PodInfo, used: &Resources, has: &Resources) -> bool {
 }
 
 fn shortages(pod: &PodInfo, node: &NodeState) -> Vec<(Arc<str>, Quantity)> {
-    let (requested, used, has) = (&pod.requests, &node.requested, &node.allocatable);
+    let requested = &pod.requests;
+    let used = &node.requested;
+    let has = &node.allocatable;
     let bytes = |n: i64| {
         Quantity::parse(&format!("{}Ki", (n + 1023) / 1024)).unwrap_or(Quantity::from_i64(n))
     };

@@ -21,7 +21,8 @@ fn seconds(n: u64) -> Duration {
 
 #[test]
 fn pods_are_ordered_by_priority_then_age() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     let at = |p: &mut Value, time: &str| p["metadata"]["creationTimestamp"] = time.into();
     q.put(with("late", |p| at(p, "2026-01-02T00:00:00Z")), now);
     q.put(with("early", |p| at(p, "2026-01-01T00:00:00Z")), now);
@@ -39,7 +40,8 @@ fn pods_are_ordered_by_priority_then_age() {
 
 #[test]
 fn unschedulable_pod_waits_for_a_relevant_event() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     q.put(with("a", |_| {}), now);
     q.take(1);
     q.mark_unschedulable("a", ClusterEvents::CAPACITY_FREED, now);
@@ -67,7 +69,8 @@ fn backoff_doubles_up_to_the_maximum() {
 
 #[test]
 fn event_during_the_cycle_is_not_lost() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     q.event(ClusterEvents::ALL, now);
     q.put(with("a", |_| {}), now);
     q.put(with("b", |_| {}), now);
@@ -81,7 +84,8 @@ fn event_during_the_cycle_is_not_lost() {
 
 #[test]
 fn unschedulable_pod_is_retried_after_timeout_unless_removed() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     q.put(with("a", |_| {}), now);
     q.take(1);
     q.mark_unschedulable("a", ClusterEvents::NODE_CHANGED, now);
@@ -98,7 +102,8 @@ fn unschedulable_pod_is_retried_after_timeout_unless_removed() {
 
 #[test]
 fn gated_pods_wait_until_their_gates_are_removed() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     q.put(with("a", |p| p["spec"]["schedulingGates"] = json!([{"name": "g"}])), now);
     assert!(!q.has_active());
     assert_eq!(q.pending().gated, 1);
@@ -109,7 +114,8 @@ fn gated_pods_wait_until_their_gates_are_removed() {
 
 #[test]
 fn spec_change_requeues_pod_but_status_change_does_not() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     q.put(with("a", |_| {}), now);
     q.take(1);
     q.mark_unschedulable("a", ClusterEvents::NODE_CHANGED, now);
@@ -125,7 +131,8 @@ fn spec_change_requeues_pod_but_status_change_does_not() {
 
 #[test]
 fn event_requeues_only_the_pods_that_wait_for_it() {
-    let (mut q, now) = (Queue::default(), Instant::now());
+    let mut q = Queue::default();
+    let now = Instant::now();
     for (name, awaited) in [("a", ClusterEvents::CAPACITY_FREED), ("b", ClusterEvents::POD_ADDED)] {
         q.put(with(name, |_| {}), now);
         q.take(1);

@@ -131,7 +131,8 @@ impl Runner {
     }
 
     fn follow(&mut self, mut claiming: Claiming, now: Instant) -> ClusterEvents {
-        let (pod, node) = (claiming.pod.clone(), claiming.node.clone());
+        let pod = claiming.pod.clone();
+        let node = claiming.node.clone();
         if self.snapshot.assumed_on(&pod.uid) != Some(&node) {
             return ClusterEvents::default();
         }
@@ -139,7 +140,8 @@ impl Runner {
             return self.abort_volume_binding(&pod, &format!("node {node} no longer exists"), now);
         };
         let is_node = |name: &str| self.snapshot.node(name).is_some_and(|node| node.known);
-        let (mut waits_for, mut notes) = (Vec::new(), Vec::new());
+        let mut waits_for = Vec::new();
+        let mut notes = Vec::new();
         let promised = self.snapshot.volumes().promised(&pod.uid);
         for (i, (choice, state_of_write)) in promised.iter().zip(&mut claiming.writes).enumerate() {
             let is_known = matches!(state_of_write, WriteState::Written);
@@ -168,7 +170,8 @@ impl Runner {
             return ClusterEvents::default();
         }
         if claiming.deadline().is_some_and(|deadline| deadline <= now) {
-            let (claims, seconds) = (waits_for.join(", "), pod.profile.bind_timeout.as_secs());
+            let claims = waits_for.join(", ");
+            let seconds = pod.profile.bind_timeout.as_secs();
             let why = format!("no volume on node {node} within {seconds} s for PVC {claims}");
             return self.abort_volume_binding(&pod, &why, now);
         }
@@ -186,7 +189,9 @@ impl Runner {
         note: BindingPatch,
     ) {
         let client = self.scheduler.client.clone();
-        let (pod, since, promise) = (of.0.clone(), of.1, of.2);
+        let pod = of.0.clone();
+        let since = of.1;
+        let promise = of.2;
         self.requests.spawn(async move {
             let done = write(&client, note).await;
             if done

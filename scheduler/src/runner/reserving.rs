@@ -29,7 +29,8 @@ impl Runner {
     /// Writes the allocations and reservations of an assumed pod's claims.
     pub(super) fn reserve(&mut self, pod: Arc<PodInfo>) {
         let promised = self.snapshot.devices().promised(&pod.uid).to_vec();
-        let (writer, delayed) = (self.claim_writer.clone(), self.warner(&pod));
+        let writer = self.claim_writer.clone();
+        let delayed = self.warner(&pod);
         self.reserving.spawn(async move {
             for one in &promised {
                 let done = writer.drive(one, |c| progress::reserve(&pod, one, c), &delayed).await;
@@ -66,13 +67,16 @@ impl Runner {
     /// Releases the claims reserved for an unschedulable pod, because they may tie it to a node that no longer fits.
     /// Returns false if there are none.
     pub(super) fn release(&mut self, pod: &Arc<PodInfo>) -> bool {
-        let (devices, claims) = (self.snapshot.devices(), pod.resource_claims.iter());
+        let devices = self.snapshot.devices();
+        let claims = pod.resource_claims.iter();
         let held: Vec<_> = claims.filter_map(|c| devices.reserved(c.key()?, &pod.uid)).collect();
         if held.is_empty() {
             return false;
         }
-        let (writer, delayed) = (self.claim_writer.clone(), self.warner(pod));
-        let (client, pod) = (self.scheduler.client.clone(), pod.clone());
+        let writer = self.claim_writer.clone();
+        let delayed = self.warner(pod);
+        let client = self.scheduler.client.clone();
+        let pod = pod.clone();
         self.reserving.spawn(async move {
             let release = async {
                 // A binding that the watch has not delivered yet may already use the devices.
@@ -108,7 +112,8 @@ impl Runner {
 
     /// Returns a callback that records a warning event on the pod when a write is retried.
     fn warner(&self, pod: &Arc<PodInfo>) -> impl Fn(&ClientError) + use<> {
-        let (recorder, pod) = (self.scheduler.recorder.named(&pod.profile.name), pod.clone());
+        let recorder = self.scheduler.recorder.named(&pod.profile.name);
+        let pod = pod.clone();
         move |error| {
             let message = format!("{error}; will retry");
             recorder.event_about(reference(&pod), EventType::Warning, "FailedScheduling", &message);

@@ -63,7 +63,9 @@ type Reply = Option<(u16, Value)>;
 impl Fake {
     fn respond(&self, method: &Method, path: &str, body: &[u8]) -> Reply {
         let parts: Vec<&str> = path.split('/').collect();
-        if let Some((kind, name)) = path.rsplit_once('/').filter(|_| path.contains("persistent")) {
+        if let Some((kind, name)) = path.rsplit_once('/')
+            && path.contains("persistent")
+        {
             return self.storage.patch(kind, name, body);
         }
         if let Some((_, claim)) = path.split_once("/resourceclaims/") {
@@ -211,7 +213,8 @@ fn start(faults: &[(&'static str, BindFault)]) -> Running {
 
 fn start_with(config: SchedulerConfig, faults: &[(&'static str, BindFault)]) -> Running {
     let caches = Caches::offline();
-    let (pods, nodes) = (caches.store::<Pod>(), caches.store::<Node>());
+    let pods = caches.store::<Pod>();
+    let nodes = caches.store::<Node>();
     let fake = Arc::new(Fake {
         pods,
         ahead: Mutex::default(),
@@ -229,7 +232,8 @@ fn start_with(config: SchedulerConfig, faults: &[(&'static str, BindFault)]) -> 
     let service = tower::service_fn(move |request: Request<Body>| {
         let server = server.clone();
         async move {
-            let (method, path) = (request.method().clone(), request.uri().path().to_string());
+            let method = request.method().clone();
+            let path = request.uri().path().to_string();
             let body = request.into_body().collect_bytes().await?;
             let Some((code, reply)) = server.respond(&method, &path, &body) else {
                 return Err(kube::Error::Service("connection reset".into()));
@@ -252,7 +256,9 @@ type Leading = (mpsc::Receiver<Occurrence>, CancellationToken, tokio::task::Join
 fn lead(caches: &Caches, client: &Client, config: SchedulerConfig) -> Leading {
     let (recorder, events) = Recorder::channel(rkube_runtime::Metrics::default());
     let stop = CancellationToken::new();
-    let (caches, client, metrics) = (caches.clone(), client.clone(), Metrics::default());
+    let caches = caches.clone();
+    let client = client.clone();
+    let metrics = Metrics::default();
     let scheduler = Scheduler { caches, client, recorder, metrics, config };
     (events, stop.clone(), tokio::spawn(scheduler.run(stop)))
 }

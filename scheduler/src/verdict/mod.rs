@@ -83,7 +83,8 @@ impl Verdicts {
         let searches = obstacles.filter(|o| matches!(o, Obstacle::NodeLabel { .. })).count();
         self.budget -= (snapshot.known() * (1 + searches)) as f64;
         let text = encode(verdict)?;
-        let (pod, message) = (pod.clone(), message.to_owned());
+        let pod = pod.clone();
+        let message = message.to_owned();
         self.last = Some(Shared { pod, message, computed: now, text: text.clone() });
         Some(text)
     }
@@ -174,7 +175,8 @@ pub fn judge(pod: &PodInfo, error: &FitError, snapshot: &Snapshot) -> Verdict {
 /// The groups, best first, and whether any node is unfit only because of other pods.
 fn group_nodes<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> (Vec<Group<'a>>, bool) {
     let plugins = Plugins::prepare(pod, snapshot);
-    let (mut groups, mut pods_are_in_the_way) = (BTreeMap::<u32, Group<'a>>::new(), false);
+    let mut groups = BTreeMap::<u32, Group<'a>>::new();
+    let mut pods_are_in_the_way = false;
     for (_, index) in snapshot.by_name() {
         let node = &snapshot.nodes()[index];
         let Some((filters, misfit)) = examine(pod, node, &plugins, snapshot) else { continue };

@@ -37,7 +37,8 @@ pub struct Misfit<'a> {
 impl Misfit<'_> {
     /// The number of obstacles, then the missing thousandths of the pod's requests.
     pub fn distance(&self, pod: &PodInfo) -> (usize, i64) {
-        let (mut count, mut missing) = (0, 0);
+        let mut count = 0;
+        let mut missing = 0;
         for reason in &self.reasons {
             match reason {
                 Reason::TaintToleration(_) => count += self.taints(pod).count(),
@@ -89,7 +90,8 @@ impl Misfit<'_> {
                 Reason::NodeResourcesFit(shortage) => {
                     all.extend(pod_limit(shortage).map(|max| Obstacle::TooManyPods { max }));
                     all.extend(self.shortages(pod).map(|(name, requested, free)| {
-                        let (resource, largest_allocatable) = (name.to_owned(), largest.get(name));
+                        let resource = name.to_owned();
+                        let largest_allocatable = largest.get(name);
                         Obstacle::Insufficient(Shortage {
                             resource,
                             requested,
@@ -145,7 +147,8 @@ impl Misfit<'_> {
 
     fn labels(&self, pod: &PodInfo, snapshot: &Snapshot) -> Vec<Obstacle> {
         let selector = self.unmet_selector(pod).map(|(key, value)| {
-            let (key, values) = (key.clone(), vec![value.clone()]);
+            let key = key.clone();
+            let values = vec![value.clone()];
             label(&Requirement { key, operator: Operator::In, values }, false, snapshot)
         });
         let term = self.closest_term(pod).into_iter().flat_map(|term| self.unmet(term));
@@ -215,7 +218,8 @@ fn value_of<'a>(node: &'a NodeState, key: &str) -> Option<&'a str> {
 
 /// An unmet requirement, with what the cluster's nodes have instead.
 fn label(requirement: &Requirement, is_affinity: bool, snapshot: &Snapshot) -> Obstacle {
-    let (mut matching_nodes, mut existing) = (0, BTreeSet::new());
+    let mut matching_nodes = 0;
+    let mut existing = BTreeSet::new();
     for node in snapshot.nodes().iter().filter(|node| node.known) {
         let value = value_of(node, &requirement.key);
         matching_nodes += usize::from(requirement.matches(value));

@@ -117,7 +117,8 @@ fn size_and_work_are_bounded_with_many_nodes() {
             {"apiVersion": "v1", "kind": "K", "name": owner, "uid": owner, "controller": true}]);
         info(replica)
     };
-    let (error, start) = (error_of(&mut s, &replica("p", "a")), Instant::now());
+    let error = error_of(&mut s, &replica("p", "a"));
+    let start = Instant::now();
     let mut verdicts = Verdicts::new(start);
     let mut annotation = |pod, seconds| {
         let attempt = Unschedulable { pod: &pod, error: &error, message: "m" };
@@ -135,7 +136,8 @@ fn size_and_work_are_bounded_with_many_nodes() {
 fn only_missing_or_changed_verdicts_are_refreshed_at_a_limited_rate() {
     let mut s = Snapshot::default();
     set(&mut s, node("n", "1"));
-    let (error, now) = (error_of(&mut s, &info(pod("p", "2"))), Instant::now());
+    let error = error_of(&mut s, &info(pod("p", "2")));
+    let now = Instant::now();
     let mut verdicts = Verdicts::new(now);
     let mut refresh = |stored: Option<&str>| {
         let mut annotated = pod("p", "2");

@@ -28,9 +28,12 @@ pub(crate) enum Change {
 impl Feed {
     /// Subscribes and waits for the caches to sync. The first changes are the existing objects.
     pub async fn open(caches: &Caches) -> Self {
-        let (claims, volumes) = (caches.store(), caches.store());
-        let (classes, nodes) = (caches.store(), caches.store());
-        let (drivers, capacities) = (caches.store(), caches.store());
+        let claims = caches.store();
+        let volumes = caches.store();
+        let classes = caches.store();
+        let nodes = caches.store();
+        let drivers = caches.store();
+        let capacities = caches.store();
         let feed = Feed {
             claims: Subscription::new(&claims),
             volumes: Subscription::new(&volumes),

@@ -106,9 +106,10 @@ impl Volumes {
         let is_provisioning = |claim: &Arc<PersistentVolumeClaim>| {
             volume_name(claim).is_empty() && !annotation(&claim.metadata, SELECTED_NODE).is_empty()
         };
-        match claim.as_ref().is_some_and(is_provisioning) {
-            true => self.provisioning.insert(key.clone()),
-            false => self.provisioning.remove(key),
+        if claim.as_ref().is_some_and(is_provisioning) {
+            self.provisioning.insert(key.clone())
+        } else {
+            self.provisioning.remove(key)
         };
         set(&mut self.claims, key.clone(), claim);
     }

@@ -169,11 +169,10 @@ impl UnboundClaim {
     fn find(&self, node: &NodeState, others: &[Choice]) -> Result<Option<Arc<str>>, NoVolume> {
         let claim = self.name.clone();
         if let Some(prebound) = &self.prebound {
-            return match prebound.reaches(node) {
-                true => Ok(Some(prebound.name.clone())),
-                false => {
-                    Err(NoVolume::NodeAffinityConflict { claim, volume: prebound.name.clone() })
-                }
+            return if prebound.reaches(node) {
+                Ok(Some(prebound.name.clone()))
+            } else {
+                Err(NoVolume::NodeAffinityConflict { claim, volume: prebound.name.clone() })
             };
         }
         if let Some(elsewhere) = self.node.as_ref().filter(|making| **making != node.name) {
@@ -193,7 +192,8 @@ impl UnboundClaim {
             // Provisioning was already requested, so the provisioner decides.
             return Ok(());
         }
-        let (claim, mut requested) = (self.name.clone(), self.size);
+        let claim = self.name.clone();
+        let mut requested = self.size;
         let class: Arc<str> = self.class.metadata.name.as_deref().unwrap_or("").into();
         let provisioner = self.class.provisioner.as_str();
         if provisioner.is_empty() || provisioner == NO_PROVISIONER {
@@ -236,11 +236,12 @@ fn usable<'v>(
 ) -> Result<&'v Arc<PersistentVolumeClaim>, String> {
     let name = &one.key.name;
     let Some(claim) = volumes.claim(&one.key) else {
-        return Err(match one.is_own {
-            true => format!(
+        return Err(if one.is_own {
+            format!(
                 "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
-            ),
-            false => format!("persistentvolumeclaim {name:?} not found"),
+            )
+        } else {
+            format!("persistentvolumeclaim {name:?} not found")
         });
     };
     let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());

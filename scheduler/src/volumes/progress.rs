@@ -114,7 +114,8 @@ fn provision(
     node: &NodeState,
     is_node: impl Fn(&str) -> bool,
 ) -> Step {
-    let (metadata, wanted) = (&claim.metadata, claim.metadata.name.as_deref().unwrap_or(""));
+    let metadata = &claim.metadata;
+    let wanted = claim.metadata.name.as_deref().unwrap_or("");
     match annotation(metadata, SELECTED_NODE) {
         selected if selected == &*node.name => return Step::Wait,
         "" if written => {

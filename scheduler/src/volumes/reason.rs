@@ -92,7 +92,8 @@ impl fmt::Display for NoVolume {
                 )
             }
             NoVolume::InsufficientCapacity { claim, wants, free: Some(free) } => {
-                let (free, wants) = (Bytes(*free), Bytes(*wants));
+                let free = Bytes(*free);
+                let wants = Bytes(*wants);
                 write!(f, "{free} free for volumes, claim {claim} requests {wants}")
             }
             NoVolume::InsufficientCapacity { claim, wants, free: None } => {

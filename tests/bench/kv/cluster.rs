@@ -134,7 +134,8 @@ impl Cluster {
                 }
             };
             let read = |_| {
-                let (mut client, key) = (client.clone(), key.clone());
+                let mut client = client.clone();
+                let key = key.clone();
                 async move { client.get(key).await.ok().filter(|kv| kv.is_some() || !must_exist) }
             };
             first_success(read).await;
@@ -238,7 +239,8 @@ fn etcd(command: &mut Command, spec: &Spec) {
     let all = spec.addresses.iter().enumerate();
     let cluster: Vec<String> =
         all.map(|(index, a)| format!("{}={}", name(index), url(a.peer))).collect();
-    let (ca, certificates) = (spec.certificates.ca(), &spec.certificates);
+    let ca = spec.certificates.ca();
+    let certificates = &spec.certificates;
     command.args(["etcd", "--logger=zap", "--log-level=warn", "--name", &name(spec.index)]);
     command.arg("--data-dir").arg(&spec.dir);
     command.args(["--listen-client-urls", &url(own.client)]);

@@ -71,7 +71,9 @@ pub async fn put(
     };
     let clients = try_join_all((0..clients).map(|client| cluster.connect(member(client)))).await?;
     let next = Arc::new(AtomicUsize::new(keys.start));
-    let (cpu, own_cpu, began) = (cluster.cpu_us(), own_cpu(), Instant::now());
+    let cpu = cluster.cpu_us();
+    let own_cpu = own_cpu();
+    let began = Instant::now();
     let mut running = JoinSet::new();
     for client in clients {
         running.spawn(put_each(client, next.clone(), keys.end));
@@ -99,7 +101,8 @@ async fn put_each(
         if index >= end {
             return Ok(latencies);
         }
-        let (key, value) = (key(index), value(index));
+        let key = key(index);
+        let value = value(index);
         let began = Instant::now();
         client.put(key, value).await?;
         latencies.push(began.elapsed().as_secs_f64() * 1e6);

@@ -142,7 +142,8 @@ fn load_rows(load: &Load, mut result: LoadResults) -> Vec<Row> {
         puts.latencies.sort_by(f64::total_cmp);
     }
     let [etcd, rkube] = &result.puts;
-    let (one, aimed) = (load.clients == 1, load.clients == 64);
+    let one = load.clients == 1;
+    let aimed = load.clients == 64;
     let batch = result.floor.iter().sum::<f64>() / result.floor.len() as f64;
     let floor = |percent| percentile(&result.floor, percent);
     let row = |name: String, unit, floor, value: &dyn Fn(&Puts) -> f64, goal: Option<Target>| Row {
@@ -234,7 +235,8 @@ impl MemoryResults {
         tokio::time::sleep(SETTLE_DELAY).await;
         let (memory, anonymous) = cluster.memory_mb();
         let last = key(KEYS - 1);
-        let (mut one, mut all) = (Vec::new(), Vec::new());
+        let mut one = Vec::new();
+        let mut all = Vec::new();
         for _ in 0..RESTARTS {
             let follower = (cluster.leader().await + 1) % cluster.len();
             cluster.kill(follower);
@@ -258,7 +260,8 @@ impl MemoryResults {
 /// Measures the time from killing the leader to the first write that another member acknowledges.
 pub fn failover() {
     block_on(async {
-        let (etcd, rkube) = (gaps(Kind::Etcd).await?, gaps(Kind::Rkube).await?);
+        let etcd = gaps(Kind::Etcd).await?;
+        let rkube = gaps(Kind::Rkube).await?;
         let row = |name: &str, value: &dyn Fn(&[f64]) -> f64, goal| Row {
             name: name.into(),
             unit: "ms",

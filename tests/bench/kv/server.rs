@@ -127,7 +127,8 @@ async fn serve(spec: &Spec, store: Store) -> Result<(), BoxError> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     loop {
         let (tcp, _) = listener.accept().await?;
-        let (acceptor, member) = (acceptor.clone(), Served(store.clone()));
+        let acceptor = acceptor.clone();
+        let member = Served(store.clone());
         tokio::spawn(async move {
             if let Err(error) = connection(tcp, acceptor, member).await {
                 // Usually a client that was killed.

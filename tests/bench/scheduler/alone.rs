@@ -29,12 +29,14 @@ pub fn decisions() -> Vec<Measurement> {
 }
 
 fn measure(case: &Case, nodes: &[Node]) -> Measurement {
-    let (running, new) = (pods(case.running()), pods(case.waiting()));
+    let running = pods(case.running());
+    let new = pods(case.waiting());
     // With each batch, one node is added, one is removed, and one of these pods is attempted.
     let churn = pods((0..=new.len() / BATCH).map_while(|i| case.churn(i)));
     let mut fastest = f64::MAX;
     for _ in 0..ROUNDS {
-        let (mut planner, mut snapshot) = (Planner::default(), Snapshot::default());
+        let mut planner = Planner::default();
+        let mut snapshot = Snapshot::default();
         for node in nodes {
             snapshot.set_node(node);
             limit(&mut snapshot, node);

@@ -37,7 +37,8 @@ pub fn all() -> Vec<Case> {
     // There is no agent to terminate a victim.
     let low = template("none", "900m", json!({"terminationGracePeriodSeconds": 0}));
     let urgent = json!({"priorityClassName": HIGH.0, "priority": HIGH.1});
-    let (high, huge) = (template("none", "3", urgent.clone()), template("none", "9", urgent));
+    let high = template("none", "3", urgent.clone());
+    let huge = template("none", "9", urgent);
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": ""}});
     let claiming = template("none", "100m", json!({"volumes": [volume]}));
     let case = |name, floor, running: (usize, &Value), new: (usize, &Value)| Case {
@@ -98,7 +99,8 @@ pub fn node_name(i: usize) -> String {
 }
 
 pub fn node(i: usize) -> Value {
-    let (name, capacity) = (node_name(i), json!({"cpu": "4", "memory": "32Gi", "pods": "110"}));
+    let name = node_name(i);
+    let capacity = json!({"cpu": "4", "memory": "32Gi", "pods": "110"});
     json!({
         "metadata": {"name": name, "labels": {HOST: name, ZONE: format!("moon-{}", i % 3 + 1)}},
         "status": {"capacity": capacity, "allocatable": capacity,
@@ -119,7 +121,8 @@ fn template(color: &str, cpu: &str, spec: Value) -> Value {
 }
 
 fn pod(namespace: &str, template: &Value, i: usize) -> Value {
-    let (mut pod, name) = (template.clone(), format!("pod-{i}"));
+    let mut pod = template.clone();
+    let name = format!("pod-{i}");
     pod["metadata"]["namespace"] = namespace.into();
     if let Some(claim) = pod.pointer_mut("/spec/volumes/0/persistentVolumeClaim/claimName") {
         *claim = name.as_str().into();

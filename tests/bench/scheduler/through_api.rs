@@ -37,7 +37,8 @@ fn measure(case: &Case, floor: f64) -> Measurement {
     block_on(create(&credentials, &running, bodies(case.running())));
     let pods = bodies(case.waiting());
     let count = pods.len();
-    let (began, before) = (Instant::now(), cpu_all_us(server.pid()));
+    let began = Instant::now();
+    let before = cpu_all_us(server.pid());
     block_on(async {
         let bound = bindings(&credentials, &new, count).await;
         tokio::select! {
@@ -57,7 +58,8 @@ fn bodies(objects: impl IntoIterator<Item = Value>) -> Rc<[Bytes]> {
 }
 
 async fn create(credentials: &Credentials, path: &str, bodies: Rc<[Bytes]>) {
-    let (path, count) = (path.to_owned(), bodies.len());
+    let path = path.to_owned();
+    let count = bodies.len();
     let one = async move |connection: &mut Connection, i: usize| {
         connection.create(&path, bodies[i].clone()).await;
     };

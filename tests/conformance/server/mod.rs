@@ -100,7 +100,8 @@ async fn listen(port: u16, tls: Option<TlsAcceptor>, handler: Handler) -> Result
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
-        let (tls, handler) = (tls.clone(), handler.clone());
+        let tls = tls.clone();
+        let handler = handler.clone();
         tokio::spawn(async move {
             match tls {
                 None => serve_connection(stream, handler, None).await,
@@ -130,7 +131,8 @@ async fn serve_connection(
                 head.extensions.insert(verified);
             }
             let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-            let (method, path) = (head.method.clone(), head.uri.path().to_owned());
+            let method = head.method.clone();
+            let path = head.uri.path().to_owned();
             let response = handler(Request::from_parts(head, body)).await;
             println!("{method} {path}: {}", response.status());
             Ok::<_, Infallible>(response)

@@ -71,7 +71,8 @@ async fn dial(query: &str) -> Result<String> {
         let pair = query.split('&').filter_map(|pair| pair.split_once('='));
         pair.into_iter().find(|(key, _)| *key == name).map(|(_, value)| value).context("incomplete")
     };
-    let (host, port) = (value("host")?, value("port")?.parse::<u16>()?);
+    let host = value("host")?;
+    let port = value("port")?.parse::<u16>()?;
     if value("protocol")? != "udp" {
         return fetch(&format!("http://{host}:{port}/hostname")).await;
     }

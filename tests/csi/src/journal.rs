@@ -115,7 +115,8 @@ impl Injector {
     }
 
     fn take(&self, call: &str) -> Option<Injection> {
-        let (given, held) = (self.0.join(call), self.0.join(format!("{call}.held")));
+        let given = self.0.join(call);
+        let held = self.0.join(format!("{call}.held"));
         // Among concurrent calls, the one whose rename succeeds gets the injection.
         fs::rename(&given, &held).ok()?;
         let order = serde_json::from_slice(&fs::read(&held).ok()?).ok();
@@ -140,7 +141,8 @@ pub(crate) async fn handle_call<T>(
     entry: Entry,
     work: impl FnOnce() -> Result<T, Status>,
 ) -> Result<Response<T>, Status> {
-    let (journal, orders) = (pool.journal(), pool.injector());
+    let journal = pool.journal();
+    let orders = pool.injector();
     let write = |status_name: &str| {
         let entry = Entry { answer: status_name.to_owned(), ..entry.clone() };
         journal.write(&entry).map_err(crate::internal)

@@ -90,7 +90,8 @@ impl Driver {
     fn stage(&self, request: &csi::NodeStageVolumeRequest) -> Result<(), Status> {
         let path = Path::new(required("staging_target_path", &request.staging_target_path)?);
         let capability = request.volume_capability.as_ref();
-        let (mode, mount) = (mode(capability), mount_of(capability));
+        let mode = mode(capability);
+        let mount = mount_of(capability);
         let flags = mounts::flags(&mount.mount_flags).map_err(Status::invalid_argument)?;
         let node = &self.options.node_id();
         // Record the intent before mounting.

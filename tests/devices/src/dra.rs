@@ -64,15 +64,17 @@ impl Gadgets {
 
     /// Serves the driver in the `plugins_registry` directory below `kubelet_root`.
     pub fn serve(&self, kubelet_root: &Path) -> Serving {
-        let (driver, dir) = (self.clone(), kubelet_root.join("plugins_registry"));
+        let driver = self.clone();
+        let dir = kubelet_root.join("plugins_registry");
         Serving::start(async move {
             let socket = dir.join("gadgets.sock");
             fs::create_dir_all(&dir).and_then(|()| remove(&socket)).expect("a place for a socket");
             let calls = UnixListenerStream::new(UnixListener::bind(socket).expect("a socket"));
             let server = Server::builder().add_service(RegistrationServer::new(driver.clone()));
-            let server = match driver.is_beta {
-                true => server.add_service(v1beta1::DraPluginServer::new(driver)),
-                false => server.add_service(v1::DraPluginServer::new(driver)),
+            let server = if driver.is_beta {
+                server.add_service(v1beta1::DraPluginServer::new(driver))
+            } else {
+                server.add_service(v1::DraPluginServer::new(driver))
             };
             server.serve_with_incoming(calls).await.expect("a server");
         })

@@ -46,7 +46,8 @@ impl Widgets {
     /// Serves in a kubelet directory: in `device-plugins` the plugin registers itself, in `plugins_registry` it waits
     /// to be discovered. It restarts whenever its socket is removed.
     pub fn serve(&self, dir: &Path) -> Serving {
-        let (plugin, dir) = (self.clone(), dir.to_owned());
+        let plugin = self.clone();
+        let dir = dir.to_owned();
         Serving::start(async move {
             loop {
                 // An error means that the agent is not running yet.

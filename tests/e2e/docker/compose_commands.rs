@@ -52,7 +52,8 @@ services:
     assert_has(&started, &["Container cycle-web-1  Started"]);
     assert_eq!(project.compose("exec web wget -qO- http://db/runs").ok(), "run\n");
     assert_has(&project.compose("ps").ok(), &["cycle-db-1", "(healthy)"]);
-    let (db, secret) = (project.compose("ps -q db").ok(), project.names("secrets"));
+    let db = project.compose("ps -q db").ok();
+    let secret = project.names("secrets");
 
     project.write(&file("two", ""));
     let second = project.progress("up -d --scale web=2");
@@ -86,8 +87,8 @@ fn stop_start_and_exec(cluster: &Cluster) {
 services:
   web: {<<: *server, restart: always, ports: ['18471:80'], environment: {GREETING: hello}}
   worker: {<<: *server}";
-    let (project, rival) =
-        (Project::new(cluster, "pause", file), Project::new(cluster, "rival", file));
+    let project = Project::new(cluster, "pause", file);
+    let rival = Project::new(cluster, "rival", file);
     assert_has(&project.progress("up -d"), &["Published 80/tcp at localhost:18471"]);
     assert_has(
         &rival.compose("up -d").fails(),

@@ -29,7 +29,8 @@ fn identity(cluster: &Cluster) {
     let each = |script| ["job", "always"].map(|service| project.sh(service, script));
     project.progress("up --wait");
     each("echo kept >/mark");
-    let (before, addresses) = (each(IDENTITY), each("hostname -i"));
+    let before = each(IDENTITY);
+    let addresses = each("hostname -i");
     project.progress("restart");
     assert_eq!(each(IDENTITY), before);
     project.progress("stop");

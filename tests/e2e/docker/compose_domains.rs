@@ -73,7 +73,8 @@ services:
 "#;
 
 fn traefik(cluster: &Cluster) {
-    let (project, node) = (Project::new(cluster, "labeled", LABELED), &nodes(cluster)[0]);
+    let project = Project::new(cluster, "labeled", LABELED);
+    let node = &nodes(cluster)[0];
     assert_has(
         &project.progress("up --wait"),
         &["left out", "Published at http://load.example/admin"],

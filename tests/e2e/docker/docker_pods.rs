@@ -137,7 +137,8 @@ fn restarts(cluster: &Cluster) {
     place.runs("web");
     until_served("the name resolves");
     restart_agent(cluster, "node-3");
-    let (first, first_ip) = (until_served("the new agent resolves the name"), ip());
+    let first = until_served("the new agent resolves the name");
+    let first_ip = ip();
     assert!(is_open(&first));
 
     let socket = cluster.data_dir().join("nodes/node-3/agent/containerd/containerd.sock");
@@ -178,18 +179,20 @@ fn published_ports(cluster: &Cluster) {
         private,
     ]);
     let local = |port: u16, protocol: &str| {
-        let (map, path) =
-            (["-n", "kube-public", "cm/localhost-ports"], format!("{{.data.{port}\\.{protocol}}}"));
+        let map = ["-n", "kube-public", "cm/localhost-ports"];
+        let path = format!("{{.data.{port}\\.{protocol}}}");
         let listed = || Some(cluster.get(&map, &path)).filter(|port| !port.is_empty());
         format!("127.0.0.1:{}", eventually("the port is listed", 60, listed))
     };
     assert_ne!(local(8120, "TCP"), "127.0.0.1:8120");
     assert_eq!(local(8121, "TCP"), "127.0.0.1:8121");
     for (name, port) in [("public", 8120), ("private", 8121)] {
-        let (tcp, udp) = (local(port, "TCP"), local(port, "UDP"));
+        let tcp = local(port, "TCP");
+        let udp = local(port, "UDP");
         until_page(&tcp, &format!("Hello from {name}"), || page(&tcp));
         serve_dns_in(&place, name);
-        let (client, mut response) = (UdpSocket::bind("127.0.0.1:0").unwrap(), [0; 512]);
+        let client = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let mut response = [0; 512];
         client.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
         let length = eventually("a response over UDP", 30, || {
             client

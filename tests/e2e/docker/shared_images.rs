@@ -292,7 +292,8 @@ fn push(cluster: &Cluster) {
     let host = cluster.get(&["endpointslice", "kubernetes"], "{.endpoints[0].addresses[0]}");
     let address = TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().to_string();
     let test = Fixture::new(cluster, "push", &format!("{address}/team/pushed:1"));
-    let (dir, builder) = (test.dir.path(), &test.nodes[0]);
+    let dir = test.dir.path();
+    let builder = &test.nodes[0];
     let _registry = Registry::start(dir, &address);
     let push = || test.build(builder, "pushed", &["--push"]);
     assert!(push().fails().contains("certificate"));

@@ -101,7 +101,8 @@ fn everywhere(cluster: &Cluster) {
         until_page(ip, "Hello from ", || page(&format!("{ip}:8100")));
     }
     let spec = |field: &str| cluster.get(&["-n", ns, "svc", "web"], &format!("{{.spec.{field}}}"));
-    let (node_port, cluster_ip) = (spec("ports[0].nodePort"), spec("clusterIP"));
+    let node_port = spec("ports[0].nodePort");
+    let cluster_ip = spec("clusterIP");
     until_page("the node port at localhost", "Hello from ", || {
         page(&format!("127.0.0.1:{node_port}"))
     });
@@ -151,7 +152,8 @@ fn programs(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     serve(cluster, ns, "web", 8101, "");
     let all = addresses(cluster, ns, "web", 3);
-    let (first, second) = (format!("{}:8101", all[0]), format!("{}:8101", all[1]));
+    let first = format!("{}:8101", all[0]);
+    let second = format!("{}:8101", all[1]);
     until_page(&first, "Hello from ", || page(&first));
     // The host process gets the port although it binds it later.
     let program = listen(cluster, "node-1", 8101);
@@ -280,7 +282,8 @@ fn datagrams(cluster: &Cluster) {
     ));
     let spec =
         |field: &str| cluster.get(&["-n", ns, "svc", "words"], &format!("{{.spec.{field}}}"));
-    let (node_port, cluster_ip) = (spec("ports[0].nodePort"), spec("clusterIP"));
+    let node_port = spec("ports[0].nodePort");
+    let cluster_ip = spec("clusterIP");
     let node =
         cluster.get(&["node", "node-1"], "{.status.addresses[?(@.type=='InternalIP')].address}");
     // Clients that keep their source ports and send before any endpoint exists.

@@ -117,7 +117,8 @@ fn host_port_53(cluster: &Cluster) {
     let (udp, tcp) = on_node(cluster, "node-1", || {
         (UdpSocket::bind("0.0.0.0:53"), TcpListener::bind("0.0.0.0:53"))
     });
-    let (udp, tcp) = (udp.expect("UDP port 53 is free"), tcp.expect("TCP port 53 is free"));
+    let udp = udp.expect("UDP port 53 is free");
+    let tcp = tcp.expect("TCP port 53 is free");
     udp.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
     resolves();
     let node = place.get("pod/client", "{.status.hostIP}");

@@ -86,9 +86,10 @@ fn reach(cluster: &Cluster, second: &[&str]) {
         |node| list(cluster, node, "{.status.addresses[?(@.type=='InternalIP')].address}");
     assert_eq!(of_node("node/node-2"), second);
     assert_eq!(list(cluster, "pod/web", "{.status.hostIPs[*].ip}"), second);
-    let (client, web) = (pod_ips(cluster, "client"), pod_ips(cluster, "web"));
-    let (service, first) =
-        (list(cluster, "svc/web", "{.spec.clusterIPs[*]}"), of_node("node/node-1"));
+    let client = pod_ips(cluster, "client");
+    let web = pod_ips(cluster, "web");
+    let service = list(cluster, "svc/web", "{.spec.clusterIPs[*]}");
+    let first = of_node("node/node-1");
     for all in [&web, &service] {
         assert!(
             all.iter().map(|ip| ip.contains(':')).eq(second.iter().map(|ip| ip.contains(':'))),
@@ -102,7 +103,8 @@ fn reach(cluster: &Cluster, second: &[&str]) {
     exec(cluster, NS, "web", "yes | head -c 500000 >/www/big");
     for family in 0..second.len() {
         assert!(names.contains(&service[family]), "{names}");
-        let (at_pod, at_service) = (authority(&web[family], 8080), authority(&service[family], 81));
+        let at_pod = authority(&web[family], 8080);
+        let at_service = authority(&service[family], 81);
         for (from, place) in [("client", &at_pod), ("client", &at_service), ("web", &at_service)] {
             until_page(&format!("{place} to {from}"), HELLO, || fetch_from(cluster, from, place));
         }

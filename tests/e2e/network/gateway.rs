@@ -47,7 +47,8 @@ fn until_why_reports(cluster: &Cluster, ns: &str, object: &str, wanted: &str) {
 }
 
 fn demo(cluster: &Cluster) {
-    let (namespace, installed) = (cluster.namespace("gateway"), Installed::new(cluster));
+    let namespace = cluster.namespace("gateway");
+    let installed = Installed::new(cluster);
     let ns = namespace.name.as_str();
     let k = |args: &[&str]| cluster.rkubectl(&[&["-n", ns], args].concat()).ok();
     k(&["apply", "-f", GATEWAY]);
@@ -111,9 +112,11 @@ fn grant(cluster: &Cluster, name: &str, from: &str, to: &str) {
 }
 
 fn granted(cluster: &Cluster) {
-    let (app, edge) = (cluster.namespace("gateway-app"), cluster.namespace("gateway-edge"));
+    let app = cluster.namespace("gateway-app");
+    let edge = cluster.namespace("gateway-edge");
     let k = |args: &[&str]| cluster.rkubectl(&[&["-n", &app.name], args].concat()).ok();
-    let (authority, to_node) = (Authority::new(), format!("::{}:", nodes(cluster)[0]));
+    let authority = Authority::new();
+    let to_node = format!("::{}:", nodes(cluster)[0]);
     let until = |url: &str, wanted: &str| {
         until_response(&["--connect-to", &to_node, "--cacert", authority.path(), url], wanted);
     };

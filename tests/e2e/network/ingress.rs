@@ -211,7 +211,8 @@ pub struct Authority {
 
 impl Authority {
     pub fn new() -> Self {
-        let (ca, file) = (TestCa::default(), tempfile::NamedTempFile::new().expect("a file"));
+        let ca = TestCa::default();
+        let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), ca.certificate().pem()).expect("a file");
         Authority { file, ca }
     }
@@ -235,7 +236,8 @@ impl Authority {
 fn certificates(cluster: &Cluster) {
     let namespace = cluster.namespace("ingress-tls");
     let ns = namespace.name.as_str();
-    let (first, second) = (Authority::new(), Authority::new());
+    let first = Authority::new();
+    let second = Authority::new();
     first.certify(cluster, ns, "web", "*.web.example");
     cluster.rkubectl(&["-n", ns, "apply", "-f", DEMO]).ok();
     let rule = "*.web.example/*=web:http,tls=web";
@@ -323,7 +325,8 @@ async fn serve_authentication(listener: TcpListener) {
 
 fn tls_backends(cluster: &Cluster) {
     let namespace = cluster.namespace("ingress-tls-backends");
-    let (ns, nodes) = (namespace.name.as_str(), nodes(cluster));
+    let ns = namespace.name.as_str();
+    let nodes = nodes(cluster);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let (listener, backend) = runtime.block_on(listen(&nodes[0]));
     runtime.spawn(serve_tls(listener));

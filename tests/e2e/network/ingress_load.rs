@@ -55,7 +55,8 @@ fn send_requests(node: &str, is_over: &AtomicBool, succeeded: &AtomicUsize) -> V
 
 /// Reads one complete response.
 fn read(stream: &mut TcpStream) -> std::io::Result<String> {
-    let (mut text, mut bytes) = (String::new(), [0; 4096]);
+    let mut text = String::new();
+    let mut bytes = [0; 4096];
     loop {
         let count = stream.read(&mut bytes)?;
         if count == 0 {
@@ -77,7 +78,8 @@ fn read(stream: &mut TcpStream) -> std::io::Result<String> {
 
 /// Sends load to the node while `what` runs.
 fn under_load(node: &str, what: impl FnOnce(&AtomicUsize)) {
-    let (is_over, succeeded) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let is_over = AtomicBool::new(false);
+    let succeeded = AtomicUsize::new(0);
     let errors: Vec<String> = std::thread::scope(|scope| {
         let run_client = || send_requests(node, &is_over, &succeeded);
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(run_client)).collect();

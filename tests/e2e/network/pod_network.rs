@@ -51,7 +51,8 @@ metadata: {{name: front, namespace: {ns}}}
 spec: {{selector: {{app: server}}, ports: [{{port: 80, targetPort: 8080}}]}}
 "
     ));
-    let (client, server) = (ready(cluster, ns, "client"), ready(cluster, ns, "server"));
+    let client = ready(cluster, ns, "client");
+    let server = ready(cluster, ns, "server");
 
     let fetch_command = "timeout 3 wget -qO- http://front/";
     eventually("the Service leads to its pod", 20, || {

@@ -209,7 +209,8 @@ fn truth_table(cluster: &Cluster) {
 fn cut_and_kept(cluster: &Cluster) {
     let fixture = Fixture::new(cluster, "cut", &["x"]);
     let ns = fixture.namespaces[0].name.as_str();
-    let (client, server) = (&fixture.pods["x/a"], &fixture.pods["x/c"]);
+    let client = &fixture.pods["x/a"];
+    let server = &fixture.pods["x/c"];
     let target = format!("{}:80", server.1);
     let mut held = client.0.start("hold", std::slice::from_ref(&target));
     held.await_output();

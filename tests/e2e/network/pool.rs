@@ -130,7 +130,8 @@ ports: [{{port: {}, protocol: UDP}}]
     until_page("TCP", "Hello from ", || page("10.99.0.235:8111"));
     for place in ["10.99.0.235:8111", "127.0.0.1:8111"] {
         until_page(place, "pong", || {
-            let (client, mut response) = (UdpSocket::bind("0.0.0.0:0").expect("a port"), [0; 4]);
+            let client = UdpSocket::bind("0.0.0.0:0").expect("a port");
+            let mut response = [0; 4];
             client.set_read_timeout(Some(Duration::from_millis(200))).expect("a timeout");
             let _ = client.send_to(b"?", place).and_then(|_| client.recv(&mut response));
             String::from_utf8_lossy(&response).into_owned()
@@ -157,7 +158,8 @@ fn of_ingresses(cluster: &Cluster) {
 /// The longest interval without a successful connection, until `is_over`.
 fn silence(at: &str, is_over: &AtomicBool) -> Duration {
     let at: SocketAddr = at.parse().expect("an address");
-    let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+    let mut last = Instant::now();
+    let mut longest = Duration::ZERO;
     while !is_over.load(Ordering::Relaxed) {
         if TcpStream::connect_timeout(&at, Duration::from_millis(100)).is_ok() {
             longest = longest.max(last.elapsed());

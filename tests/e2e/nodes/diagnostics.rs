@@ -54,7 +54,8 @@ fn node_facts(cluster: &Cluster) {
     let ns = namespace.name.as_str();
     allow_viewer(cluster, ns);
     let server = |name, address: &str| container(name, &format!("httpd -f -p {address}"), "");
-    let (local, open) = (server("local", "127.0.0.1:8080"), server("open", "0.0.0.0:9090"));
+    let local = server("local", "127.0.0.1:8080");
+    let open = server("open", "0.0.0.0:9090");
     pod(cluster, ns, "web", &format!("containers: [{local}, {open}]"));
     let on_host = server("c", "127.0.0.1:18080");
     pod(cluster, ns, "host", &format!("hostNetwork: true, containers: [{on_host}]"));

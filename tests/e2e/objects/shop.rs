@@ -97,7 +97,8 @@ impl Shop<'_> {
 
     /// Places orders sequentially and returns the confirmed ones.
     fn order_until(&self, closing: &AtomicBool) -> Vec<String> {
-        let (mut taken, mut servers) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut servers = Vec::new();
         for number in 0.. {
             if closing.load(Ordering::Relaxed) {
                 break;

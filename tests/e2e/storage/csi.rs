@@ -88,7 +88,8 @@ impl<'a> Fixture<'a> {
 
     /// Prints objects, logs and the journal, for debugging a failure.
     fn dump_state(&self) {
-        let (driver, user) = (["-n", &self.system.name], ["-n", &self.namespace.name]);
+        let driver = ["-n", &self.system.name];
+        let user = ["-n", &self.namespace.name];
         let dump = |place: &[&str], args: &[&str]| {
             let output = self.cluster.rkubectl(&[place, args].concat());
             eprintln!("--- {args:?}\n{}{}", output.stdout, output.stderr);
@@ -324,7 +325,8 @@ fn force_detach(cluster: &Cluster) {
     let busy = cluster.get(&args, "{.items[0].spec.nodeName}");
     let nodes = cluster.get(&["nodes"], "{.items[*].metadata.name}");
     let mut free = nodes.split(' ').filter(|node| *node != busy);
-    let (lost, other) = (free.next().expect("a node"), free.next().expect("another"));
+    let lost = free.next().expect("a node");
+    let other = free.next().expect("another");
     place.apply(&[on(lost, user("writer", "c"))]);
     place.runs("writer");
     place.sh("writer", "echo kept > /data/f");

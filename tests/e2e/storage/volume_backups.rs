@@ -83,7 +83,8 @@ pub fn start_with(steps: &str, members: usize, profile: &str) -> Machines {
 
 #[track_caller]
 pub fn step(machines: &Machines, on: char, script: &str) -> String {
-    let (start, ran) = (std::time::Instant::now(), machines.shell(on, script));
+    let start = std::time::Instant::now();
+    let ran = machines.shell(on, script);
     assert!(ran.code == 0, "{script}:\n{}{}", ran.stdout, ran.stderr);
     eprintln!("{:4.0?} on {on}: {script}", start.elapsed());
     ran.stderr

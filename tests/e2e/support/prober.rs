@@ -108,7 +108,8 @@ fn serve(ports: &[String]) {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 std::thread::spawn(move || {
-                    let (mut from, mut to) = (&stream, &stream);
+                    let mut from = &stream;
+                    let mut to = &stream;
                     let _ = std::io::copy(&mut from, &mut to);
                 });
             }

@@ -246,7 +246,8 @@ fn for_each<'f, I: Send, T: Send>(
     failures: &Mutex<Vec<String>>,
     step: impl Fn(&Fault, I) -> T + Sync,
 ) -> Vec<(&'f Fault, T)> {
-    let (queue, results) = (Mutex::new(inputs.into_iter()), Mutex::new(Vec::new()));
+    let queue = Mutex::new(inputs.into_iter());
+    let results = Mutex::new(Vec::new());
     let next = || queue.lock().unwrap().next();
     std::thread::scope(|scope| {
         for _ in 0..WORKERS {

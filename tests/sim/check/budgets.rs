@@ -35,7 +35,8 @@ impl Invariant for Budgets {
 /// Detects evictions that were recorded without decrementing `disruptionsAllowed`.
 fn unpaid(old: &Value, new: &Value) -> Option<String> {
     let noted = |budget: &Value| budget["status"]["disruptedPods"].as_object().cloned();
-    let (before, after) = (noted(old).unwrap_or_default(), noted(new).unwrap_or_default());
+    let before = noted(old).unwrap_or_default();
+    let after = noted(new).unwrap_or_default();
     let fresh = after.iter().filter(|(pod, at)| before.get(*pod) != Some(at)).count() as i64;
     let left = |budget: &Value| budget["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
     let paid = left(new) == left(old) - fresh && left(new) >= 0;

@@ -28,7 +28,8 @@ impl Invariant for Claims {
             "PersistentVolume" => {
                 let holder =
                     |volume: &Value| volume["spec"]["claimRef"]["uid"].as_str().map(str::to_owned);
-                let (before, after) = (old.and_then(holder), holder(&event.object));
+                let before = old.and_then(holder);
+                let after = holder(&event.object);
                 if before.is_some() && after.is_some() && before != after {
                     violations.push(format!("went from claim {before:?} to {after:?}"));
                 }

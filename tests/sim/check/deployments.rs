@@ -45,15 +45,17 @@ impl Invariant for Deployments {
 impl Deployments {
     /// Tracks the object's size. It is settled when all `counts` in its status equal `spec.replicas`.
     fn resize(&mut self, object: &Value, counts: &[&str]) {
-        let (status, replicas) = (&object["status"], object["spec"]["replicas"].as_i64());
+        let status = &object["status"];
+        let replicas = object["spec"]["replicas"].as_i64();
         let replicas = replicas.unwrap_or(1);
         let settled = counts.iter().all(|f| status[f].as_i64().unwrap_or(0) == replicas)
             && status["observedGeneration"] == object["metadata"]["generation"];
         let now = Sizes { least: replicas, most: replicas };
         let sizes = self.sizes.entry(uid(object).to_owned()).or_insert(now);
-        *sizes = match settled {
-            true => now,
-            false => Sizes { least: sizes.least.min(replicas), most: sizes.most.max(replicas) },
+        *sizes = if settled {
+            now
+        } else {
+            Sizes { least: sizes.least.min(replicas), most: sizes.most.max(replicas) }
         };
     }
 
@@ -61,7 +63,9 @@ impl Deployments {
     fn pod(&mut self, now: &State, pod: &Value, old: Option<&Value>, violations: &mut Vec<String>) {
         let Some(owner) = controller(pod) else { return };
         let adopted = old.is_some_and(|old| controller(old) != Some(owner));
-        if let Some(sizes) = self.sizes.get_mut(owner).filter(|_| adopted) {
+        if let Some(sizes) = self.sizes.get_mut(owner)
+            && adopted
+        {
             // An adoption adds one pod until the set has deleted another.
             sizes.most += 1;
         }
@@ -77,7 +81,8 @@ impl Deployments {
 
     /// Checks the surge and the availability of a Deployment.
     fn rollout_violation(&self, now: &State, deployment: &Value) -> Option<String> {
-        let (sizes, name) = (self.sizes.get(uid(deployment))?, &deployment["metadata"]["name"]);
+        let sizes = self.sizes.get(uid(deployment))?;
+        let name = &deployment["metadata"]["name"];
         let mut counts = Vec::new();
         for set in now.owned("ReplicaSet", uid(deployment)) {
             let pods: Vec<_> = now.owned("Pod", uid(set)).filter(|p| !is_terminal(p)).collect();

@@ -92,9 +92,10 @@ fn listed(job: &Value, end: &str) -> BTreeSet<String> {
 }
 
 fn wanted(job: &Value) -> i64 {
-    match job["spec"]["suspend"] == true {
-        true => 0,
-        false => job["spec"]["parallelism"].as_i64().unwrap_or(1),
+    if job["spec"]["suspend"] == true {
+        0
+    } else {
+        job["spec"]["parallelism"].as_i64().unwrap_or(1)
     }
 }
 
@@ -106,12 +107,14 @@ impl Jobs {
         let seen = old["status"] != new["status"];
         books.most = if seen { wanted(new) } else { books.most.max(wanted(new)) };
         for end in ["succeeded", "failed"] {
-            let (before, after) = (listed(old, end), listed(new, end));
+            let before = listed(old, end);
+            let after = listed(new, end);
             let number = |job: &Value| job["status"][end].as_i64().unwrap_or(0);
             let counted = before.difference(&after).count() as i64;
             let is_number = end == "failed" || !is_indexed(new);
             if is_number && number(new) - number(old) != counted {
-                let (from, to) = (number(old), number(new));
+                let from = number(old);
+                let to = number(new);
                 violations.push(format!("{end}: {from} → {to}, though {counted} left the list"));
             }
             for pod in after.difference(&before).filter(|pod| !books.listed.insert((*pod).clone()))
@@ -129,7 +132,8 @@ impl Jobs {
             }
         }
         if is_indexed(new) {
-            let (before, after) = (done(old), done(new));
+            let before = done(old);
+            let after = done(new);
             let succeeded = new["status"]["succeeded"].as_u64().unwrap_or(0);
             if !before.is_subset(&after) || after.len() as u64 != succeeded {
                 violations.push(format!("done {before:?}, then {after:?}, succeeded {succeeded}"));

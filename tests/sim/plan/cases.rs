@@ -55,8 +55,8 @@ fn first_pod(cluster: &Cluster) -> (String, String) {
 #[test]
 fn work_in_progress_is_not_attributed_to_the_plan() {
     cluster::run(async |cluster| {
-        let (db, web) =
-            (workload("StatefulSet", "shop/db", 3), workload("Deployment", "shop/web", 2));
+        let db = workload("StatefulSet", "shop/db", 3);
+        let web = workload("Deployment", "shop/web", 2);
         fill(cluster, 50, &[&db, &web]).await;
         // The kubelets do not run, so the first pod of this rollout keeps terminating.
         cluster.api.send("PATCH", &path(&db), &new_image()).await;
@@ -293,7 +293,8 @@ fn pod_that_names_its_node_must_fit_there() {
             pod_spec(&mut pinned)["nodeName"] = "a".into();
             pinned
         };
-        let (first, second) = (pinned("shop/first"), pinned("shop/second"));
+        let first = pinned("shop/first");
+        let second = pinned("shop/second");
         fill(cluster, 1, &[]).await;
         let report = plan_of(cluster, "POST", &collection(&first), &first).await;
         assert_eq!((report.blocked.len(), only_workload(&report).after.available), (0, 1));

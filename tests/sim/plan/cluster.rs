@@ -63,8 +63,10 @@ pub fn run_with<T>(
     limits: PlanLimits,
     test: impl AsyncFnOnce(&mut Cluster) -> T,
 ) -> T {
-    let (dir, parked) = (tempfile::tempdir().unwrap(), Arc::new(Notify::new()));
-    let (mut runtime, notify) = (tokio::runtime::Builder::new_current_thread(), parked.clone());
+    let dir = tempfile::tempdir().unwrap();
+    let parked = Arc::new(Notify::new());
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let notify = parked.clone();
     let runtime =
         runtime.enable_all().on_thread_park(move || notify.notify_waiters()).build().unwrap();
     runtime.block_on(async {
@@ -85,8 +87,8 @@ pub fn run_with<T>(
         cluster.restart_controllers();
         let backoff =
             Backoff { first: Duration::from_millis(1), longest: Duration::from_millis(1) };
-        let (config, stop) =
-            (SchedulerConfig { backoff, ..SchedulerConfig::default() }, CancellationToken::new());
+        let config = SchedulerConfig { backoff, ..SchedulerConfig::default() };
+        let stop = CancellationToken::new();
         tokio::spawn(rkube_scheduler::run(cluster.component(), config, stop.clone()));
         let outcome = test(&mut cluster).await;
         stop.cancel();
@@ -117,7 +119,8 @@ impl Cluster {
     }
 
     pub fn restart_controllers(&self) {
-        let (client, stop) = (self.component(), CancellationToken::new());
+        let client = self.component();
+        let stop = CancellationToken::new();
         let parts = Parts {
             // The nodes renew no leases.
             config: ControllersConfig {
@@ -142,9 +145,11 @@ impl Cluster {
     /// A component's client. It serves the agents' volume API, and drops events so that a retry writes nothing.
     fn component(&self) -> kube::Client {
         let service = self.server.local(Identity::component("sim-component"));
-        let (requests, removed) = (self.requests.clone(), self.removed_volumes.clone());
+        let requests = self.requests.clone();
+        let removed = self.removed_volumes.clone();
         let send = move |request: Request<kube::client::Body>| {
-            let (service, removed) = (service.clone(), removed.clone());
+            let service = service.clone();
+            let removed = removed.clone();
             requests.track_future(async move {
                 let path = request.uri().path();
                 if path.contains("/events")
@@ -223,13 +228,15 @@ impl Cluster {
 
     /// Starts and removes pods, and returns whether there were any.
     async fn step(&self) -> bool {
-        let (pods, nodes) = (self.history.objects("Pod"), self.history.objects("Node"));
+        let pods = self.history.objects("Pod");
+        let nodes = self.history.objects("Node");
         let has_kubelet = |pod: &&Arc<Value>| {
             let node =
                 (String::new(), pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned());
             nodes.get(&node).is_some_and(|node| condition(node, "Ready") == Some("True"))
         };
-        let (mut ending, mut starting) = (Vec::new(), Vec::new());
+        let mut ending = Vec::new();
+        let mut starting = Vec::new();
         for pod in pods.values().filter(has_kubelet) {
             if is_terminating(pod) {
                 ending.push(pod);
@@ -245,32 +252,30 @@ impl Cluster {
             if matches!(pace, Pace::Random(_)) && self.pace.lock().1.random_bool(0.7) {
                 continue;
             }
-            let ((namespace, name), uid) = (name_of(pod), &pod["metadata"]["uid"]);
+            let (namespace, name) = name_of(pod);
+            let uid = &pod["metadata"]["uid"];
             let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
             let age = SignedDuration::from_hours((pace == Pace::Setup).into());
             let since = (Timestamp::now() - age).strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
             let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": since});
             let status = json!({"phase": "Running", "startTime": since, "conditions": [ready]});
             // The pod may be gone, and is tried again otherwise.
-            let _ = match is_terminating(pod) {
-                true => {
-                    self.api
-                        .try_send(
-                            "DELETE",
-                            &path,
-                            &json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}),
-                        )
-                        .await
-                }
-                false => {
-                    self.api
-                        .try_send(
-                            "PATCH",
-                            &format!("{path}/status"),
-                            &json!({"metadata": {"uid": uid}, "status": status}),
-                        )
-                        .await
-                }
+            let _ = if is_terminating(pod) {
+                self.api
+                    .try_send(
+                        "DELETE",
+                        &path,
+                        &json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}),
+                    )
+                    .await
+            } else {
+                self.api
+                    .try_send(
+                        "PATCH",
+                        &format!("{path}/status"),
+                        &json!({"metadata": {"uid": uid}, "status": status}),
+                    )
+                    .await
             };
         }
         !(ending.is_empty() && starting.is_empty())

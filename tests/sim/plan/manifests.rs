@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 /// The collection path of an object.
 pub fn collection(object: &Value) -> String {
-    let (version, kind) =
-        (object["apiVersion"].as_str().unwrap(), object["kind"].as_str().unwrap());
+    let version = object["apiVersion"].as_str().unwrap();
+    let kind = object["kind"].as_str().unwrap();
     let root = if version == "v1" { "api" } else { "apis" };
     let namespace =
         object["metadata"]["namespace"].as_str().map(|name| format!("/namespaces/{name}"));

@@ -37,7 +37,8 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 #[test]
 fn plan_agrees_with_apply() {
     let seeds = Mutex::new(crate::seeds("PLAN", FIXED_SEEDS).into_iter());
-    let (failed, covered) = (Mutex::new(Vec::new()), Mutex::new(BTreeMap::new()));
+    let failed = Mutex::new(Vec::new());
+    let covered = Mutex::new(BTreeMap::new());
     let next = || seeds.lock().next();
     let work = || {
         while let Some(seed) = next() {
@@ -84,7 +85,8 @@ async fn plan_and_apply(cluster: &mut Cluster, seed: u64) -> Result<Summary, Str
     cluster.set_pace(pace);
     let writes =
         cluster.during(scenario.change(&cluster.api, async || cluster.settle().await)).await;
-    let (planned, mut since) = (Summary::of(&report), Instant::now());
+    let planned = Summary::of(&report);
+    let mut since = Instant::now();
     loop {
         let last = cluster.revision();
         cluster.settle().await;

@@ -161,7 +161,8 @@ impl Summary {
     /// What has happened to the cluster after `revision`, when the user made `writes`.
     pub fn observe(cluster: &Cluster, revision: u64, writes: &[Write]) -> Self {
         let mut summary = Summary::default();
-        let (mut edited, mut has_new_settings) = (BTreeSet::new(), false);
+        let mut edited = BTreeSet::new();
+        let mut has_new_settings = false;
         for (old, new) in writes {
             let (action, object, diff) = match (old.is_null(), new.is_null()) {
                 (true, _) => ("Create", new, Diff::default()),
@@ -185,11 +186,14 @@ impl Summary {
             events.split_at(events.partition_point(|event| event.revision <= revision));
         let mut start = State::default();
         past.iter().for_each(|event| start.apply(event));
-        let (mut end, mut fewest, mut victims) = (start.clone(), BTreeMap::new(), BTreeMap::new());
+        let mut end = start.clone();
+        let mut fewest = BTreeMap::new();
+        let mut victims = BTreeMap::new();
         let mut preemptor = String::new();
         for event in events {
             end.apply(event);
-            let (pod, workload) = (&*event.object, app(&event.object));
+            let pod = &*event.object;
+            let workload = app(&event.object);
             if event.kind != "Pod" {
                 continue;
             }
@@ -248,7 +252,8 @@ impl Summary {
         fewest: u32,
         is_edited: bool,
     ) {
-        let (before, after) = (start.pods(id), end.pods(id));
+        let before = start.pods(id);
+        let after = end.pods(id);
         let gone = before.keys().filter(|uid| !after.contains_key(*uid)).count() as u32;
         let new: Vec<_> = after
             .iter()

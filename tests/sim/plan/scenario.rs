@@ -190,9 +190,10 @@ fn strategy(rng: &mut StdRng) -> Value {
         json!(["100%", "50%"]),
     ];
     let bounds = bounds.choose(rng).unwrap();
-    match rng.random_bool(0.15) {
-        true => json!({"type": "Recreate"}),
-        false => json!({"rollingUpdate": {"maxSurge": bounds[0], "maxUnavailable": bounds[1]}}),
+    if rng.random_bool(0.15) {
+        json!({"type": "Recreate"})
+    } else {
+        json!({"rollingUpdate": {"maxSurge": bounds[0], "maxUnavailable": bounds[1]}})
     }
 }
 
@@ -213,7 +214,8 @@ fn deployment(name: &str, rng: &mut StdRng) -> Value {
 
 fn stateful_set(rng: &mut StdRng) -> Value {
     let mut pick = |values: &[&'static str]| *values.choose(rng).unwrap();
-    let (class, policy) = (pick(&["local", "local", "kept"]), pick(&["OrderedReady", "Parallel"]));
+    let class = pick(&["local", "local", "kept"]);
+    let policy = pick(&["OrderedReady", "Parallel"]);
     let retention = json!({"whenScaled": pick(&["Delete", "Delete", "Retain"]), "whenDeleted": pick(&["Delete", "Delete", "Retain"])});
     let mut set = with_claims(workload("StatefulSet", "shop/db", rng.random_range(1..=3)), class);
     set["spec"]["podManagementPolicy"] = policy.into();
@@ -243,7 +245,8 @@ fn in_pool(mut workload: Value, is_urgent: bool) -> Value {
 
 /// Scales, updates, breaks or deletes a workload of the general nodes.
 fn edit(workload: &Value, rng: &mut StdRng) -> Edit {
-    let (scales, replicas) = (workload["kind"] != "DaemonSet", rng.random_range(0..=6));
+    let scales = workload["kind"] != "DaemonSet";
+    let replicas = rng.random_range(0..=6);
     let mut patch = container_patch(json!({"image": "app:2"}));
     match rng.random_range(0..10) {
         0 => return Edit::Delete(path(workload)),

@@ -34,10 +34,12 @@ pub fn claim_of(pod: &Value) -> Option<&str> {
 pub(super) fn volume(state: &State, volume: &Value) -> Option<String> {
     let holder = &volume["spec"]["claimRef"]["uid"];
     let mut claims = state.kind("PersistentVolumeClaim");
-    let right = match holder.is_null() {
-        true => "Available",
-        false if claims.any(|(_, claim)| claim["metadata"]["uid"] == *holder) => "Bound",
-        false => "Released",
+    let right = if holder.is_null() {
+        "Available"
+    } else if claims.any(|(_, claim)| claim["metadata"]["uid"] == *holder) {
+        "Bound"
+    } else {
+        "Released"
     };
     let phase = &volume["status"]["phase"];
     stuck_terminating(volume)

@@ -29,7 +29,8 @@ fn counts_equal(status: &Value, counts: &[&str], wanted: usize) -> bool {
 }
 
 pub(super) fn stateful_set(state: &State, set: &Value) -> Option<String> {
-    let (spec, status) = (&set["spec"], &set["status"]);
+    let spec = &set["spec"];
+    let status = &set["status"];
     let wanted = spec["replicas"].as_u64().unwrap_or(1) as usize;
     let partition = spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0);
     let pods: Vec<_> = state.owned("Pod", set).collect();
@@ -74,7 +75,8 @@ fn excess_history(spec: &Value, past: u64) -> Option<String> {
 }
 
 pub(super) fn daemon_set(state: &State, set: &Value) -> Option<String> {
-    let (nodes, status) = (state.kind("Node").count(), &set["status"]);
+    let nodes = state.kind("Node").count();
+    let status = &set["status"];
     let pods: Vec<_> = state.owned("Pod", set).collect();
     let on: BTreeSet<_> = pods.iter().filter_map(|p| p["spec"]["nodeName"].as_str()).collect();
     let all =
@@ -109,7 +111,8 @@ pub(super) fn job(state: &State, job: &Value) -> Option<String> {
 }
 
 pub(super) fn cron_job(state: &State, cron: &Value) -> Option<String> {
-    let (spec, active) = (&cron["spec"], cron["status"]["active"].as_array().map_or(0, Vec::len));
+    let spec = &cron["spec"];
+    let active = cron["status"]["active"].as_array().map_or(0, Vec::len);
     let kept = |condition: &str, limit: &str| {
         let ended = |job: &&Value| super::condition(job, condition) == Some("True");
         state.owned("Job", cron).filter(ended).count() as u64 <= spec[limit].as_u64().unwrap_or(1)
@@ -122,7 +125,8 @@ pub(super) fn cron_job(state: &State, cron: &Value) -> Option<String> {
 }
 
 pub(super) fn autoscaler(state: &State, autoscaler: &Value) -> Option<String> {
-    let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
+    let spec = &autoscaler["spec"];
+    let status = &autoscaler["status"];
     let replicas = &state.0["Deployment"].get(&name_of(autoscaler))?["spec"]["replicas"];
     let bound = |key: &str| spec[key].as_u64().expect("a bound");
     let load = crate::load::of(autoscaler).expect("a load");
@@ -132,7 +136,8 @@ pub(super) fn autoscaler(state: &State, autoscaler: &Value) -> Option<String> {
 }
 
 pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {
-    let (spec, status) = (&budget["spec"], &budget["status"]);
+    let spec = &budget["spec"];
+    let status = &budget["status"];
     let (namespace, app) = name_of(budget);
     let in_place = |name: &super::Name, o: &Value| name.0 == namespace && label(o, "app") == app;
     let pods = state.kind("Pod").filter(|(name, p)| in_place(name, p)).map(|(_, pod)| pod);
@@ -141,10 +146,8 @@ pub(super) fn budget(state: &State, budget: &Value) -> Option<String> {
     let mut owners = state.kind("Deployment").chain(state.kind("StatefulSet"));
     let owner = owners.find(|(name, _)| **name == (namespace.clone(), app.clone()));
     let scale = owner.map_or(0, |(_, owner)| owner["spec"]["replicas"].as_u64().unwrap_or(1));
-    let expected = match spec["minAvailable"].is_u64() || pods.is_empty() {
-        true => pods.len(),
-        false => scale as usize,
-    };
+    let expected =
+        if spec["minAvailable"].is_u64() || pods.is_empty() { pods.len() } else { scale as usize };
     let desired = status["desiredHealthy"].as_u64().unwrap_or(0) as usize;
     let allowed = if expected == 0 { 0 } else { healthy.saturating_sub(desired) };
     let right = counts_equal(status, &["currentHealthy"], healthy)

@@ -35,9 +35,10 @@ impl User {
     /// Changes or deletes Endpoints, including those that a controller manages.
     pub(super) fn on_endpoints(&mut self, namespace: &str, name: &str) -> Option<UserRequest> {
         let path = format!("{}/{name}", path_of("Endpoints", namespace));
-        match self.rng.random_bool(0.2) {
-            true => Some(("DELETE", "", path, Value::Null)),
-            false => Some(("PATCH", "", path, json!({"subsets": self.subsets()}))),
+        if self.rng.random_bool(0.2) {
+            Some(("DELETE", "", path, Value::Null))
+        } else {
+            Some(("PATCH", "", path, json!({"subsets": self.subsets()})))
         }
     }
 }

@@ -245,9 +245,10 @@ impl User {
 
     fn toggle_finalizer(&mut self, path: String, object: &Value) -> Option<UserRequest> {
         let held = object["metadata"]["finalizers"].as_array();
-        let patch = match held.is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER)) {
-            true => self.release_patch(object),
-            false => super::hold(object),
+        let patch = if held.is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER)) {
+            self.release_patch(object)
+        } else {
+            super::hold(object)
         };
         Some(("PATCH", "", path, patch))
     }

@@ -63,8 +63,10 @@ fn meant<'a>(cluster: &Cluster<'a>, autoscaler: &Value) -> Option<&'a Value> {
 }
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, autoscaler: &'a Value) -> Diagnosis {
-    let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
-    let (min, max) = (spec["minReplicas"].as_i64().unwrap_or(1), number(&spec["maxReplicas"]));
+    let spec = &autoscaler["spec"];
+    let status = &autoscaler["status"];
+    let min = spec["minReplicas"].as_i64().unwrap_or(1);
+    let max = number(&spec["maxReplicas"]);
     let replicas = counted(number(&status["currentReplicas"]), "replica");
     let mut diagnosis = Diagnosis::new(format!("{replicas}, between {min} and {max}"));
     let target = target(cluster, autoscaler).found();
@@ -142,9 +144,10 @@ fn missing_target<'a>(cluster: &Cluster<'a>, autoscaler: &'a Value, able: &Value
         ),
     };
     let is_absent = target(cluster, autoscaler).is_absent();
-    let cause = match is_absent {
-        true => format!("its target {}/{wanted} does not exist", kind.to_lowercase()),
-        false => format!("it cannot read the scale of its target, {kind} {wanted} of {version}"),
+    let cause = if is_absent {
+        format!("its target {}/{wanted} does not exist", kind.to_lowercase())
+    } else {
+        format!("it cannot read the scale of its target, {kind} {wanted} of {version}")
     };
     let finding = Finding::error("ScaleTargetNotFound", autoscaler, cause);
     finding.all_evidence((!is_absent).then(|| condition_text(able))).remedy(remedy)
@@ -161,7 +164,8 @@ fn missing_requests<'a>(
     let sidecars = list(&spec["initContainers"]).iter().filter(|container| is_sidecar(container));
     list(&autoscaler["spec"]["metrics"]).iter().find_map(|metric| {
         let source = metric.get("resource").or(metric.get("containerResource"))?;
-        let (resource, only) = (text(&source["name"]), &source["container"]);
+        let resource = text(&source["name"]);
+        let only = &source["container"];
         let has_request = |holder: &Value| !holder["resources"]["requests"][resource].is_null();
         let counts = |container: &&Value| if only.is_null() { !has_request(spec) } else { container["name"] == *only };
         let lacking = list(&spec["containers"]).iter().chain(sidecars.clone()).filter(counts).filter(|c| !has_request(c));
@@ -169,10 +173,12 @@ fn missing_requests<'a>(
         if source["target"]["type"] != "Utilization" || lacking.is_empty() {
             return None;
         }
-        let (workload, amount) = (Workload::of(cluster, target), initial_amount("requests", resource));
-        let patch = patch_resources(workload.pod_spec(), |container| match lacking.contains(&text(&container["name"])) {
-            true => json!({"requests": {resource: amount}}),
-            false => Value::Null,
+        let workload = Workload::of(cluster, target);
+        let amount = initial_amount("requests", resource);
+        let patch = patch_resources(workload.pod_spec(), |container| if lacking.contains(&text(&container["name"])) {
+            json!({"requests": {resource: amount}})
+        } else {
+            Value::Null
         });
         let action = format!("request the {resource} that a pod uses under normal load, for example {amount}");
         let remedy = patch.map_or_else(|| workload.edit(&action), |patch| workload.patch_spec(&action, patch));

@@ -8,7 +8,8 @@ use rkube_api::object::{list, name, namespace, text};
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, binding: &'a Value) -> Diagnosis {
-    let (role, subjects) = (&binding["roleRef"], list(&binding["subjects"]));
+    let role = &binding["roleRef"];
+    let subjects = list(&binding["subjects"]);
     let shown_role = format!("{}/{}", text(&role["kind"]).to_lowercase(), text(&role["name"]));
     let mut diagnosis =
         Diagnosis::new(format!("grants {shown_role} to {}", counted(subjects.len(), "subject")));
@@ -16,17 +17,20 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, binding: &'a Value) -> Diagnosis {
     if !binding["metadata"]["labels"]["kubernetes.io/bootstrapping"].is_null() {
         return diagnosis;
     }
-    let (kind, other) = match role["kind"] == "Role" {
-        true => (kinds::ROLE, kinds::CLUSTER_ROLE),
-        false => (kinds::CLUSTER_ROLE, kinds::ROLE),
+    let (kind, other) = if role["kind"] == "Role" {
+        (kinds::ROLE, kinds::CLUSTER_ROLE)
+    } else {
+        (kinds::CLUSTER_ROLE, kinds::ROLE)
     };
-    let (within, wanted) = (namespace(binding), text(&role["name"]));
+    let within = namespace(binding);
+    let wanted = text(&role["name"]);
     if is_missing(cluster, kind, within, wanted) {
         let is_of_other_kind =
             !within.is_empty() && cluster.get(other, within, wanted).found().is_some();
-        let meant = match is_of_other_kind {
-            true => Some((other, wanted)),
-            false => cluster.nearest(kind, scope(kind, within), wanted).map(|near| (kind, near)),
+        let meant = if is_of_other_kind {
+            Some((other, wanted))
+        } else {
+            cluster.nearest(kind, scope(kind, within), wanted).map(|near| (kind, near))
         };
         let change = meant.map(|(kind, name)| {
             let action =
@@ -46,16 +50,17 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, binding: &'a Value) -> Diagnosis {
     for (index, subject) in
         subjects.iter().enumerate().filter(|(_, s)| s["kind"] == "ServiceAccount")
     {
-        let (home, wanted) =
-            (subject["namespace"].as_str().unwrap_or(within), text(&subject["name"]));
+        let home = subject["namespace"].as_str().unwrap_or(within);
+        let wanted = text(&subject["name"]);
         if !is_missing(cluster, kinds::SERVICE_ACCOUNT, home, wanted) {
             continue;
         }
         let is_local = !within.is_empty()
             && cluster.get(kinds::SERVICE_ACCOUNT, within, wanted).found().is_some();
-        let meant = match is_local {
-            true => Some((within, wanted)),
-            false => cluster.nearest(kinds::SERVICE_ACCOUNT, home, wanted).map(|near| (home, near)),
+        let meant = if is_local {
+            Some((within, wanted))
+        } else {
+            cluster.nearest(kinds::SERVICE_ACCOUNT, home, wanted).map(|near| (home, near))
         };
         let change = meant.map(|(home, name)| {
             let subject = json!({"kind": "ServiceAccount", "namespace": home, "name": name});
@@ -83,10 +88,11 @@ fn scope(kind: Kind, namespace: &str) -> &str {
 
 /// A survey lists the names once, instead of requesting each object.
 fn is_missing(cluster: &Cluster<'_>, kind: Kind, namespace: &str, wanted: &str) -> bool {
-    match cluster.is_survey() {
-        true => cluster
+    if cluster.is_survey() {
+        cluster
             .metadata(kind, scope(kind, namespace))
-            .is_some_and(|all| all.iter().all(|object| name(object) != wanted)),
-        false => cluster.get(kind, namespace, wanted).is_absent(),
+            .is_some_and(|all| all.iter().all(|object| name(object) != wanted))
+    } else {
+        cluster.get(kind, namespace, wanted).is_absent()
     }
 }

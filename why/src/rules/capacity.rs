@@ -70,7 +70,8 @@ impl Replicas {
 
     /// A remedy that keeps only the replicas that fit.
     pub fn scale_down(&self, workload: &Workload<'_>) -> Option<Remedy> {
-        let (target, replicas) = (workload.reference.to_string(), self.placed.to_string());
+        let target = workload.reference.to_string();
+        let replicas = self.placed.to_string();
         let action =
             format!("run only the {} for which there is capacity", counted(self.placed, "replica"));
         (1..self.wanted).contains(&self.placed).then(|| {
@@ -85,7 +86,8 @@ impl Replicas {
 
 /// A remedy for a Deployment that has all its replicas, and lacks capacity only for the additional pods of a rollout.
 pub fn without_surge(workload: &Workload<'_>) -> Option<Remedy> {
-    let (spec, status) = (&workload.object["spec"], &workload.object["status"]);
+    let spec = &workload.object["spec"];
+    let status = &workload.object["status"];
     let is_surging = workload.object["kind"] == "Deployment"
         && spec["strategy"]["type"] != "Recreate"
         && number(&status["availableReplicas"]) >= number(&spec["replicas"]).max(1);
@@ -155,9 +157,11 @@ pub struct Reduction<'r> {
 
 /// A remedy that lowers the amounts of all containers in proportion.
 pub fn reduce(workload: &Workload<'_>, reductions: &[Reduction<'_>]) -> Option<Remedy> {
-    let (spec, mut is_possible) = (workload.pod_spec(), true);
+    let spec = workload.pod_spec();
+    let mut is_possible = true;
     let mut lower = |holder: &Value| {
-        let (own, mut changed) = (&holder["resources"], Value::Null);
+        let own = &holder["resources"];
+        let mut changed = Value::Null;
         for &Reduction { field, resource, from, to } in reductions {
             // A request defaults to the limit.
             let Some(now) = milli(&own[field][resource]).or(milli(&own["limits"][resource])) else {

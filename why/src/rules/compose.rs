@@ -19,7 +19,8 @@ pub fn service(object: &Value) -> Option<&str> {
 
 /// The diagnosis of a workload, pod or Service that belongs to an idle service.
 pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
-    let (own, within) = (compose::workload_of(object)?, namespace(object));
+    let own = compose::workload_of(object)?;
+    let within = namespace(object);
     let workload = match Kind::of(object)? {
         _ if is_terminating(object) => return None,
         kind if WORKLOADS.contains(&kind) => object,

@@ -46,7 +46,8 @@ fn members(cluster: &Cluster<'_>) -> Vec<Finding> {
             "ClockSkew" => "synchronize the clocks of the members",
             _ => "correct on that machine what the message names",
         };
-        let (api_version, kind) = ("rkube.dev/v1".into(), "Member".into());
+        let api_version = "rkube.dev/v1".into();
+        let kind = "Member".into();
         let object =
             ObjectRef { api_version, kind, name: name(member).into(), ..Default::default() };
         let cause = format!("this member of the control plane is unhealthy: {health}");

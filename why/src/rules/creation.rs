@@ -89,7 +89,8 @@ fn rejected<'a>(cluster: &Cluster<'a>, workload: &Workload<'a>, message: &str) -
 fn pod_security(workload: &Workload, level: &str, violations: &str) -> Finding {
     // Each violation has the form `name (details)`.
     let names = pattern!(r" \([^()]*\)").replace_all(violations, "");
-    let (mut context, mut is_complete) = (json!({}), true);
+    let mut context = json!({});
+    let mut is_complete = true;
     for violation in names.split(", ") {
         match violation.trim() {
             "privileged" => context["privileged"] = false.into(),
@@ -118,9 +119,10 @@ fn pod_security(workload: &Workload, level: &str, violations: &str) -> Finding {
             .map(|c| json!({"name": c["name"], "securityContext": context}));
         (field, Value::from_iter(patches))
     });
-    let remedy = match is_complete {
-        true => workload.patch_spec("restrict the containers", patch.collect()),
-        false => workload.edit("remove the listed settings from the pod template"),
+    let remedy = if is_complete {
+        workload.patch_spec("restrict the containers", patch.collect())
+    } else {
+        workload.edit("remove the listed settings from the pod template")
     };
     let relaxed =
         if level.starts_with("restricted") && is_complete && context["privileged"].is_null() {

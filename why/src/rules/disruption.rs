@@ -9,8 +9,10 @@ use rkube_api::percent;
 use serde_json::{Value, json};
 
 pub fn diagnose<'a>(cluster: &Cluster<'a>, budget: &'a Value) -> Diagnosis {
-    let (spec, status) = (&budget["spec"], &budget["status"]);
-    let (pods, allowed) = (number(&status["expectedPods"]), number(&status["disruptionsAllowed"]));
+    let spec = &budget["spec"];
+    let status = &budget["status"];
+    let pods = number(&status["expectedPods"]);
+    let allowed = number(&status["disruptionsAllowed"]);
     let mut diagnosis = Diagnosis::new(format!(
         "allows {} of {}",
         counted(allowed, "eviction"),

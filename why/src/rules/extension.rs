@@ -20,7 +20,8 @@ fn unreachable(cluster: &Cluster<'_>, reference: &Value) -> Option<Unreachable> 
     if !is_down(cluster, reference) {
         return None;
     }
-    let (within, wanted) = (text(&reference["namespace"]), text(&reference["name"]));
+    let within = text(&reference["namespace"]);
+    let wanted = text(&reference["name"]);
     let Some(found) = cluster.get(kinds::SERVICE, within, wanted).found() else {
         return Some(Unreachable::Missing);
     };
@@ -95,18 +96,20 @@ pub fn webhooks<'a>(cluster: &Cluster<'a>, configuration: &'a Value) -> Diagnosi
     for (index, webhook) in webhooks.iter().enumerate() {
         let Some(why) = unreachable(cluster, &webhook["clientConfig"]["service"]) else { continue };
         let resources = list(&webhook["rules"]).iter().flat_map(|rule| list(&rule["resources"]));
-        let (name, resources) = (text(&webhook["name"]), joined(resources.map(text)));
-        let finding = match webhook["failurePolicy"] == "Ignore" {
-            true => Finding::warning(
+        let name = text(&webhook["name"]);
+        let resources = joined(resources.map(text));
+        let finding = if webhook["failurePolicy"] == "Ignore" {
+            Finding::warning(
                 "WebhookUnreachable",
                 configuration,
                 format!("requests for {resources} skip webhook {name}"),
-            ),
-            false => Finding::error(
+            )
+        } else {
+            Finding::error(
                 "WebhookUnreachable",
                 configuration,
                 format!("webhook {name} rejects all requests for {resources}"),
-            ),
+            )
         };
         let pointer = format!("/webhooks/{index}/clientConfig/service");
         diagnosis.findings.extend(explain(

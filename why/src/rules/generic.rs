@@ -74,7 +74,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
 
 /// Examines the workloads and pods of a custom resource. A survey examines them on their own.
 fn owned<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Vec<Diagnosis> {
-    let (within, uid) = (namespace(object), &object["metadata"]["uid"]);
+    let within = namespace(object);
+    let uid = &object["metadata"]["uid"];
     if cluster.is_survey() || within.is_empty() || Kind::of(object).is_some() {
         return Vec::new();
     }

@@ -49,7 +49,8 @@ fn pending(cluster: &Cluster<'_>, within: &str, release: &str) -> Option<Finding
     let secrets = cluster.quietly(|| cluster.metadata(kinds::SECRET, within))?.iter();
     let revisions = secrets.filter(|s| label(s, "owner") == "helm" && label(s, "name") == release);
     let latest = revisions.max_by_key(|secret| label(secret, "version").parse::<u64>().ok())?;
-    let (status, created) = (label(latest, "status"), &latest["metadata"]["creationTimestamp"]);
+    let status = label(latest, "status");
+    let created = &latest["metadata"]["creationTimestamp"];
     if !status.starts_with("pending-") || cluster.age(created) < PENDING_TIMEOUT {
         return None;
     }

@@ -22,15 +22,17 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
     let completions = job["spec"]["completions"].as_i64().unwrap_or(1);
     // A Compose service need not end.
     let is_service = compose::service(job).is_some();
-    let mut diagnosis = Diagnosis::new(match is_service {
-        true if is_complete(job) => "completed".into(),
-        true => format!("{} of {completions} replicas ready", count("ready")),
-        false => format!(
+    let mut diagnosis = Diagnosis::new(if !is_service {
+        format!(
             "{} of {completions} completed, {} active, {} failed",
             count("succeeded"),
             count("active"),
             count("failed")
-        ),
+        )
+    } else if is_complete(job) {
+        "completed".into()
+    } else {
+        format!("{} of {completions} replicas ready", count("ready"))
     });
     if is_complete(job) && cluster.is_survey() {
         let stuck =
@@ -165,7 +167,8 @@ fn last_log(cluster: &Cluster, job: &Value, pod: &str) -> Option<Log> {
 }
 
 pub fn diagnose_cron_job<'a>(cluster: &Cluster<'a>, cron: &'a Value) -> Diagnosis {
-    let (spec, status) = (&cron["spec"], &cron["status"]);
+    let spec = &cron["spec"];
+    let status = &cron["status"];
     let mut diagnosis = Diagnosis::new(format!(
         "schedule {}, {} active, last run {}",
         spec["schedule"],
@@ -201,7 +204,9 @@ pub fn diagnose_cron_job<'a>(cluster: &Cluster<'a>, cron: &'a Value) -> Diagnosi
     let last = time(&status["lastScheduleTime"]).or(time(&cron["metadata"]["creationTimestamp"]));
     let until = cluster.now().checked_sub(SCHEDULE_TOLERANCE).ok();
     let missed = last.zip(until).and_then(|(last, until)| schedule.last(last, until));
-    if let Some(missed) = missed.filter(|_| diagnosis.findings.is_empty()) {
+    if let Some(missed) = missed
+        && diagnosis.findings.is_empty()
+    {
         diagnosis.findings.push(missed_run(cluster, cron, missed, active.first().copied()));
     }
     diagnosis
@@ -220,11 +225,14 @@ fn missed_run<'a>(
     missed: Timestamp,
     active: Option<&Value>,
 ) -> Finding {
-    let (spec, within) = (&cron["spec"], namespace(cron));
+    let spec = &cron["spec"];
+    let within = namespace(cron);
     let finding = |why: &str| {
         Finding::warning("ScheduleMissed", cron, format!("the run at {missed} did not start{why}"))
     };
-    if let Some(job) = active.filter(|_| spec["concurrencyPolicy"] == "Forbid") {
+    if let Some(job) = active
+        && spec["concurrencyPolicy"] == "Forbid"
+    {
         let age = duration_text(cluster.age(&job["metadata"]["creationTimestamp"]));
         let stop =
             Remedy::new("if that Job hangs, delete it").run(within, "delete job {}", &[name(job)]);

@@ -66,8 +66,12 @@ pub struct Correction {
 impl Correction {
     /// Corrects `selector` for `labels`. `None` if it already matches, or if the two have nothing in common.
     pub fn of(selector: &Value, labels: &Value) -> Option<Self> {
-        let (wanted, existing) = (selector.as_object()?, labels.as_object()?);
-        let (mut corrected, mut typos, mut others, mut similar) = (Map::new(), 0, 0, 0);
+        let wanted = selector.as_object()?;
+        let existing = labels.as_object()?;
+        let mut corrected = Map::new();
+        let mut typos = 0;
+        let mut others = 0;
+        let mut similar = 0;
         for (key, value) in wanted {
             // `app` and `app.kubernetes.io/name` are confused as often as misspelled keys.
             let is_meant = |(other, has): &(&String, &Value)| {

@@ -107,7 +107,8 @@ pub fn condition_faults(node: &Value) -> Vec<Finding> {
 }
 
 fn fault(node: &Value, condition: &Value) -> Option<Finding> {
-    let (kind, message) = (text(&condition["type"]), text(&condition["message"]));
+    let kind = text(&condition["type"]);
+    let message = text(&condition["message"]);
     let is_positive = ["Ready", "Healthy", "Voter"].iter().any(|suffix| kind.ends_with(suffix));
     if condition["status"] != if is_positive { "False" } else { "True" } {
         return None;

@@ -106,7 +106,8 @@ impl<'m> Excess<'m> {
 fn exceeded<'a>(cluster: &Cluster<'a>, workload: &Workload<'a>, message: &str) -> Option<Finding> {
     let (_, [quota, requested, used, hard]) = EXCEEDED.captures(message)?.extract();
     let excesses = Excess::parse([requested, used, hard])?;
-    let (replicas, surge) = (Replicas::of(cluster, workload), without_surge(workload));
+    let replicas = Replicas::of(cluster, workload);
+    let surge = without_surge(workload);
     let status = &workload.object["status"];
     let missing = match workload.reference.kind.as_str() {
         "DaemonSet" => {
@@ -170,13 +171,14 @@ fn unspecified(workload: &Workload<'_>, message: &str) -> Option<Finding> {
     let (_, [quota, rest]) = UNSPECIFIED.captures(message)?.extract();
     let names = Vec::from_iter(rest.split("; ").filter_map(|part| part.split(' ').next()));
     let patch = patch_resources(workload.pod_spec(), |container| {
-        let (own, mut changed) = (&container["resources"], Value::Null);
+        let own = &container["resources"];
+        let mut changed = Value::Null;
         for name in &names {
             let (field, resource) = name.split_once('.').unwrap_or(("requests", name));
             // A request defaults to the limit, and may not exceed it.
             if own[field][resource].is_null() && own["limits"][resource].is_null() {
-                let (initial, request) =
-                    (Value::from(initial_amount(field, resource)), &own["requests"][resource]);
+                let initial = Value::from(initial_amount(field, resource));
+                let request = &own["requests"][resource];
                 changed[field][resource] =
                     if milli(request) > milli(&initial) { request.clone() } else { initial };
             }
@@ -214,7 +216,8 @@ fn out_of_range<'a>(
     let violations = Vec::from_iter(bounds.iter().map(|(whole, _)| *whole).chain(ratios));
     let (first, more) = violations.split_first()?;
     let patch = patch_resources(workload.pod_spec(), |container| {
-        let (own, mut changed) = (&container["resources"], Value::Null);
+        let own = &container["resources"];
+        let mut changed = Value::Null;
         for &(_, [side, resource, _, bound]) in
             bounds.iter().filter(|(_, parts)| parts[2] == "Container")
         {
@@ -249,12 +252,14 @@ fn above_default_limit<'a>(
     message: &str,
 ) -> Option<Finding> {
     let found = ABOVE_LIMIT.captures(message)?;
-    let (request, resource) = (&found[1], &found[2]);
+    let request = &found[1];
+    let resource = &found[2];
     let patch = patch_resources(workload.pod_spec(), |container| {
         let own = &container["resources"];
-        match own["limits"][resource].is_null() && text(&own["requests"][resource]) == request {
-            true => json!({"limits": {resource: request}}),
-            false => Value::Null,
+        if own["limits"][resource].is_null() && text(&own["requests"][resource]) == request {
+            json!({"limits": {resource: request}})
+        } else {
+            Value::Null
         }
     })?;
     let limit = found.get(3).map_or(String::new(), |limit| format!(" of {}", limit.as_str()));

@@ -53,7 +53,8 @@ fn substitutions(pods: &[&Item], denied: &HashSet<&str>) -> Vec<(usize, Vec<usiz
         groups.entry((of(position).hash, denied.contains(&*pod.name))).or_default().push(position);
     }
     let substitute = |mut group: Vec<usize>| {
-        let (all, created) = (group.iter().copied(), |position: &usize| &of(*position).created);
+        let all = group.iter().copied();
+        let created = |position: &usize| &of(*position).created;
         let oldest = all.clone().min_by_key(created)?;
         let kept =
             [oldest, group[0], all.clone().max_by_key(created)?, all.rev().max_by_key(created)?];
@@ -64,7 +65,8 @@ fn substitutions(pods: &[&Item], denied: &HashSet<&str>) -> Vec<(usize, Vec<usiz
 }
 
 fn likeness(pod: &Value) -> Likeness {
-    let (metadata, mut hasher) = (&pod["metadata"], DefaultHasher::new());
+    let metadata = &pod["metadata"];
+    let mut hasher = DefaultHasher::new();
     let is_scheduled = pod["spec"]["nodeName"].is_string();
     (signature(pod, &HashSet::new()), metadata["labels"].to_string(), is_scheduled)
         .hash(&mut hasher);

@@ -71,8 +71,8 @@ pub fn inspect(object: impl Into<ObjectRef>) -> Remedy {
 /// Reports the finalizers that have blocked a deletion for too long.
 pub fn stuck_deletion(cluster: &Cluster, object: &Value) -> Option<Finding> {
     let metadata = &object["metadata"];
-    let (finalizers, age) =
-        (list(&metadata["finalizers"]), cluster.age(&metadata["deletionTimestamp"]));
+    let finalizers = list(&metadata["finalizers"]);
+    let age = cluster.age(&metadata["deletionTimestamp"]);
     if !is_terminating(object) || finalizers.is_empty() || age < FINALIZER_TIMEOUT {
         return None;
     }

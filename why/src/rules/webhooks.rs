@@ -20,8 +20,8 @@ pub fn is_down(cluster: &Cluster<'_>, reference: &Value) -> bool {
 
 /// The configurations with an unreachable webhook that must approve the updates of an object.
 pub fn rejecting_updates<'a>(cluster: &Cluster<'a>, object: &Value) -> Vec<&'a Value> {
-    let (group, kind) =
-        (kinds::group(text(&object["apiVersion"])), text(&object["kind"]).to_lowercase());
+    let group = kinds::group(text(&object["apiVersion"]));
+    let kind = text(&object["kind"]).to_lowercase();
     let has = |list_of: &Value, wanted: &str| {
         list(list_of).iter().any(|item| item == "*" || item == wanted)
     };

@@ -48,7 +48,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis {
         diagnosis.details.extend(failing.map(condition_text));
         return diagnosis;
     };
-    let (desired, status) = (desired(workload), &workload["status"]);
+    let desired = desired(workload);
+    let status = &workload["status"];
     let is_active = |pod: &&Value| !is_finished(pod) && !is_terminating(pod);
     let active = pods.current.iter().copied().filter(is_active).count();
     let ready = pods.current.iter().chain(&pods.outdated).filter(|pod| is_ready(pod)).count();
@@ -67,7 +68,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Diagnosis {
     diagnosis.details.extend(found.details.iter().take(3).cloned());
     diagnosis.absorb(found);
     diagnosis.findings.extend(recent_failures(cluster, failed, !is_short(ready)));
-    if let Some(creator) = pods.creator.filter(|_| is_short(active) && !is_terminating(workload)) {
+    if let Some(creator) = pods.creator
+        && is_short(active)
+        && !is_terminating(workload)
+    {
         diagnosis.absorb(creation::diagnose(cluster, creator));
     }
     stuck_stateful_set(workload, &pods, &mut diagnosis.findings);
@@ -97,7 +101,8 @@ fn is_held(workload: &Value) -> bool {
 }
 
 fn summary(workload: &Value) -> String {
-    let (desired, count) = (desired(workload), |field: &str| number(&workload["status"][field]));
+    let desired = desired(workload);
+    let count = |field: &str| number(&workload["status"][field]);
     match text(&workload["kind"]) {
         "Deployment" => format!(
             "{} of {desired} replicas available, {} up to date",
@@ -134,11 +139,10 @@ fn pods<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Option<Pods<'a>> {
         return Some(Pods { creator: Some(workload), current, outdated });
     }
     let selector = LabelSelector::from_value(&workload["spec"]["selector"]).ok()?;
-    let (sets, selected) = (
-        cluster.owned(kinds::REPLICA_SET, workload),
-        replicas::select(cluster, namespace(workload), &selector),
-    );
-    let (sets, mut selected) = (sets?, selected?);
+    let sets = cluster.owned(kinds::REPLICA_SET, workload);
+    let selected = replicas::select(cluster, namespace(workload), &selector);
+    let sets = sets?;
+    let mut selected = selected?;
     let is_of = |pod: &Value, set: &Value| {
         controller(pod).is_some_and(|owner| owner["uid"] == set["metadata"]["uid"])
     };
@@ -232,13 +236,16 @@ fn without_pod_fault<'a>(
     workload: &'a Value,
     pods: &Pods,
 ) -> Option<Finding> {
-    let (within, target, status) = (namespace(workload), shown(workload), &workload["status"]);
+    let within = namespace(workload);
+    let target = shown(workload);
+    let status = &workload["status"];
     let is_old = cluster.age(&workload["metadata"]["creationTimestamp"]) > CONTROLLER_TIMEOUT;
     if workload["spec"]["paused"] == true {
         let is_pending = number(&status["updatedReplicas"]) < desired(workload);
-        let cause = match is_pending {
-            true => "the rollout is paused, so the current template has not reached all pods",
-            false => "rollouts are paused, so a change of the template will have no effect",
+        let cause = if is_pending {
+            "the rollout is paused, so the current template has not reached all pods"
+        } else {
+            "rollouts are paused, so a change of the template will have no effect"
         };
         let resume = Remedy::new("resume the rollout").run(within, "rollout resume {}", &[&target]);
         let finding = Finding::info("RolloutPaused", workload, cause).remedy(resume);

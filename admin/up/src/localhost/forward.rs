@@ -60,14 +60,16 @@ impl Publisher {
 
     /// A host port on a node's loopback address is never exposed.
     fn address(&self, target: Option<&Target>) -> Ipv4Addr {
-        match self.is_exposed && target.is_none_or(|target| target.netns.is_none()) {
-            true => Ipv4Addr::UNSPECIFIED,
-            false => Ipv4Addr::LOCALHOST,
+        if self.is_exposed && target.is_none_or(|target| target.netns.is_none()) {
+            Ipv4Addr::UNSPECIFIED
+        } else {
+            Ipv4Addr::LOCALHOST
         }
     }
 
     fn open(&self, port: u16, target: Target) -> Result<Forwarder, Error> {
-        let (transport, ip) = (target.transport, self.address(Some(&target)));
+        let transport = target.transport;
+        let ip = self.address(Some(&target));
         let (target, known) = watch::channel(target);
         let (local_port, obstacle, task) = if transport == Transport::Udp {
             let open = self.outside.run(move || listen(ip, port, udp::bind))?;

@@ -56,10 +56,13 @@ pub async fn serve(client: Client, names: Names, publisher: Publisher) -> Infall
     let mut services = ListWatch::<Service>::new(Api::all(client.clone()));
     let mut pods = ListWatch::<Pod>::new(Api::all(client.clone())).fields("status.phase=Running");
     let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
-    let (mut of_pods, mut addresses) = (BTreeMap::new(), BTreeMap::new());
+    let mut of_pods = BTreeMap::new();
+    let mut addresses = BTreeMap::new();
     let mut ingresses = ListWatch::<Ingress>::new(Api::all(client.clone()));
-    let (mut gateways, mut of_gateways) = (GatewayWatch::new(client), Vec::new());
-    let (mut of_services, mut of_ingresses) = (BTreeMap::new(), BTreeMap::new());
+    let mut gateways = GatewayWatch::new(client);
+    let mut of_gateways = Vec::new();
+    let mut of_services = BTreeMap::new();
+    let mut of_ingresses = BTreeMap::new();
     let mut forwarders = Forwarders::new(publisher);
     loop {
         tokio::select! {
@@ -135,8 +138,10 @@ fn of_service(service: &Service) -> Vec<(u16, Target)> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
     let target = |port: &ServicePort, number: i32, nodes: &[IpAddr]| {
         let what = format!("the service {}", name(service));
-        let (transport, number) = (transport(port.protocol.as_deref())?, number.try_into().ok()?);
-        let (since, nodes) = (service.creation_timestamp(), at(nodes, number));
+        let transport = transport(port.protocol.as_deref())?;
+        let number = number.try_into().ok()?;
+        let since = service.creation_timestamp();
+        let nodes = at(nodes, number);
         Some((
             number,
             Target {
@@ -167,8 +172,10 @@ fn of_pod(pod: &Pod, names: &Names) -> Vec<(u16, Target)> {
         let ip = port.ip.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified()).or(node)?;
         let node_name = pod.spec.as_ref()?.node_name.as_ref()?;
         let netns = ip.is_loopback().then(|| names.netns(node_name));
-        let (transport, number) = (transport(Some(&port.protocol))?, port.port.try_into().ok()?);
-        let (what, since) = (format!("the pod {}", name(pod)), pod.creation_timestamp());
+        let transport = transport(Some(&port.protocol))?;
+        let number = port.port.try_into().ok()?;
+        let what = format!("the pod {}", name(pod));
+        let since = pod.creation_timestamp();
         Some((
             number,
             Target {
@@ -216,7 +223,8 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
     }
     let has_tls = ingress.spec.as_ref().and_then(|s| s.tls.as_ref()).is_some_and(|t| !t.is_empty());
     let target = |port, scheme| {
-        let (what, since) = ("the cluster's Ingresses".into(), ingress.creation_timestamp());
+        let what = "the cluster's Ingresses".into();
+        let since = ingress.creation_timestamp();
         (
             port,
             Target {

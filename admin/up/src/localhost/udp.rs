@@ -32,7 +32,8 @@ pub async fn forward_all(v4: UdpSocket, v6: Option<UdpSocket>, target: watch::Re
 
 async fn forward(listener: Arc<UdpSocket>, target: &watch::Receiver<Target>) {
     let mut clients: HashMap<SocketAddr, (u64, mpsc::Sender<Vec<u8>>)> = HashMap::new();
-    let (mut sessions, mut buffer) = (JoinSet::new(), vec![0; MAX_DATAGRAM]);
+    let mut sessions = JoinSet::new();
+    let mut buffer = vec![0; MAX_DATAGRAM];
     for sequence in 0..u64::MAX {
         let Ok((length, client)) = listener.recv_from(&mut buffer).await else {
             tokio::time::sleep(RETRY_DELAY).await;
@@ -97,7 +98,9 @@ mod tests {
     #[tokio::test]
     async fn a_datagram_that_one_node_rejects_is_served_by_the_next() {
         let open = || bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap().1;
-        let (listener, client, node) = (Arc::new(open()), open(), open());
+        let listener = Arc::new(open());
+        let client = open();
+        let node = open();
         let nodes = vec![open().local_addr().unwrap(), node.local_addr().unwrap()];
         let (queue, queued) = mpsc::channel(1);
         queue.send(b"ping".to_vec()).await.unwrap();

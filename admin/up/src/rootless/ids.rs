@@ -9,8 +9,10 @@ use std::process::{Command, Stdio};
 
 /// The process must have a single thread.
 pub fn become_root() -> Result<()> {
-    let ([users, groups], pid) = (subordinate::ranges(), std::process::id());
-    let (users, groups) = (map(geteuid().as_raw(), &users), map(getegid().as_raw(), &groups));
+    let [users, groups] = subordinate::ranges();
+    let pid = std::process::id();
+    let users = map(geteuid().as_raw(), &users);
+    let groups = map(getegid().as_raw(), &groups);
     // The setuid programs that write the maps have to run outside of the namespace, after it was created.
     let script = format!("read _ && newuidmap {pid} {users} && newgidmap {pid} {groups}");
     let mut command = Command::new("sh");
@@ -29,7 +31,8 @@ pub fn become_root() -> Result<()> {
 
 /// The arguments of newuidmap: for each range, its first ID inside and outside of the namespace, and its size.
 fn map(own: u32, ranges: &[IdRange]) -> String {
-    let (mut text, mut inside) = (format!("0 {own} 1"), 1_u64);
+    let mut text = format!("0 {own} 1");
+    let mut inside = 1_u64;
     for IdRange { first, count } in ranges {
         text += &format!(" {inside} {first} {count}");
         inside += u64::from(*count);

@@ -21,8 +21,8 @@ pub async fn start(names: &Names, outside: &Outside) -> Result<Process> {
          --netns-type=path /proc/{}/ns/net tap0",
         std::process::id()
     );
-    let (command, log) =
-        (Vec::from_iter(line.split(' ').map(String::from)), names.log("slirp4netns"));
+    let command = Vec::from_iter(line.split(' ').map(String::from));
+    let log = names.log("slirp4netns");
     let mut process = outside.run(move || {
         Process::start("slirp4netns", ParentDeathSignal::Kill, &command, &[], &log, false)
     })?;

@@ -66,7 +66,8 @@ impl<'a> Estimator<'a> {
     fn overloads(&mut self, expr: &Expr, function: &str, operands: &[&Expr]) -> Range {
         let program = self.program;
         let overloads = program.checked.overloads.get(&expr.id).map_or(&[][..], Vec::as_slice);
-        let (mut cost, mut size) = (None, None);
+        let mut cost = None;
+        let mut size = None;
         for overload in overloads {
             let CallEstimate { cost: this, size: given } = self
                 .library(function, overload, operands)
@@ -147,7 +148,8 @@ impl<'a> Estimator<'a> {
         let (each, size) = match function {
             "reverse" => (1.0, size),
             "slice" => {
-                let (start, end) = (written(1)?.unwrap_or(0), written(2)?.unwrap_or(size.max));
+                let start = written(1)?.unwrap_or(0);
+                let end = written(2)?.unwrap_or(size.max);
                 (1.0, Range::exact(end.saturating_sub(start)))
             }
             "lists.range" => (1.0, Range::exact(written(0)?.unwrap_or(u64::MAX))),

@@ -81,7 +81,8 @@ struct Parts {
 
 impl Parts {
     fn union(self, other: Parts) -> Parts {
-        let (key, value) = (self.key.union(other.key), self.value.union(other.value));
+        let key = self.key.union(other.key);
+        let value = self.value.union(other.value);
         Parts { key, value, ..self }
     }
 }
@@ -147,7 +148,8 @@ impl<'a> Estimator<'a> {
 
     /// Copies the sizes of one node to another.
     fn copy_sizes(&mut self, to: ExprId, from: &Expr) {
-        let (size, parts) = (self.size(from), self.parts(from));
+        let size = self.size(from);
+        let parts = self.parts(from);
         self.sizes.extend(size.map(|size| (to, size)));
         self.parts.extend(parts.map(|parts| (to, parts)));
     }
@@ -238,7 +240,8 @@ impl<'a> Estimator<'a> {
 
     /// Brings the iteration variables into scope.
     fn enter_iteration(&mut self, fold: &'a Comprehension) {
-        let (parts, from) = (self.parts(&fold.range), self.place(&fold.range));
+        let parts = self.parts(&fold.range);
+        let from = self.place(&fold.range);
         let is_list = matches!(self.ty(&fold.range), Type::List(_));
         let is_list = parts.map_or(is_list, |parts| parts.list);
         let local = |place, size| Local { place, size, parts: None, cost: Range::ONE };

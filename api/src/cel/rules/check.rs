@@ -79,7 +79,8 @@ impl<'s> SchemaNode<'s> {
 
 impl Check {
     fn invalid(&mut self, path: String, value: impl Into<Json>, detail: impl Into<String>) {
-        let (value, detail) = (value.into(), detail.into());
+        let value = value.into();
+        let detail = detail.into();
         self.errors.push(FieldError::Invalid { path, value, detail });
     }
 
@@ -187,7 +188,9 @@ impl Check {
                 let cost = place.cost(program.estimate(&env).max, shape);
                 self.cost("estimated rule cost", cost, &at);
                 let uses_old = program.mentions("oldSelf");
-                if let Some(within) = place.uncorrelatable.as_ref().filter(|_| uses_old) {
+                if let Some(within) = place.uncorrelatable.as_ref()
+                    && uses_old
+                {
                     let detail = format!(
                         "oldSelf cannot be used on the uncorrelatable portion of the schema within {within}"
                     );
@@ -273,7 +276,8 @@ fn shown(rule: &Json) -> Json {
 
 /// Whether a `fieldPath` such as `.a.b` or `.a['b.c']` refers to a field of the schema.
 fn is_path(schema: &Json, path: &str) -> bool {
-    let (mut at, mut rest) = (schema, path);
+    let mut at = schema;
+    let mut rest = path;
     while !rest.is_empty() {
         let (name, after) = if let Some(quoted) = rest.strip_prefix("['") {
             let Some((name, after)) = quoted.split_once("']") else { return false };

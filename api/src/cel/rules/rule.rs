@@ -56,9 +56,8 @@ pub fn env(shape: &Shape, table: &Arc<dyn ObjectTypes>, optional_old: bool) -> E
 /// # Errors
 /// The detail for an `Invalid value` field error.
 pub fn compile(env: &Env, text: &str) -> Result<Program, String> {
-    let failed = |e: CompileError| match e.is_instantiation {
-        true => e.text,
-        false => format!("compilation failed: {e}"),
+    let failed = |e: CompileError| {
+        if e.is_instantiation { e.text } else { format!("compilation failed: {e}") }
     };
     let program = Program::compile(env, text).map_err(failed)?;
     match program.result_type() {
@@ -149,9 +148,10 @@ impl Rule {
                 return text.into();
             }
         }
-        match self.message.is_empty() {
-            true => format!("failed rule: {}", self.text),
-            false => self.message.clone(),
+        if self.message.is_empty() {
+            format!("failed rule: {}", self.text)
+        } else {
+            self.message.clone()
         }
     }
 

@@ -155,7 +155,9 @@ fn properties(schema: &Json, root: bool) -> serde_json::Map<String, Json> {
 fn object(schema: &Json, root: bool, name: &str, table: &mut ObjectTable) -> Option<Arc<Shape>> {
     let required: BTreeSet<&str> =
         schema["required"].as_array().into_iter().flatten().filter_map(Json::as_str).collect();
-    let (mut types, mut fields, mut shapes) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut types = BTreeMap::new();
+    let mut fields = BTreeMap::new();
+    let mut shapes = BTreeMap::new();
     let mut least = 2;
     for (property, schema) in &properties(schema, root) {
         let below = format!("{name}.{property}");

@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn name_moves_to_the_latest_digest_and_the_old_one_stays() {
-        let (mut catalog, name) = (Catalog::default(), [qualified("app")]);
+        let mut catalog = Catalog::default();
+        let name = [qualified("app")];
         catalog.publish(&digest("1"), &entry(&["a"]), &name);
         catalog.publish(&digest("2"), &entry(&["a"]), &name);
         let found = |catalog: &Catalog, image: &str| catalog.find(image).map(|(d, _)| d.clone());

@@ -81,7 +81,8 @@ pub fn qualified(name: &str) -> String {
         (None, "") => ":latest",
         (None, tag) => tag,
     };
-    let (registry, path) = (registry(name), registry_and_path(repository).1);
+    let registry = registry(name);
+    let path = registry_and_path(repository).1;
     let library = if registry == "docker.io" && !path.contains('/') { "library/" } else { "" };
     format!("{registry}/{library}{path}{version}")
 }
@@ -146,7 +147,8 @@ mod tests {
         assert_eq!(check_tag("app").unwrap(), "docker.io/library/app:latest");
         assert_eq!(check_tag("index.docker.io/me/app:1").unwrap(), "docker.io/me/app:1");
         assert_eq!(check_tag("[::1]:5000/app").unwrap(), "[::1]:5000/app:latest");
-        let (pinned, long) = (format!("app@sha256:{}", "0".repeat(64)), "a".repeat(255));
+        let pinned = format!("app@sha256:{}", "0".repeat(64));
+        let long = "a".repeat(255);
         for tag in ["App", "a b.c/app", "rkube.local/pause:1", &pinned, &long] {
             check_tag(tag).unwrap_err();
         }

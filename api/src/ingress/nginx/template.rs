@@ -75,9 +75,10 @@ impl Template {
         let mut pieces = text.split('$');
         let mut parts = Vec::from_iter(pieces.next().map(|first| Part::Text(first.to_owned())));
         for piece in pieces {
-            let name_len = match piece.starts_with(|c: char| c.is_ascii_digit()) {
-                true => Some(1),
-                false => piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_'),
+            let name_len = if piece.starts_with(|c: char| c.is_ascii_digit()) {
+                Some(1)
+            } else {
+                piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
             };
             let braced = piece.strip_prefix('{').and_then(|piece| piece.split_once('}'));
             let (name, rest) = braced.unwrap_or(piece.split_at(name_len.unwrap_or(piece.len())));

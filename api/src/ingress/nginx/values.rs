@@ -89,9 +89,12 @@ pub fn range(value: &str) -> Parsed<IpNet> {
 
 /// Parses a list of CORS origins. `None` allows all origins.
 pub(super) fn origins(value: &str) -> Parsed<Option<Vec<String>>> {
-    let origins = list(value, |origin| match origin == "*" || origin.contains("://") {
-        true => Ok(origin.to_ascii_lowercase()),
-        false => Err(format!("{origin:.60?} is not an origin such as https://a.example")),
+    let origins = list(value, |origin| {
+        if origin == "*" || origin.contains("://") {
+            Ok(origin.to_ascii_lowercase())
+        } else {
+            Err(format!("{origin:.60?} is not an origin such as https://a.example"))
+        }
     })?;
     Ok((!origins.is_empty() && !origins.iter().any(|origin| origin == "*")).then_some(origins))
 }
@@ -159,7 +162,8 @@ impl AuthUrl {
     /// The namespace and name of the Service that the host may refer to: `NAME.NAMESPACE[.svc[.DOMAIN]]`.
     pub fn service(&self) -> Option<(String, String)> {
         let mut labels = self.host.as_ref()?.split('.');
-        let (name, namespace) = (labels.next()?, labels.next()?);
+        let name = labels.next()?;
+        let namespace = labels.next()?;
         matches!(labels.next(), None | Some("svc")).then(|| (namespace.into(), name.into()))
     }
 }

@@ -84,7 +84,8 @@ impl Comparer<'_> {
 
     fn maps(&self, [old, new]: [Fields<'_>; 2], ty: &FieldType, out: &mut Comparison) {
         let has = |map: Fields<'_>, name: &str| map.is_some_and(|map| map.contains_key(name));
-        let (has_old, has_new) = (old.is_some(), new.is_some());
+        let has_old = old.is_some();
+        let has_new = new.is_some();
         let mut compare = |name: &str, old: Option<&Value>, new: Option<&Value>| {
             if old.is_some() && old == new {
                 return;

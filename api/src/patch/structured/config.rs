@@ -60,7 +60,8 @@ impl Reader<'_> {
         let is_closed = matches!(ty, FieldType::Struct(id) if !self.walk.schema.get(*id).preserve);
         let mut set = FieldSet::default();
         for (name, value) in map {
-            let (path, field) = (format!("{path}.{name}"), self.walk.field(ty, name));
+            let path = format!("{path}.{name}");
+            let field = self.walk.field(ty, name);
             if is_closed && field.is_none() {
                 self.errors.push(format!("{path}: field not declared in schema"));
                 continue;

@@ -59,7 +59,8 @@ impl Walk<'_> {
         }
         let order: Vec<&str> =
             after.iter().map(|element| &**element).filter(|e| shared.contains_key(e)).collect();
-        let (mut order, mut live) = (order.into_iter().peekable(), live.into_iter().peekable());
+        let mut order = order.into_iter().peekable();
+        let mut live = live.into_iter().peekable();
         let mut out = Vec::with_capacity(live.len() + new.len());
         for (element, config) in after.iter().map(|element| &**element).zip(new) {
             let next_shared = order.peek().copied();

@@ -144,8 +144,10 @@ pub(super) fn to_v2(mut object: Value) -> Value {
         let text = annotations.and_then(|a| remove(a, key))?;
         serde_json::from_str::<Value>(text.as_str()?).ok()
     };
-    let (metrics, behavior) = (note(METRICS), note(BEHAVIOR));
-    let (current, conditions) = (note(CURRENT_METRICS), note(CONDITIONS));
+    let metrics = note(METRICS);
+    let behavior = note(BEHAVIOR);
+    let current = note(CURRENT_METRICS);
+    let conditions = note(CONDITIONS);
     if let Some(metadata) = existing(&mut object, "metadata")
         && existing(metadata, "annotations")
             .is_some_and(|a| a.as_object().is_some_and(Map::is_empty))

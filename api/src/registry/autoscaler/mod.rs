@@ -66,7 +66,8 @@ fn view() -> Kind {
             status: |_| json!({"currentReplicas": 0, "desiredReplicas": 0}),
             check: |errors, object| validate::check(errors, &convert::to_v2(object.clone())),
             check_status: |errors, new, old| {
-                let (new, old) = (convert::to_v2(new.clone()), convert::to_v2(old.clone()));
+                let new = convert::to_v2(new.clone());
+                let old = convert::to_v2(old.clone());
                 validate::check_status(errors, &new, &old);
             },
             cells: |object, _| print::cells(&convert::to_v2(object.clone())),

@@ -9,7 +9,8 @@ const MAX_SHOWN_METRICS: usize = 2;
 
 /// The table cells between `Name` and `Age`.
 pub(super) fn cells(object: &Value) -> Vec<Value> {
-    let (spec, status) = (spec(object), status(object));
+    let spec = spec(object);
+    let status = status(object);
     let target = get(spec, "scaleTargetRef").unwrap_or(&Value::Null);
     let least = int(spec, "minReplicas").map_or("<unset>".into(), |n| n.to_string());
     vec![

@@ -50,7 +50,8 @@ pub(super) fn check(errors: &mut ErrorList, spec: &Value, old: Option<&Value>) {
 }
 
 fn client(errors: &mut ErrorList, path: &Path<'_>, config: &Value) {
-    let (url, service) = (get(config, "url"), get(config, "service"));
+    let url = get(config, "url");
+    let service = get(config, "service");
     if url.is_some() == service.is_some() {
         return errors.required(path, "exactly one of url or service is required");
     }

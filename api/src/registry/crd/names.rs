@@ -98,9 +98,10 @@ pub fn accepted(definition: &Value, taken: &Names, now: &str) -> Value {
     set_condition(&mut new, names_accepted, now);
     if !is_true(&new, "Established") {
         let text = "the initial names have been accepted";
-        let state = match ok {
-            true => condition("Established", true, "InitialNamesAccepted", text),
-            false => condition("Established", false, "NotAccepted", "not all names are accepted"),
+        let state = if ok {
+            condition("Established", true, "InitialNamesAccepted", text)
+        } else {
+            condition("Established", false, "NotAccepted", "not all names are accepted")
         };
         set_condition(&mut new, state, now);
     }
@@ -170,9 +171,10 @@ pub fn set_condition(definition: &mut Value, mut condition: Value, now: &str) {
     let Some(list) = status["conditions"].as_array_mut() else { return };
     match list.iter_mut().find(|c| c["type"] == condition["type"]) {
         Some(old) => {
-            let time = match old["status"] == condition["status"] {
-                true => old["lastTransitionTime"].clone(),
-                false => now.into(),
+            let time = if old["status"] == condition["status"] {
+                old["lastTransitionTime"].clone()
+            } else {
+                now.into()
             };
             condition["lastTransitionTime"] = time;
             *old = condition;

@@ -202,11 +202,13 @@ fn immutable(errors: &mut ErrorList, new: &Value, old: &Value, established: bool
     let name = |spec: &Value, key: &str| spec.get("names").and_then(|n| n.get(key)).cloned();
     if established {
         errors.immutable(&SPEC.field("scope"), new.get("scope"), old.get("scope"));
-        let (now, was) = (name(new, "kind"), name(old, "kind"));
+        let now = name(new, "kind");
+        let was = name(old, "kind");
         errors.immutable(&names.field("kind"), now.as_ref(), was.as_ref());
     }
     errors.immutable(&SPEC.field("group"), new.get("group"), old.get("group"));
-    let (now, was) = (name(new, "plural"), name(old, "plural"));
+    let now = name(new, "plural");
+    let was = name(old, "plural");
     errors.immutable(&names.field("plural"), now.as_ref(), was.as_ref());
 }
 

@@ -132,10 +132,8 @@ fn wanted_type(errors: &mut ErrorList, path: &Path<'_>, ty: &str, wanted: &str, 
 }
 
 fn lists(errors: &mut ErrorList, path: &Path<'_>, schema: &Value) {
-    let (list_type, has_keys) = (
-        text(schema, "x-kubernetes-list-type"),
-        items(schema, "x-kubernetes-list-map-keys").next().is_some(),
-    );
+    let list_type = text(schema, "x-kubernetes-list-type");
+    let has_keys = items(schema, "x-kubernetes-list-map-keys").next().is_some();
     let unset = &Value::Null;
     let item = get(schema, "items").unwrap_or(unset);
     let items_path = path.field("items");

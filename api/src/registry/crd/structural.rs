@@ -109,7 +109,9 @@ fn whole_objects(errors: &mut ErrorList, path: &Path<'_>, schema: &Value, level:
             errors.invalid(&path.field("type"), ty, format!("must be {wanted}"));
         }
     }
-    if let Some(metadata) = get(properties, "metadata").filter(|_| level == Level::Root) {
+    if let Some(metadata) = get(properties, "metadata")
+        && level == Level::Root
+    {
         let odd = fields(metadata).any(|(key, value)| match key.as_str() {
             "type" | "description" => false,
             "properties" => {

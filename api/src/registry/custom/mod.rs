@@ -67,7 +67,8 @@ impl Shared<'_> {
         let list = |key: &str| {
             items(names, key).filter_map(|(_, n)| Some(n.as_str()?.to_owned())).collect::<Vec<_>>()
         };
-        let (group, kind) = (text(spec, "group"), text(names, "kind"));
+        let group = text(spec, "group");
+        let kind = text(names, "kind");
         let type_name = definition_name(group, text(version, "name"), kind);
         let unset = &Value::Null;
         let declared = version.get("schema").and_then(|s| get(s, "openAPIV3Schema"));

@@ -38,7 +38,8 @@ pub(super) fn columns(version: &Value) -> (Vec<Column>, Vec<Cell>) {
         let path = format!("{{{}}}", text(entry, "jsonPath"));
         let Ok(path) = Template::parse(&path) else { continue };
         let priority = entry.get("priority").and_then(Value::as_i64).unwrap_or(0);
-        let (name, ty) = (text(entry, "name"), text(entry, "type"));
+        let name = text(entry, "name");
+        let ty = text(entry, "type");
         let described = match text(entry, "description") {
             "" => {
                 "Custom resource definition column (in JSONPath format): ".to_owned()

@@ -369,12 +369,13 @@ pub(super) fn resource_ref(
         errors.not_supported(&path.field("resource"), resource, RESOURCE_FIELDS);
     }
     let divisor = text(field, "divisor");
-    let (valid, detail): (&[&str], _) = match resource.ends_with(".cpu") {
-        true => (&["1m"], "only divisor's values 1m and 1 are supported with the cpu resource"),
-        false => (
+    let (valid, detail): (&[&str], _) = if resource.ends_with(".cpu") {
+        (&["1m"], "only divisor's values 1m and 1 are supported with the cpu resource")
+    } else {
+        (
             BYTE_DIVISORS,
             "only divisor's values 1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei are supported with this resource",
-        ),
+        )
     };
     if !matches!(divisor, "" | "0" | "1") && !valid.contains(&divisor) {
         errors.invalid(&path.field("divisor"), divisor, detail);
@@ -382,7 +383,8 @@ pub(super) fn resource_ref(
 }
 
 fn key_ref(errors: &mut ErrorList, path: &Path<'_>, reference: &Value) {
-    let (name, key) = (text(reference, "name"), text(reference, "key"));
+    let name = text(reference, "name");
+    let key = text(reference, "key");
     errors.each(&path.field("name"), name, names::dns_subdomain(name));
     if key.is_empty() {
         errors.required(&path.field("key"), "");
@@ -395,7 +397,8 @@ fn file_key_ref(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, 
     errors.required_name(path, file, "key", names::env_name);
     errors.required_fields(path, file, &["path"]);
     super::volume::no_backsteps(errors, &path.field("path"), text(file, "path"));
-    let (path, name) = (path.field("volumeName"), text(file, "volumeName"));
+    let path = path.field("volumeName");
+    let name = text(file, "volumeName");
     match context.volumes.get(name) {
         None => errors.not_found(&path, name),
         Some(volume) if get(volume, "emptyDir").is_none() => {
@@ -414,7 +417,8 @@ fn env_from(errors: &mut ErrorList, list: &Path<'_>, container: &Value) {
         for key in ["configMapRef", "secretRef"] {
             let Some(reference) = get(source, key) else { continue };
             sources += 1;
-            let (path, name) = (path.field(key), text(reference, "name"));
+            let path = path.field(key);
+            let name = text(reference, "name");
             if name.is_empty() {
                 errors.required(&path.field("name"), "");
             } else {
@@ -434,7 +438,8 @@ fn mounts(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, contai
     let mut taken = HashSet::new();
     for (index, mount) in items(container, "volumeMounts") {
         let path = list.index(index);
-        let (name, at) = (text(mount, "name"), text(mount, "mountPath"));
+        let name = text(mount, "name");
+        let at = text(mount, "mountPath");
         if name.is_empty() {
             errors.required(&path.field("name"), "");
         } else if !context.volumes.contains_key(name) {
@@ -445,7 +450,8 @@ fn mounts(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, contai
         } else if !taken.insert(at) {
             errors.invalid(&path.field("mountPath"), at, "must be unique");
         }
-        let (sub, expression) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+        let sub = text(mount, "subPath");
+        let expression = text(mount, "subPathExpr");
         if !sub.is_empty() && !expression.is_empty() {
             errors.invalid(
                 &path.field("subPathExpr"),
@@ -465,7 +471,8 @@ fn mounts(errors: &mut ErrorList, context: &Context<'_>, path: &Path<'_>, contai
         items(container, "volumeMounts").map(|(_, m)| text(m, "name")).collect();
     for (index, device) in items(container, "volumeDevices") {
         let path = list.index(index);
-        let (name, at) = (text(device, "name"), text(device, "devicePath"));
+        let name = text(device, "name");
+        let at = text(device, "devicePath");
         let is_claim = |v| get(v, "persistentVolumeClaim").or(get(v, "ephemeral")).is_some();
         match context.volumes.get(name) {
             _ if name.is_empty() => errors.required(&path.field("name"), ""),

@@ -235,7 +235,8 @@ pub(super) fn qos_class(spec: &Value) -> &'static str {
         Some(_) => vec![own],
         None => containers.map(|(_, container)| &container["resources"]).collect(),
     };
-    let (mut any, mut guaranteed) = (false, true);
+    let mut any = false;
+    let mut guaranteed = true;
     for resources in all {
         let sides = ["requests", "limits"].map(|side| amounts(&resources[side]));
         for name in ["cpu", "memory"] {

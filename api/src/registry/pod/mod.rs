@@ -161,7 +161,8 @@ impl Strategy for PodRules {
         errors.0.extend(crate::extensions::docker::validate_pod_update(new, old));
         docker::controls(&mut errors, &Path::root("metadata").field("annotations"), new);
         let none = Value::Null;
-        let (now, before) = (new.get("spec").unwrap_or(&none), old.get("spec").unwrap_or(&none));
+        let now = new.get("spec").unwrap_or(&none);
+        let before = old.get("spec").unwrap_or(&none);
         match target {
             Target::Status => status::check(&mut errors, new, old),
             Target::EphemeralContainers => {

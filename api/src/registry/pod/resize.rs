@@ -91,7 +91,8 @@ fn resources_of(container: &Value) -> &Value {
 fn resources(errors: &mut ErrorList, path: &Path<'_>, new: &Value, old: &Value) {
     let none = Value::Null;
     for side in ["limits", "requests"] {
-        let (now, before) = (get(new, side).unwrap_or(&none), get(old, side).unwrap_or(&none));
+        let now = get(new, side).unwrap_or(&none);
+        let before = get(old, side).unwrap_or(&none);
         let gone = |name: &&str| get(before, name).is_some() && get(now, name).is_none();
         if RESIZABLE_RESOURCES.iter().any(gone) {
             errors.forbidden(&path.field(side), format!("resource {side} cannot be removed"));
@@ -104,7 +105,8 @@ fn resources(errors: &mut ErrorList, path: &Path<'_>, new: &Value, old: &Value) 
             errors.forbidden(path, "only cpu and memory resources are mutable");
         }
     }
-    let (mut now, mut before) = (new.clone(), old.clone());
+    let mut now = new.clone();
+    let mut before = old.clone();
     for resources in [&mut now, &mut before] {
         remove(resources, "limits");
         remove(resources, "requests");
@@ -159,7 +161,8 @@ mod tests {
             pod
         };
         let errors = |mut new: Value| {
-            let (old, mut errors) = (with_limit("1", "4"), ErrorList::default());
+            let old = with_limit("1", "4");
+            let mut errors = ErrorList::default();
             default::pod(&mut new["spec"]);
             prepare(&mut new, &old);
             validate(&mut errors, &new["spec"], &old["spec"]);

@@ -42,8 +42,9 @@ fn uses(errors: &mut ErrorList, path: &Path<'_>, resources: &Value, declared: &[
     let list = path.field("claims");
     let mut seen: Vec<(&str, &str)> = Vec::new();
     for (index, claim) in items(resources, "claims") {
-        let (path, name, request) =
-            (list.index(index), text(claim, "name"), text(claim, "request"));
+        let path = list.index(index);
+        let name = text(claim, "name");
+        let request = text(claim, "request");
         let overlaps = |other: &str| other == request || other.is_empty() || request.is_empty();
         if name.is_empty() {
             errors.required(&path, "");

@@ -33,7 +33,8 @@ pub(super) fn pod_level(errors: &mut ErrorList, spec_path: &Path<'_>, spec: &Val
         }
     }
     resources(errors, &path, own);
-    let (requests, limits) = (amounts(&own["requests"]), amounts(&own["limits"]));
+    let requests = amounts(&own["requests"]);
+    let limits = amounts(&own["limits"]);
     for (name, total) in container_total(spec, "requests") {
         if let Some(request) = requests.get(&name).filter(|request| **request < total) {
             let detail =

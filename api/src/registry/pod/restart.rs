@@ -9,7 +9,8 @@ const MAX_EXIT_CODES: usize = 255;
 
 /// Validates `restartPolicy`, `restartPolicyRules` and `resizePolicy` of a container in the pod `spec`.
 pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, container: &Value, spec: &Value) {
-    let (policy_path, rules) = (path.field("restartPolicy"), len(container, "restartPolicyRules"));
+    let policy_path = path.field("restartPolicy");
+    let rules = len(container, "restartPolicyRules");
     match get(container, "restartPolicy").and_then(Value::as_str) {
         None if rules > 0 => {
             errors.required(&policy_path, "must specify restartPolicy when restart rules are used");
@@ -24,9 +25,11 @@ pub(super) fn check(errors: &mut ErrorList, path: &Path<'_>, container: &Value, 
     for (index, rule) in items(container, "restartPolicyRules") {
         self::rule(errors, &list.index(index), rule);
     }
-    let (list, mut seen) = (path.field("resizePolicy"), Vec::new());
+    let list = path.field("resizePolicy");
+    let mut seen = Vec::new();
     for (index, policy) in items(container, "resizePolicy") {
-        let (resource, restart) = (text(policy, "resourceName"), text(policy, "restartPolicy"));
+        let resource = text(policy, "resourceName");
+        let restart = text(policy, "restartPolicy");
         if seen.contains(&resource) {
             errors.duplicate(&list.index(index), resource);
         }

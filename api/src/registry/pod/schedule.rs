@@ -139,8 +139,10 @@ pub(in crate::registry) fn tolerations(errors: &mut ErrorList, path: &Path<'_>, 
 }
 
 fn toleration(errors: &mut ErrorList, path: &Path<'_>, toleration: &Value) {
-    let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));
-    let (value, effect) = (text(toleration, "value"), text(toleration, "effect"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let value = text(toleration, "value");
+    let effect = text(toleration, "effect");
     if !key.is_empty() {
         errors.each(&path.field("key"), key, names::label_key(key));
     } else if operator != "Exists" {
@@ -175,8 +177,9 @@ pub(in crate::registry) fn taints(errors: &mut ErrorList, path: &Path<'_>, spec:
     let mut seen = Vec::new();
     for (index, taint) in items(spec, "taints") {
         let path = path.index(index);
-        let (key, value, effect) =
-            (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
+        let key = text(taint, "key");
+        let value = text(taint, "value");
+        let effect = text(taint, "effect");
         errors.each(&path.field("key"), key, names::label_key(key));
         let wrong = names::label_value(value);
         if !wrong.is_empty() {

@@ -63,7 +63,8 @@ fn common(errors: &mut ErrorList, path: &Path<'_>, security: &Value, spec: &Valu
 fn app_armor(errors: &mut ErrorList, path: &Path<'_>, profile: &Value) {
     let kind = text(profile, "type");
     errors.one_of(&path.field("type"), kind, &["Localhost", "RuntimeDefault", "Unconfined"]);
-    let (path, name) = (path.field("localhostProfile"), text(profile, "localhostProfile"));
+    let path = path.field("localhostProfile");
+    let name = text(profile, "localhostProfile");
     if kind == "Localhost" && name.is_empty() {
         errors.required(&path, "must be set when AppArmor type is Localhost");
     } else if kind != "Localhost" && get(profile, "localhostProfile").is_some() {
@@ -97,9 +98,11 @@ fn pod_context(errors: &mut ErrorList, path: &Path<'_>, security: &Value, spec: 
     for (index, group) in items(security, "supplementalGroups") {
         id(errors, &list.index(index), group.as_i64());
     }
-    let (list, mut seen) = (path.field("sysctls"), HashSet::new());
+    let list = path.field("sysctls");
+    let mut seen = HashSet::new();
     for (index, sysctl) in items(security, "sysctls") {
-        let (path, name) = (list.index(index), text(sysctl, "name"));
+        let path = list.index(index);
+        let name = text(sysctl, "name");
         if name.is_empty() {
             errors.required(&path.field("name"), "");
         } else if !sysctl_name(name) {

@@ -21,7 +21,8 @@ pub(super) fn spec(errors: &mut ErrorList, new: &Value, old: &Value) {
     deadline(errors, new, old);
     tolerations(errors, new, old);
     let gates_only_removed = gates(errors, new, old);
-    let (mut compared, mut before) = (new.clone(), old.clone());
+    let mut compared = new.clone();
+    let mut before = old.clone();
     for spec in [&mut compared, &mut before] {
         blank(spec);
     }
@@ -86,7 +87,8 @@ fn required_node_affinity(errors: &mut ErrorList, new: &Value, old: &Value) {
     fn list(value: Option<&Value>) -> &[Value] {
         value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
-    let (now, before) = (list(new.pointer(TERMS)), list(old.pointer(TERMS)));
+    let now = list(new.pointer(TERMS));
+    let before = list(old.pointer(TERMS));
     let extends = |(now, before): (&Value, &Value)| {
         let keys = ["matchExpressions", "matchFields"];
         keys.iter().all(|key| list(now.get(key)).starts_with(list(before.get(key))))

@@ -67,7 +67,9 @@ pub(super) fn volumes<'a>(
         let path = path.index(index);
         let before = errors.0.len();
         source(errors, &path, volume);
-        if let Some(image) = get(volume, "image").filter(|_| is_pod) {
+        if let Some(image) = get(volume, "image")
+            && is_pod
+        {
             errors.required_fields(&path.field("image"), image, &["reference"]);
         }
         let name = text(volume, "name");
@@ -255,7 +257,8 @@ fn downward(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
 
 fn projected(errors: &mut ErrorList, path: &Path<'_>, source: &Value) {
     mode(errors, &path.field("defaultMode"), int(source, "defaultMode"));
-    let (list, mut files) = (path.field("sources"), HashSet::new());
+    let list = path.field("sources");
+    let mut files = HashSet::new();
     for (index, one) in items(source, "sources") {
         let path = list.index(index);
         let mut seen = 0;

@@ -154,7 +154,8 @@ mod tests {
 
     /// The payloads of the length-delimited fields with this number.
     fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
-        let (mut reader, mut found) = (Reader::new(message), Vec::new());
+        let mut reader = Reader::new(message);
+        let mut found = Vec::new();
         while let Some((number, raw)) = reader.next().expect("a message") {
             if let (true, Raw::Bytes(bytes)) = (number == wanted, raw) {
                 found.push(bytes);

@@ -68,7 +68,9 @@ impl<'a> Definitions<'a> {
 
     /// A reference to a custom object or a list of them.
     fn refer_custom(&mut self, name: &str, kind: &Kind) -> Value {
-        if let Some(custom) = kind.custom.as_ref().filter(|_| !self.out.contains_key(name)) {
+        if let Some(custom) = kind.custom.as_ref()
+            && !self.out.contains_key(name)
+        {
             for meta in ["meta.v1.ObjectMeta", "meta.v1.ListMeta"] {
                 self.refer_name(meta);
             }
@@ -78,9 +80,10 @@ impl<'a> Definitions<'a> {
                 kind: self.texts.of_field(&owner, "kind"),
                 metadata: self.texts.of_field(&owner, "metadata"),
             };
-            let made = match name == kind.type_name {
-                true => custom::object(kind, custom, self.form, &common),
-                false => custom::list(kind, custom, self.form, &common),
+            let made = if name == kind.type_name {
+                custom::object(kind, custom, self.form, &common)
+            } else {
+                custom::list(kind, custom, self.form, &common)
             };
             self.out.insert(name.to_owned(), made);
         }
@@ -224,7 +227,8 @@ fn kind_names(kinds: &[Arc<Kind>]) -> HashMap<String, Vec<Value>> {
     };
     add("meta.v1.Status", "", "v1", "Status");
     for kind in kinds {
-        let (group, version) = (&kind.group, &kind.version);
+        let group = &kind.group;
+        let version = &kind.version;
         let list = format!("{}List", kind.kind);
         add(&kind.type_name, group, version, &kind.kind);
         add(&format!("{}List", kind.type_name), group, version, &list);

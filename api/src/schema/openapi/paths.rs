@@ -88,10 +88,8 @@ impl Builder<'_, '_> {
     fn resource(&mut self, out: &mut Map<String, Value>) {
         let kind = self.kind;
         let base = format!("/{}", path_of(kind));
-        let (middle, scope) = match kind.namespaced {
-            true => ("/namespaces/{namespace}", "Namespaced"),
-            false => ("", ""),
-        };
+        let (middle, scope) =
+            if kind.namespaced { ("/namespaces/{namespace}", "Namespaced") } else { ("", "") };
         let collection = format!("{base}{middle}/{}", kind.plural);
         let item = format!("{collection}/{{name}}");
         let own = |suffix: String| Target {

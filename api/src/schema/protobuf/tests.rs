@@ -348,7 +348,8 @@ fn transcoding_json_matches_encoding_a_value() {
     let schema = builtin();
     let mut of_list = Transcoder::new(schema);
     let mut same = |id: TypeId, value: &Value| {
-        let (json, expected) = (value.to_string(), encode_message(schema, id, value));
+        let json = value.to_string();
+        let expected = encode_message(schema, id, value);
         let check = |transcoder: &mut Transcoder<'_>| {
             let direct = transcoder.transcode(id, json.as_bytes()).map(Vec::from);
             assert_eq!(direct, expected, "{}: {value}", schema.get(id).name);

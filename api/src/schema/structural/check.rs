@@ -216,9 +216,10 @@ fn string(checks: &Checks, text: &str, path: &str, found: &mut CheckResult) {
         _ => found.passed += 1,
     }
     if let Some(pattern) = &checks.pattern {
-        match pattern.regex.is_match(text) {
-            true => found.passed += 1,
-            false => found.invalid(path, text, format!("should match '{}'", pattern.text)),
+        if pattern.regex.is_match(text) {
+            found.passed += 1;
+        } else {
+            found.invalid(path, text, format!("should match '{}'", pattern.text))
         }
     }
     if !format::matches(&checks.format, text) {
@@ -265,7 +266,8 @@ fn list(node: &Node, items: &[Value], old: Option<&Value>, path: &str, found: &m
         found.invalid(path, count, format!("should have at least {min} items"));
     }
     if let Some(max) = bounds.max.filter(|max| count > *max) {
-        let (actual, max) = (items.len(), max as usize);
+        let actual = items.len();
+        let max = max as usize;
         found.add(FieldError::TooMany { path: shown(path), actual, max });
     }
     let Some(inner) = node.items.as_deref() else { return };
@@ -300,7 +302,8 @@ fn object(
         found.invalid(path, count, format!("should have at least {min} properties"));
     }
     if let Some(max) = bounds.max.filter(|max| count > *max) {
-        let (actual, max) = (map.len(), max as usize);
+        let actual = map.len();
+        let max = max as usize;
         found.add(FieldError::TooMany { path: shown(path), actual, max });
     }
     for name in node.checks.required.iter().filter(|name| !map.contains_key(*name)) {

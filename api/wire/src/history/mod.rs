@@ -69,9 +69,12 @@ impl Query {
 
     fn path(&self, object: &str, namespace: Option<&str>) -> String {
         let encode = |text: &str| -> String {
-            let byte = |b: u8| match b.is_ascii_alphanumeric() || b == b'-' {
-                true => char::from(b).to_string(),
-                false => format!("%{b:02X}"),
+            let byte = |b: u8| {
+                if b.is_ascii_alphanumeric() || b == b'-' {
+                    char::from(b).to_string()
+                } else {
+                    format!("%{b:02X}")
+                }
             };
             text.bytes().map(byte).collect()
         };

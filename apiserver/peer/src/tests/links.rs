@@ -22,7 +22,8 @@ async fn frames_arrive_in_order_both_ways() {
         assert_eq!(two.frame(1).await[..4], i.to_le_bytes());
         assert_eq!(one.frame(2).await[..], i.to_le_bytes());
     }
-    let (sent, received) = (one.metrics(2), two.metrics(1));
+    let sent = one.metrics(2);
+    let received = two.metrics(1);
     assert_eq!((sent.frames_sent, sent.frames_dropped), (u64::from(FRAMES), 0));
     within(TEST_TIMEOUT, "the link changes", || {
         two.metrics(1).frames_received == u64::from(FRAMES)
@@ -35,7 +36,8 @@ async fn frames_arrive_in_order_both_ways() {
 #[tokio::test]
 async fn frames_are_queued_until_the_first_link_is_up() {
     let ca = Ca::default();
-    let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
+    let mut one = Node::start(&ca, 1).await;
+    let mut two = Node::start(&ca, 2).await;
     one.send(2, "no such member yet");
     one.set_members(&[(2, &two.address)]);
     within(TEST_TIMEOUT, "the link changes", || one.peers.metrics().contains_key(&2)).await;
@@ -143,7 +145,8 @@ async fn killed_member_is_reported_immediately_and_only_once() {
     let ca = Ca::default();
     let mut one = Node::start(&ca, 1).await;
     let process = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    let (address, tls) = (one.address.clone(), ca.member(member(2)));
+    let address = one.address.clone();
+    let tls = ca.member(member(2));
     let (started, two) = tokio::sync::oneshot::channel();
     process.spawn(async move {
         let mut two = Node::with(member(2), tls, |_| {}).await;
@@ -223,7 +226,8 @@ async fn address_change_reconnects_without_counting_a_break() {
     let (mut one, mut two) = pair(&ca).await;
     let elsewhere = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let moved = elsewhere.local_addr().unwrap().to_string();
-    let (peers, stop) = (two.peers.clone(), two.stop.clone());
+    let peers = two.peers.clone();
+    let stop = two.stop.clone();
     let _serving =
         AbortOnDropHandle::new(tokio::spawn(async move { peers.serve(elsewhere, stop).await }));
     one.set_members(&[(2, &moved)]);
@@ -268,7 +272,8 @@ async fn dropping_the_transport_closes_its_links() {
 #[tokio::test]
 async fn moved_member_is_dialled_at_its_advertised_address() {
     let ca = Ca::default();
-    let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
+    let mut one = Node::start(&ca, 1).await;
+    let mut two = Node::start(&ca, 2).await;
     // Nothing listens at the old address.
     let before = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     one.set_members(&[(2, &before.to_string())]);

@@ -102,7 +102,8 @@ async fn client_without_a_certificate_is_rejected() {
 
 #[tokio::test]
 async fn another_ca_is_rejected_by_both_ends() {
-    let (ca, foreign) = (Ca::default(), Ca::default());
+    let ca = Ca::default();
+    let foreign = Ca::default();
     let one = Node::start(&ca, 1).await;
     let why = dialled(&foreign.member(member(2)), member(1), &one.address).await;
     assert!(why.contains("invalid peer certificate"), "{why}");
@@ -116,7 +117,8 @@ async fn another_ca_is_rejected_by_both_ends() {
 #[tokio::test]
 async fn removed_member_learns_of_its_removal() {
     let ca = Ca::default();
-    let (one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
+    let one = Node::start(&ca, 1).await;
+    let mut two = Node::start(&ca, 2).await;
     one.fake.rejected.lock().insert(2, Rejection::Removed);
     two.set_members(&[(1, &one.address)]);
     assert_eq!(two.event().await, Event::ReportedRemoved(1));
@@ -128,7 +130,8 @@ async fn removed_member_learns_of_its_removal() {
 #[tokio::test]
 async fn unknown_member_retries_until_admitted() {
     let ca = Ca::default();
-    let (mut one, mut two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
+    let mut one = Node::start(&ca, 1).await;
+    let mut two = Node::start(&ca, 2).await;
     one.fake.rejected.lock().insert(2, Rejection::Unknown);
     let status = rejection(&one, &ca.member(member(2)), hello(2, 1, 1)).await;
     assert_eq!(Rejection::of(&status), Some(Rejection::Unknown));
@@ -179,7 +182,8 @@ async fn link_must_start_with_exactly_one_hello() {
 
 #[tokio::test]
 async fn either_end_closes_a_link_when_it_retires_the_ca() {
-    let (old, new) = (Ca::default(), Ca::default());
+    let old = Ca::default();
+    let new = Ca::default();
     for end in 0..2 {
         let tls = [1, 2].map(|id| old.member(member(id)));
         let mut one = Node::with(member(1), tls[0].clone(), |_| {}).await;

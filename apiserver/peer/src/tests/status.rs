@@ -6,7 +6,8 @@ use crate::PeerError;
 #[tokio::test]
 async fn unresponsive_member_does_not_delay_other_statuses() {
     let ca = Ca::default();
-    let (one, two) = (Node::start(&ca, 1).await, Node::start(&ca, 2).await);
+    let one = Node::start(&ca, 1).await;
+    let two = Node::start(&ca, 2).await;
     // Accepts connections and never responds.
     let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mute_address = mute.local_addr().unwrap().to_string();
@@ -22,7 +23,8 @@ async fn unresponsive_member_does_not_delay_other_statuses() {
     assert!(matches!(results[2].1, Err(PeerError::Connect { action: "connecting", .. })));
     for (id, result) in [&results[1], &results[3]] {
         let status = result.as_ref().unwrap();
-        let (cluster_id, member_id) = (status.cluster_id, status.member_id);
+        let cluster_id = status.cluster_id;
+        let member_id = status.member_id;
         assert_eq!(Identity { cluster_id, member_id }, member(*id));
         assert_eq!((status.revision, status.version.as_str()), (42, "1.2.3"));
     }

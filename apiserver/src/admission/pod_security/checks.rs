@@ -64,9 +64,12 @@ const BASELINE: [(Minor, Minor, Check); 14] = [
     (0, LATEST, host_ports),
     (34, LATEST, probed_hosts),
     (0, LATEST, privileged),
-    (0, 35, |pod, all, minor| match minor >= 35 && pod["spec"]["hostUsers"] == false {
-        true => None,
-        false => proc_mount(pod, all, minor),
+    (0, 35, |pod, all, minor| {
+        if minor >= 35 && pod["spec"]["hostUsers"] == false {
+            None
+        } else {
+            proc_mount(pod, all, minor)
+        }
     }),
     (0, LATEST, se_linux),
     (0, 19, baseline_seccomp),

@@ -206,7 +206,8 @@ fn stricter(a: &Attributes<'_>) -> Option<Policy> {
         return None;
     }
     let of = |namespace: &Value| Policy::enforce(&namespace["metadata"]["labels"]);
-    let (new, old) = (of(&a.object), of(a.old));
+    let new = of(&a.object);
+    let old = of(a.old);
     let relaxed = new.minor == old.minor && new.level <= old.level;
     (new.level != Level::Privileged && !relaxed).then_some(new)
 }

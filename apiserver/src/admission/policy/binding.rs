@@ -130,9 +130,10 @@ impl Policy {
         Policy {
             name: object::name(object).into(),
             matches: Match::parse(&spec["matchConstraints"]),
-            expressions: match mutating {
-                true => Expressions::Mutating(Mutating::parse(spec)),
-                false => Expressions::Validating(Validating::parse(spec)),
+            expressions: if mutating {
+                Expressions::Mutating(Mutating::parse(spec))
+            } else {
+                Expressions::Validating(Validating::parse(spec))
             },
             bindings: Vec::new(),
             fails_open: spec["failurePolicy"] == "Ignore",
@@ -212,9 +213,10 @@ impl Binding {
         }
         let selector = LabelSelector::from_value(&self.param["selector"]);
         let selector = selector.map_err(|e| e.to_string())?;
-        let scope = match kind.namespaced {
-            true => Scope::namespace(&resource, namespace),
-            false => Scope::all(&resource),
+        let scope = if kind.namespaced {
+            Scope::namespace(&resource, namespace)
+        } else {
+            Scope::all(&resource)
         };
         let mut all = in_version(context, kind, view.range(&scope, None).collect()).await?;
         all.retain(|value| labelled(&selector, value));

@@ -49,9 +49,10 @@ impl Policies {
 
     /// All bound policies, ordered by name. They are recompiled when a policy or binding changes.
     fn policies(&self, context: &PluginContext) -> Arc<Vec<Policy>> {
-        let (policies, bindings) = match self.mutating {
-            true => ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings"),
-            false => ("validatingadmissionpolicies", "validatingadmissionpolicybindings"),
+        let (policies, bindings) = if self.mutating {
+            ("mutatingadmissionpolicies", "mutatingadmissionpolicybindings")
+        } else {
+            ("validatingadmissionpolicies", "validatingadmissionpolicybindings")
         };
         let resources = [policies, bindings].map(|plural| format!("{plural}.{GROUP}"));
         let view = match context.sandbox() {
@@ -87,7 +88,8 @@ impl Policies {
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
         let forms = EquivalentKinds::default();
         let others = forms.others(context, a.kind);
-        let (mut rejections, mut audited) = (Vec::new(), Vec::new());
+        let mut rejections = Vec::new();
+        let mut audited = Vec::new();
         for policy in policies.iter() {
             let Some(kind) = policy.matches.matching_kind(a, &others, labels)? else { continue };
             let Expressions::Validating(expressions) = &policy.expressions else { continue };
@@ -138,7 +140,8 @@ impl Policies {
         }
         let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
-        let (forms, own) = (EquivalentKinds::default(), a.kind);
+        let forms = EquivalentKinds::default();
+        let own = a.kind;
         let others = forms.others(context, own);
         for policy in policies.iter() {
             let Some(kind) = policy.matches.matching_kind(a, &others, labels)? else { continue };
@@ -193,9 +196,10 @@ impl Plugin for Policies {
         context: &'a PluginContext,
         a: &'a mut Attributes<'_>,
     ) -> PluginFuture<'a> {
-        match self.mutating {
-            true => Box::pin(self.mutate(context, a)),
-            false => Box::pin(std::future::ready(Ok(()))),
+        if self.mutating {
+            Box::pin(self.mutate(context, a))
+        } else {
+            Box::pin(std::future::ready(Ok(())))
         }
     }
 
@@ -204,19 +208,17 @@ impl Plugin for Policies {
         context: &'a PluginContext,
         a: &'a Attributes<'_>,
     ) -> PluginFuture<'a> {
-        match self.mutating {
-            true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.run_validating(context, a)),
+        if self.mutating {
+            Box::pin(std::future::ready(Ok(())))
+        } else {
+            Box::pin(self.run_validating(context, a))
         }
     }
 }
 
 /// Returns the Namespace object of a namespaced request.
 async fn namespace(context: &PluginContext, a: &Attributes<'_>) -> Result<Option<Value>, ApiError> {
-    match a.namespace.is_empty() {
-        true => Ok(None),
-        false => namespace_object(context, a).await.map(Some),
-    }
+    if a.namespace.is_empty() { Ok(None) } else { namespace_object(context, a).await.map(Some) }
 }
 
 /// The CEL variables for the request, with its objects converted to `kind`.
@@ -249,7 +251,8 @@ fn apply_actions(
                 "message": denial.message, "policy": policy.name, "binding": binding.name,
                 "validationActions": binding.actions,
             }));
-            let (policy, binding) = (&policy.name, &binding.name);
+            let policy = &policy.name;
+            let binding = &binding.name;
             tracing::info!(
                 policy,
                 binding,
@@ -383,10 +386,7 @@ fn patched(
             let same = (&kind.group, &kind.version) == (&a.kind.group, &a.kind.version);
             let types =
                 if a.object_kind.kind == a.kind.kind { kind.schema() } else { schema::builtin() };
-            let id = match same {
-                true => a.object_type,
-                false => types.id(&kind.type_name),
-            };
+            let id = if same { a.object_type } else { types.id(&kind.type_name) };
             match id {
                 Some(id) => structured::merge(types, id, &mut object, &config),
                 // Without a schema, lists are atomic.

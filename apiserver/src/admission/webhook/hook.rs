@@ -131,10 +131,12 @@ impl Hook {
         namespace_labels: Option<&Value>,
     ) -> Result<Option<&'k Kind>, ApiError> {
         let covers = |kind: &Kind| self.rules.iter().any(|r| r.covers(a.operation, kind, a));
-        let kind = match covers(a.kind) {
-            true => Some(a.kind),
-            false if self.equivalent => others().into_iter().find(|k| covers(k)),
-            false => None,
+        let kind = if covers(a.kind) {
+            Some(a.kind)
+        } else if self.equivalent {
+            others().into_iter().find(|k| covers(k))
+        } else {
+            None
         };
         let Some(kind) = kind else { return Ok(None) };
         let fits = in_namespaces(readable(&self.namespaces)?, namespace_labels)

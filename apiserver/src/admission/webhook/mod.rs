@@ -68,9 +68,10 @@ impl Webhooks {
 
     /// Returns all webhooks in call order. They are parsed again when a configuration has changed.
     fn hooks(&self, context: &PluginContext) -> Arc<Vec<Hook>> {
-        let resource = match self.mutating {
-            true => "mutatingwebhookconfigurations.admissionregistration.k8s.io",
-            false => "validatingwebhookconfigurations.admissionregistration.k8s.io",
+        let resource = if self.mutating {
+            "mutatingwebhookconfigurations.admissionregistration.k8s.io"
+        } else {
+            "validatingwebhookconfigurations.admissionregistration.k8s.io"
         };
         let view = context.storage.view();
         let configs: Vec<_> = view.range(&Scope::all(resource), None).collect();
@@ -161,7 +162,8 @@ impl Webhooks {
             return Ok(());
         }
         let labels = namespace_labels(context, a, &hooks).await?;
-        let (mut wanted, forms) = (Vec::new(), EquivalentKinds::default());
+        let mut wanted = Vec::new();
+        let forms = EquivalentKinds::default();
         for hook in hooks.iter() {
             if let Some(kind) = self.match_hook(context, hook, (a, &forms), labels.as_ref()).await?
             {
@@ -190,9 +192,10 @@ impl Plugin for Webhooks {
         context: &'a PluginContext,
         a: &'a mut Attributes<'_>,
     ) -> PluginFuture<'a> {
-        match self.mutating {
-            true => Box::pin(self.mutate(context, a)),
-            false => Box::pin(std::future::ready(Ok(()))),
+        if self.mutating {
+            Box::pin(self.mutate(context, a))
+        } else {
+            Box::pin(std::future::ready(Ok(())))
         }
     }
 
@@ -201,9 +204,10 @@ impl Plugin for Webhooks {
         context: &'a PluginContext,
         a: &'a Attributes<'_>,
     ) -> PluginFuture<'a> {
-        match self.mutating {
-            true => Box::pin(std::future::ready(Ok(()))),
-            false => Box::pin(self.run_validating(context, a)),
+        if self.mutating {
+            Box::pin(std::future::ready(Ok(())))
+        } else {
+            Box::pin(self.run_validating(context, a))
         }
     }
 }
@@ -305,9 +309,10 @@ async fn call(
             for (key, value) in &admission_response.annotations {
                 a.cx.audit.annotate(&format!("{}/{key}", hook.name), value);
             }
-            match admission_response.allowed {
-                true => Ok(Some(admission_response)),
-                false => Err(denied(&hook.name, &admission_response.status)),
+            if admission_response.allowed {
+                Ok(Some(admission_response))
+            } else {
+                Err(denied(&hook.name, &admission_response.status))
             }
         }
         Err(why) if hook.ignores_failure => {
@@ -357,7 +362,8 @@ pub(super) async fn converted_objects(
     a: &Attributes<'_>,
     kind: &Kind,
 ) -> Result<(Value, Value), ApiError> {
-    let (new, old) = (a.plain_object(), a.plain_old());
+    let new = a.plain_object();
+    let old = a.plain_old();
     if a.object_kind.kind != a.kind.kind {
         return Ok((new, old));
     }

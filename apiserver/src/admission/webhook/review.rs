@@ -36,11 +36,10 @@ pub fn request(
     let requested = &a.object_kind;
     // The object of a subresource does not depend on the version of its parent resource.
     let own = requested.kind == a.kind.kind && requested.group == a.kind.group;
-    let seen = match own {
-        true => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
-        false => {
-            json!({"group": requested.group, "version": requested.version, "kind": requested.kind})
-        }
+    let seen = if own {
+        json!({"group": kind.group, "version": kind.version, "kind": kind.kind})
+    } else {
+        json!({"group": requested.group, "version": requested.version, "kind": requested.kind})
     };
     let resource = |k: &Kind| json!({"group": k.group, "version": k.version, "resource": k.plural});
     let mut request = json!({
@@ -92,7 +91,8 @@ pub fn parse_response(
         .decode(text(&response["patch"]))
         .context("webhook returned response.patch that is not valid base64")?;
     if version == "v1" {
-        let (api_version, kind) = (text(&review["apiVersion"]), text(&review["kind"]));
+        let api_version = text(&review["apiVersion"]);
+        let kind = text(&review["kind"]);
         if (api_version.as_str(), kind.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {
             bail!(
                 "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {api_version}, Kind={kind}"

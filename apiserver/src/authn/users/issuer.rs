@@ -59,8 +59,9 @@ impl Issuer {
 
     fn new(spec: &Authenticator) -> Result<Self> {
         let issuer = &spec.issuer;
-        let (url, ca_pem, audiences) =
-            (&issuer.url, &issuer.certificate_authority, &issuer.audiences);
+        let url = &issuer.url;
+        let ca_pem = &issuer.certificate_authority;
+        let audiences = &issuer.audiences;
         require(
             issuer.egress_selector_type.is_empty(),
             "issuer.egressSelectorType: not supported",
@@ -101,7 +102,8 @@ impl Issuer {
 
     /// Verifies a token of this issuer and returns its user.
     pub async fn identify(&self, jwt: &Jwt<'_>) -> Result<Identity> {
-        let (received, algorithm) = (Instant::now(), jwt.algorithm()?);
+        let received = Instant::now();
+        let algorithm = jwt.algorithm()?;
         jwt.check(&self.audiences, Timestamp::now().as_duration().as_secs_f64())?;
         let is_signed = |keys: &Keys| jwt.is_signed(algorithm, &keys.known);
         if !is_signed(&self.keys.borrow()) {

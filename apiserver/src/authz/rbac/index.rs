@@ -171,7 +171,8 @@ impl Index {
     /// All rules that a user holds in a namespace (cluster-wide if it is empty), and the errors for roles that could
     /// not be resolved.
     pub fn rules(&self, identity: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        let (mut all, mut errors) = (Vec::new(), Vec::new());
+        let mut all = Vec::new();
+        let mut errors = Vec::new();
         for (binding, _, place) in self.bindings(identity, namespace) {
             match self.role(place, &binding.role) {
                 Ok(rules) => all.extend(rules.iter().cloned()),
@@ -236,7 +237,8 @@ fn binding(key: &Key, value: &Value) -> Binding {
 
 fn subject(value: &Value, namespace: &str) -> Option<(Subject, String)> {
     let text = |key: &str| value[key].as_str().unwrap_or("");
-    let (kind, name) = (text("kind"), text("name"));
+    let kind = text("kind");
+    let name = text("name");
     let plain = || format!("{kind} {name:?}");
     match kind {
         "User" => Some((Subject::User(name.into()), plain())),

@@ -71,7 +71,8 @@ async fn follow(api: &Arc<Core>, term: u64, watches: &mut [Watch]) {
 }
 
 fn concerns(event: &Event, known: &[Remote]) -> bool {
-    let (key, labels) = (&event.object.key, &event.object.header.labels);
+    let key = &event.object.key;
+    let labels = &event.object.header.labels;
     let service = match &*key.resource {
         STORE_RESOURCE => return true,
         SLICES => labels.iter().find(|(k, _)| &**k == "kubernetes.io/service-name"),

@@ -59,8 +59,10 @@ pub async fn publish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let kinds = api.registry.kinds.iter();
     let versions: BTreeSet<(&str, &str)> =
         kinds.map(|kind| (kind.group.as_str(), kind.version.as_str())).collect();
-    let (view, now) = (api.storage.view(), Timestamp::now());
-    let (mut preconditions, mut writes) = (Vec::new(), Vec::new());
+    let view = api.storage.view();
+    let now = Timestamp::now();
+    let mut preconditions = Vec::new();
+    let mut writes = Vec::new();
     // As in upstream, the apiregistration group has no APIService. The metrics group has none either, so that a user
     // can install a server for it.
     let has_one = |group: &str| ![RESOURCE.0, usage::GROUP].contains(&group);

@@ -179,7 +179,8 @@ pub(crate) async fn follow(api: &Core) {
 }
 
 async fn catch_up(api: &Core) -> Result<(), ApiError> {
-    let (view, own) = (api.storage.view(), api.storage.identity().member_id);
+    let view = api.storage.view();
+    let own = api.storage.identity().member_id;
     let newest = record::newest(&view);
     if api.keys.now().generation < newest.generation {
         let next = newest.open(&api.pki().shared_keys()).ok_or_else(|| {
@@ -188,7 +189,8 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
                  another member",
             )
         })?;
-        let (keys, config) = (api.keys.clone(), api.config.clone());
+        let keys = api.keys.clone();
+        let config = api.config.clone();
         let adopted = tokio::task::spawn_blocking(move || keys.adopt(&config, &next)).await;
         adopted.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
         tracing::info!(generation = newest.generation, "adopted the rotated cluster keys");
@@ -213,7 +215,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = ApiServerConfig::new(dir.path());
         let open = || Pki::open(&config, SystemTime::now()).unwrap().shared_keys();
-        let (first, mut last) = (open(), open());
+        let first = open();
+        let mut last = open();
         for which in [SharedKey::Ca, SharedKey::TokenKey].repeat(3) {
             let keys = next(last.clone(), which, Timestamp::now()).unwrap();
             let record = Record::seal(&keys).unwrap();

@@ -34,8 +34,8 @@ pub(super) struct Record {
 impl Record {
     pub(super) fn seal(keys: &SharedKeys) -> Option<Self> {
         let random: [u8; NONCE_LEN] = rand::random();
-        let (nonce, mut text) =
-            (Nonce::assume_unique_for_key(random), serde_json::to_vec(keys).ok()?);
+        let nonce = Nonce::assume_unique_for_key(random);
+        let mut text = serde_json::to_vec(keys).ok()?;
         cipher(&keys.ca_key)?.seal_in_place_append_tag(nonce, Aad::empty(), &mut text).ok()?;
         let sealed = STANDARD.encode([&random[..], &text].concat());
         Some(Record { generation: keys.rotation.generation, sealed })

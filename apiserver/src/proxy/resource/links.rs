@@ -57,9 +57,10 @@ impl Links {
             Some(host) if host == self.request_host => format!("{}://{host}", parts.scheme),
             _ => String::new(),
         };
-        let path = match parts.path.starts_with(&self.prefix) {
-            true => parts.path.to_owned(),
-            false => format!("{}{}", self.prefix, cleaned(parts.path)),
+        let path = if parts.path.starts_with(&self.prefix) {
+            parts.path.to_owned()
+        } else {
+            format!("{}{}", self.prefix, cleaned(parts.path))
         };
         let rewritten = format!("{origin}{path}{}", parts.rest);
         (rewritten != link).then_some(rewritten)
@@ -109,7 +110,8 @@ mod tests {
             ("http://10.42.0.5:8080", "http://10.42.0.5:8080"),
             ("", ""),
         ] {
-            let (link, wanted) = (link.replace('P', prefix), wanted.replace('P', prefix));
+            let link = link.replace('P', prefix);
+            let wanted = wanted.replace('P', prefix);
             assert_eq!(links.rewrite(&link).unwrap_or(link.clone()), wanted, "{link}");
         }
     }

@@ -109,12 +109,11 @@ fn redirect_to_root(parts: &Parts) -> Response<Body> {
 
 /// Upstream's error for an unreachable backend, which differs for upgrades.
 fn unreachable(upgrades: bool, why: &str) -> ApiError {
-    match upgrades {
-        true => ApiError::new(Reason::Unknown, format!("error dialing backend: {why}")),
-        false => {
-            let why = format!("error trying to reach service: {why}");
-            ApiError::new(Reason::ServiceUnavailable, why)
-        }
+    if upgrades {
+        ApiError::new(Reason::Unknown, format!("error dialing backend: {why}"))
+    } else {
+        let why = format!("error trying to reach service: {why}");
+        ApiError::new(Reason::ServiceUnavailable, why)
     }
 }
 
@@ -134,15 +133,14 @@ async fn connect(api: &Core, location: Location) -> Result<(Sender, String)> {
             (tls, stream, address)
         }
     };
-    let sender = match tls {
-        true => {
-            let name = ServerName::from(address.ip());
-            let attempt = TlsConnector::from(client_config()).connect(name, stream);
-            let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, attempt).await;
-            let stream = stream.map_err(|_| anyhow!("net/http: TLS handshake timeout"))?;
-            handshake(stream.context("tls")?).await
-        }
-        false => handshake(stream).await,
+    let sender = if tls {
+        let name = ServerName::from(address.ip());
+        let attempt = TlsConnector::from(client_config()).connect(name, stream);
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, attempt).await;
+        let stream = stream.map_err(|_| anyhow!("net/http: TLS handshake timeout"))?;
+        handshake(stream.context("tls")?).await
+    } else {
+        handshake(stream).await
     };
     Ok((sender?.0, address_text(address, tls)))
 }

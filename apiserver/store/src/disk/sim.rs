@@ -405,7 +405,8 @@ impl Disk for SimDisk {
             inner
                 .dir_changes
                 .retain(|DirChange(names)| !names.iter().all(|(path, _)| within(path)));
-            let (now, before) = (&inner.names, &inner.durable_names);
+            let now = &inner.names;
+            let before = &inner.durable_names;
             let named: std::collections::BTreeSet<_> =
                 now.values().chain(before.values()).copied().collect();
             inner.files.retain(|number, _| named.contains(number));

@@ -90,9 +90,10 @@ struct Worker {
 impl Worker {
     fn run(mut self, tasks: Receiver<LogTask>) -> Result<(), StoreError> {
         loop {
-            let task = match self.waiting.is_empty() {
-                true => tasks.recv().map_err(RecvTimeoutError::from),
-                false => tasks.recv_timeout(RETRY_INTERVAL),
+            let task = if self.waiting.is_empty() {
+                tasks.recv().map_err(RecvTimeoutError::from)
+            } else {
+                tasks.recv_timeout(RETRY_INTERVAL)
             };
             let mut done = Ok(());
             match task {

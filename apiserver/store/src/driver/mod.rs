@@ -310,7 +310,8 @@ impl Driver {
         self.log_bytes.begin();
         let ExportedState { state, conf_state } = self.replica.core().export();
         let snapshot = Snapshot { state, conf_state, identity: self.identity };
-        let (disk, cipher) = (self.disk.clone(), self.cipher.clone());
+        let disk = self.disk.clone();
+        let cipher = self.cipher.clone();
         let dir = Dirs::of(&self.config.dir).snap;
         let inputs = self.own_inputs.clone();
         let work = move || {
@@ -350,7 +351,8 @@ impl Driver {
     }
 
     pub(crate) fn update_status(&self) {
-        let (core, shared) = (self.replica.core(), &self.shared);
+        let core = self.replica.core();
+        let shared = &self.shared;
         let state = core.state();
         let alone = core.is_only_voter() && core.is_established_leader();
         // While closing, reads must go through the replica, which rejects them.

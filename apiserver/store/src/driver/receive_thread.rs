@@ -51,7 +51,8 @@ impl ReceiveThread {
         let inputs = self.inputs.clone();
         let work = move || {
             for chunk in received {
-                let (transfer, number) = (chunk.transfer, chunk.number);
+                let transfer = chunk.transfer;
+                let number = chunk.number;
                 let result = catch_panic("store-receive", || worker.write(chunk));
                 let _ = inputs.send(Input::Received { transfer, number, result });
             }

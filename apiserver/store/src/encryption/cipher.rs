@@ -189,7 +189,8 @@ impl Cipher {
     pub(crate) fn open(&self, sealed: &[u8], head: &[u8]) -> Option<Vec<u8>> {
         let (nonce, rest) = sealed.split_first_chunk()?;
         let (text, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
-        let ((key, nonce), mut text) = (self.derive(nonce), text.to_vec());
+        let (key, nonce) = self.derive(nonce);
+        let mut text = text.to_vec();
         key.open_in_place_separate_tag(nonce, Aad::from(head), Tag::from(*tag), &mut text, 0..)
             .ok()?;
         Some(text)
@@ -198,7 +199,8 @@ impl Cipher {
     /// Reduces XChaCha20-Poly1305 to ChaCha20-Poly1305, as draft-irtf-cfrg-xchacha defines it. ring has only the latter,
     /// but is faster than the crate chacha20poly1305, which has both.
     fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
-        let (mut prefix, mut rest) = ([0; NONCE_PREFIX_BYTES], [0; NONCE_LEN]);
+        let mut prefix = [0; NONCE_PREFIX_BYTES];
+        let mut rest = [0; NONCE_LEN];
         prefix.copy_from_slice(&nonce[..NONCE_PREFIX_BYTES]);
         rest[4..].copy_from_slice(&nonce[NONCE_PREFIX_BYTES..]);
         let subkey = hchacha::<R20>(&self.key.into(), &prefix.into());
@@ -255,7 +257,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_created_key_is_durable() {
-        let (disk, dir) = (SimDisk::default(), Path::new("/store"));
+        let disk = SimDisk::default();
+        let dir = Path::new("/store");
         assert!(source(1).find(&disk, dir).unwrap().cipher.is_none());
         let made = source(1).create(&disk, dir).unwrap();
         disk.power_loss(0);
@@ -277,7 +280,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_bad_key_file_is_rejected_with_its_path() {
-        let (disk, dir) = (SimDisk::default(), Path::new("/store"));
+        let disk = SimDisk::default();
+        let dir = Path::new("/store");
         let foreign = KeySource { file: Some("/elsewhere/key".into()), ..source(1) };
         let missing = foreign.find(&disk, dir).err().unwrap().to_string();
         assert!(missing.contains("/elsewhere/key"), "{missing}");

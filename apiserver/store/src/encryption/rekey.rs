@@ -32,7 +32,8 @@ pub(crate) fn run(disk: &dyn Disk, dirs: [&Path; 2], key: &KeyFile) -> Result<()
 fn file(disk: &dyn Disk, path: &Path, former: &Cipher, new: &Cipher) -> Result<(), StoreError> {
     let read = disk.open(path).and_then(|file| file.read(0));
     let mut bytes = read.map_err(|source| StoreError::io("read", path, source))?;
-    let (mut at, mut is_changed) = (0, false);
+    let mut at = 0;
+    let mut is_changed = false;
     while let Ok((found, length)) = read_record(&bytes[at..]) {
         if let Some(reencrypted) = record(&found, former, new) {
             bytes[at..at + length].copy_from_slice(&reencrypted);
@@ -51,7 +52,8 @@ fn record(record: &Record<'_>, former: &Cipher, new: &Cipher) -> Option<Vec<u8>>
         let check = payload.last_chunk_mut::<SEAL_BYTES>();
         check.filter(|check| former.is_same_key(&check[..]))?.copy_from_slice(&new.check());
     }
-    let (mut out, place) = (Vec::new(), (record.file, record.durable));
+    let mut out = Vec::new();
+    let place = (record.file, record.durable);
     write_record(&mut out, record.sealed.then_some(new), record.kind, place, |out| {
         out.extend(payload)
     });

@@ -180,7 +180,8 @@ impl Database {
     }
 
     fn seal(&self, key: &[u8], value: &[u8]) -> Vec<u8> {
-        let (block, mut sealed) = (block::compress_prepend_size(value), Vec::new());
+        let block = block::compress_prepend_size(value);
+        let mut sealed = Vec::new();
         self.cipher.seal(&mut sealed, |out| out.extend(block), |_, _| key.to_vec());
         sealed
     }

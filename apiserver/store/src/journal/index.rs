@@ -60,7 +60,8 @@ impl Selector {
 
 /// The distinct terms of a record.
 fn terms(heads: &[Head<'_>]) -> Vec<u32> {
-    let (mut terms, mut previous) = (Vec::new(), None);
+    let mut terms = Vec::new();
+    let mut previous = None;
     for Head { resource, namespace, name, owners, .. } in heads {
         if previous.replace((resource, namespace)) != Some((resource, namespace)) {
             let scopes = [hash(SCOPE, &[resource]), hash(SCOPE, &[resource, namespace])];
@@ -79,7 +80,8 @@ pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
     while summary.unindexed_changes >= SEGMENT_CHANGES
         || summary.unindexed_records >= SEGMENT_RECORDS
     {
-        let (mut buckets, mut changes) = (vec![Vec::new(); BUCKETS as usize], 0);
+        let mut buckets = vec![Vec::new(); BUCKETS as usize];
+        let mut changes = 0;
         // The limit only matters after a migration, which writes many records at once.
         while changes < 2 * SEGMENT_CHANGES {
             let Some(id) = database.first_in(HEADS, summary.indexed + 1..=summary.last)? else {
@@ -121,7 +123,8 @@ pub(super) fn prune(database: &Database, summary: &mut Summary, segment: u64) ->
     for number in 0..BUCKETS {
         let place = key(INDEX, [segment, number.into()]);
         let Some(bucket) = database.get(&place)? else { continue };
-        let (mut kept, mut last) = (Vec::new(), (0, false));
+        let mut kept = Vec::new();
+        let mut last = (0, false);
         for entry in entries(&bucket) {
             let (term, record) = entry?;
             if record != last.0 {

@@ -39,7 +39,8 @@ pub(super) fn migrate(
     let archive = Database { sled: open_sled(dir)?, cipher: writer.database.cipher.clone() };
     let range = archive.sled.get(b"m")?.unwrap_or_default();
     let mut range = Reader::new(&range);
-    let (since, last) = (range.u64().unwrap_or(0), range.u64().unwrap_or(0));
+    let since = range.u64().unwrap_or(0);
+    let last = range.u64().unwrap_or(0);
     if since >= run.after {
         // The log still has all of the archive's changes.
         return Ok(());
@@ -52,7 +53,9 @@ pub(super) fn migrate(
     for event in events.filter(|event| event.revision <= view.revision()) {
         root.set(&event.object.key, event.previous.clone());
     }
-    let (mut undo, mut names, mut bytes) = (Undo::new(), Interner::default(), 0);
+    let mut undo = Undo::new();
+    let mut names = Interner::default();
+    let mut bytes = 0;
     for record in archive.sled.range(key(CHANGES, [since + 1])..key(CHANGES + 1, [])).rev() {
         let (place, sealed) = record?;
         let last = number(&place, 0)?;

@@ -110,7 +110,8 @@ impl JournalReader {
     /// [`JournalError::BeforeStart`] if the change has expired meanwhile.
     pub fn versions(&self, change: &Change) -> Result<Versions> {
         self.check_wanted()?;
-        let (mut bodies, record) = (self.bodies.borrow_mut(), change.location.0);
+        let mut bodies = self.bodies.borrow_mut();
+        let record = change.location.0;
         if bodies.0 != record {
             *bodies = (record, self.read(BODIES, record)?, self.latest_summary()?);
         }
@@ -252,7 +253,8 @@ impl JournalReader {
     }
 
     fn check_readable(&self, scope: &Scope, requested: u64) -> Result<()> {
-        let (current, resource) = (self.view.revision(), &scope.resource);
+        let current = self.view.revision();
+        let resource = &scope.resource;
         if is_omitted(resource) {
             Err(JournalError::Omitted(resource.clone()))
         } else if requested > current {

@@ -162,7 +162,8 @@ pub(super) struct Head<'a> {
 impl<'a> Head<'a> {
     /// Decodes a record's heads, oldest first.
     pub(super) fn all(heads: &'a [u8]) -> Read<Vec<Self>> {
-        let (mut reader, mut all) = (Reader::new(heads), Vec::new());
+        let mut reader = Reader::new(heads);
+        let mut all = Vec::new();
         while !reader.is_empty() {
             all.push(Self::read(&mut reader)?);
         }
@@ -190,7 +191,8 @@ impl<'a> Head<'a> {
 
     /// The parts of the bodies that hold the bases which this change shares with earlier ones.
     pub(super) fn shared_bases(&self, bodies: &[u8]) -> Read<Vec<Range<usize>>> {
-        let (mut reader, mut ranges) = (reader_at(bodies, self.offset)?, Vec::new());
+        let mut reader = reader_at(bodies, self.offset)?;
+        let mut ranges = Vec::new();
         for _ in 0..usize::from(self.previous_revision != 0) + usize::from(!self.is_deletion) {
             let _metadata = (reader.u64()?, reader.count()?, reader.count()?, reader.header()?);
             match reader.count()? {
@@ -233,7 +235,9 @@ fn reader_at(bodies: &[u8], offset: usize) -> Read<Reader<'_>> {
 pub(super) fn read_versions(bodies: &[u8], change: &Change) -> Read<Versions> {
     let mut reader = reader_at(bodies, change.location.1)?;
     let mut object = |revision| {
-        let (created, splice_at, len) = (reader.u64()?, reader.count()? as u32, reader.count()?);
+        let created = reader.u64()?;
+        let splice_at = reader.count()? as u32;
+        let len = reader.count()?;
         let header = reader.header()?;
         let base = match reader.count()? {
             0 => reader.bytes()?,
@@ -251,7 +255,8 @@ pub(super) fn read_versions(bodies: &[u8], change: &Change) -> Read<Versions> {
     };
     let before = (change.operation != Operation::Create).then(|| object(change.previous_revision));
     let after = (change.operation != Operation::Delete).then(|| object(change.revision));
-    let (before, after) = (before.transpose()?, after.transpose()?);
+    let before = before.transpose()?;
+    let after = after.transpose()?;
     let mut names = || reader.list(|reader| reader.text().map(str::to_owned));
     Ok(Versions { before, after, changed_keys: names()?, changed_annotations: names()? })
 }

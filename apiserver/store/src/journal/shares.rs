@@ -28,7 +28,8 @@ pub(super) fn records(database: &Database) -> impl Iterator<Item = Result<Stored
     database.sled.scan_prefix([TIMES]).map(|found| {
         let (place, bytes) = found?;
         let bytes = (*bytes).try_into().map_err(|_| damaged("a size is malformed"))?;
-        let (time, id) = (number(&place, 0)? as Micros, number(&place, 1)?);
+        let time = number(&place, 0)? as Micros;
+        let id = number(&place, 1)?;
         Ok(Stored { place, time, id, bytes: u64::from_be_bytes(bytes) })
     })
 }
@@ -44,15 +45,16 @@ fn extents<'h>(
 
 /// The largest namespace, if it has at least [`MIN_SHARE`].
 pub(super) fn largest(database: &Database, summary: &Summary) -> Result<Option<String>> {
-    let (mut shares, mut passed) = (BTreeMap::<String, f64>::new(), 0);
+    let mut shares = BTreeMap::<String, f64>::new();
+    let mut passed = 0;
     let step = summary.bytes.div_ceil(SAMPLED_RECORDS).max(1);
     for record in records(database) {
         let Stored { id, bytes, .. } = record?;
         let samples = (passed + bytes) / step - passed / step;
         passed += bytes;
         if samples > 0 {
-            let (heads, len) =
-                (database.record_part(HEADS, id)?, database.record_part(BODIES, id)?.len());
+            let heads = database.record_part(HEADS, id)?;
+            let len = database.record_part(BODIES, id)?.len();
             for (head, extent) in extents(&Head::all(&heads)?, len) {
                 let share = samples as f64 * extent.len() as f64 / len as f64;
                 *shares.entry(head.namespace.into()).or_default() += share;
@@ -119,7 +121,8 @@ fn remove_changes(
     summary.bytes = summary.bytes.saturating_sub(record.bytes);
     if removed.len() < heads.len() {
         let bodies = database.record_part(BODIES, record.id)?;
-        let (mut kept_heads, mut kept_bodies) = (Vec::new(), Vec::new());
+        let mut kept_heads = Vec::new();
+        let mut kept_bodies = Vec::new();
         for (head, extent) in extents(&heads, bodies.len()) {
             if head.namespace != namespace {
                 kept_heads.extend_from_slice(head.encoded);

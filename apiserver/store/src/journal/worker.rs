@@ -126,7 +126,8 @@ impl Worker {
             writer = self.begin(writer, &runs[0], &view)?;
             runs[0].reason = self.discarded.take().or(runs[0].reason);
         }
-        let (now, metrics) = (stamp::now(), &self.shared.metrics);
+        let now = stamp::now();
+        let metrics = &self.shared.metrics;
         for run in runs {
             let reason = run.reason.unwrap_or(GapReason::WriteFailed);
             if writer.append(run, now)? {

@@ -77,7 +77,8 @@ impl Writer {
         entries.retain(|entry| entry.event.revision > summary.last);
         let resumed = entries.first().map(|entry| entry.time).or(run.installed);
         let resumed = resumed.unwrap_or(now).max(summary.last_time);
-        let (follows_gap, has_records) = (run.after > summary.last, summary.bytes > 0);
+        let follows_gap = run.after > summary.last;
+        let has_records = summary.bytes > 0;
         if follows_gap {
             summary.add_gap(run.after, resumed, run.reason.unwrap_or(GapReason::WriteFailed));
         } else if is_new {
@@ -130,7 +131,8 @@ impl Writer {
     fn remove_oldest(&mut self, max_age: Duration, max_bytes: u64, now: Micros) -> Result<()> {
         let max_age = Micros::try_from(max_age.as_micros()).unwrap_or(Micros::MAX);
         loop {
-            let (mut batch, before) = (sled::Batch::default(), self.summary.start);
+            let mut batch = sled::Batch::default();
+            let before = self.summary.start;
             for record in shares::records(&self.database).take(MAX_REMOVED_RECORDS) {
                 let Stored { place, time, id: revision, bytes } = record?;
                 let is_old = now - time > max_age;

@@ -107,7 +107,8 @@ impl Resource {
 
     fn remove_terms(&mut self, object: &Arc<Object>) {
         for term in &object.header.index {
-            let (namespace, name) = (&*object.key.namespace, &*object.key.name);
+            let namespace = &*object.key.namespace;
+            let name = &*object.key.name;
             self.terms.remove(&TermAt { term: Term::new(term), at: Some(At { namespace, name }) });
         }
     }

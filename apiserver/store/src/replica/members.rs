@@ -80,7 +80,9 @@ impl<T> Replica<T> {
     }
 
     pub(super) fn transfer_leadership(&mut self) {
-        if let Some(successor) = self.successor().filter(|_| self.core.is_leader()) {
+        if let Some(successor) = self.successor()
+            && self.core.is_leader()
+        {
             self.core.transfer_to(successor);
         }
     }

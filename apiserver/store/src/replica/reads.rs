@@ -121,8 +121,9 @@ impl SeenRequests {
         let context = message.get_entries().first().map_or(&[][..], |entry| &entry.data);
         let (parts, rest) = context.as_chunks();
         let (&[member, nonce, number], []) = (parts, rest) else { return false };
-        let (member, nonce, number) =
-            (u64::from_le_bytes(member), u64::from_le_bytes(nonce), u64::from_le_bytes(number));
+        let member = u64::from_le_bytes(member);
+        let nonce = u64::from_le_bytes(nonce);
+        let number = u64::from_le_bytes(number);
         if self.term != term {
             *self = Self { term, last: BTreeMap::new() };
         }
@@ -143,9 +144,10 @@ impl<T> Replica<T> {
         if deadline.is_some_and(|deadline| self.now >= deadline) {
             self.reads.retry();
         }
-        let leader_ready = match self.core.is_leader() {
-            true => self.core.is_established_leader(),
-            false => self.core.leader() != 0,
+        let leader_ready = if self.core.is_leader() {
+            self.core.is_established_leader()
+        } else {
+            self.core.leader() != 0
         };
         if !leader_ready || self.reads.in_flight.is_some() || self.reads.queued.is_empty() {
             return;

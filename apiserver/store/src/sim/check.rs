@@ -197,9 +197,10 @@ impl Checker {
             (true, None) => *count -= 1,
             _ => {}
         }
-        match *count > self.children {
-            true => Err(format!("{} has {count} children, one too many", key.namespace)),
-            false => Ok(()),
+        if *count > self.children {
+            Err(format!("{} has {count} children, one too many", key.namespace))
+        } else {
+            Ok(())
         }
     }
 
@@ -226,7 +227,8 @@ impl Checker {
     pub(super) fn acknowledged(&mut self, number: usize, revision: u64, changed: bool) -> Checked {
         let head = self.head();
         let operation = &self.operations[number];
-        let (floor, deletes) = (operation.floor, deleted(&operation.command).cloned());
+        let floor = operation.floor;
+        let deletes = deleted(&operation.command).cloned();
         if revision < floor || revision > head {
             return Err(format!("{number} was acknowledged at {revision} of {floor}..={head}"));
         }
@@ -319,9 +321,10 @@ impl Checker {
 
     /// Checks that all members have the same state at the same index.
     pub(super) fn state(&mut self, index: u64, hash: u64) -> Checked {
-        match *self.hashes.entry(index).or_insert(hash) == hash {
-            true => Ok(()),
-            false => Err(format!("the state at entry {index} has another hash")),
+        if *self.hashes.entry(index).or_insert(hash) == hash {
+            Ok(())
+        } else {
+            Err(format!("the state at entry {index} has another hash"))
         }
     }
 

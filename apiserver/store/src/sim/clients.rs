@@ -172,9 +172,10 @@ impl World {
             85..95 => {
                 let other = self.key();
                 if other != key {
-                    command.writes.push(match self.random.permille(500) {
-                        true => Write::Delete(other),
-                        false => Write::Put(other, self.new_object(number)),
+                    command.writes.push(if self.random.permille(500) {
+                        Write::Delete(other)
+                    } else {
+                        Write::Put(other, self.new_object(number))
                     });
                 }
             }
@@ -236,7 +237,8 @@ impl World {
         let Some(pending) = &mut self.clients[client].pending else { return };
         pending.token = token;
         pending.tries += 1;
-        let (request, operation) = (pending.request.clone(), pending.operation);
+        let request = pending.request.clone();
+        let operation = pending.operation;
         let (keys, stale) = match &request {
             Request::Read(keys) => (keys.clone(), false),
             Request::Stale(keys) => (keys.clone(), true),
@@ -317,14 +319,18 @@ impl World {
             return;
         };
         pending.unsure |= taken;
-        let (tries, operation, unsure) = (pending.tries, pending.operation, pending.unsure);
+        let tries = pending.tries;
+        let operation = pending.operation;
+        let unsure = pending.unsure;
         let again = self.plan.retries || !taken || operation.is_none();
         if again && tries < 5 && self.random.permille(800) {
             self.count("retry");
             let wait = self.random.around(20 * MS);
             return self.at(wait, SimEvent::Retry(client));
         }
-        if let Some(operation) = operation.filter(|_| !unsure) {
+        if let Some(operation) = operation
+            && !unsure
+        {
             let checked = self.check.failed(operation);
             self.expect(0, checked);
         }
@@ -362,7 +368,8 @@ impl World {
         else {
             return;
         };
-        let (operation, unsure) = (pending.operation, pending.unsure);
+        let operation = pending.operation;
+        let unsure = pending.unsure;
         match (response, operation) {
             (Response::ConnectionLost, _) => return self.outcome_unknown(client, token, true),
             (Response::ConnectionRefused, _) => return self.outcome_unknown(client, token, false),

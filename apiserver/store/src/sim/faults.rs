@@ -60,9 +60,10 @@ impl World {
         match fault {
             Fault::Kill | Fault::PowerLoss => {
                 let power = fault == Fault::PowerLoss;
-                match self.random.permille(500) {
-                    true => drop(self.dying.insert(id, power)),
-                    false => self.kill(id, power),
+                if self.random.permille(500) {
+                    self.dying.insert(id, power);
+                } else {
+                    self.kill(id, power)
                 }
             }
             Fault::AllPowerLoss => working.iter().for_each(|id| self.kill(*id, true)),
@@ -107,9 +108,11 @@ impl World {
 
     /// Kills the process, possibly in the middle of a write. With a power loss, unsynced data is lost as well.
     pub(super) fn kill(&mut self, id: u64, power: bool) {
-        let (within, seed) = (self.random.below(6), self.random.next());
-        let (log, save, receive) =
-            (self.random.permille(600), self.random.permille(500), self.random.permille(500));
+        let within = self.random.below(6);
+        let seed = self.random.next();
+        let log = self.random.permille(600);
+        let save = self.random.permille(500);
+        let receive = self.random.permille(500);
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let Some(mut process) = machine.process.take() else { return };
         let disk = machine.disk.clone();
@@ -133,9 +136,10 @@ impl World {
         disk.fail_at(disk.operations() + 1, DiskFault::Crash);
         self.process_ended(id, &process, !power);
         drop(process);
-        match power {
-            true => disk.power_loss(seed),
-            false => disk.restart(),
+        if power {
+            disk.power_loss(seed);
+        } else {
+            disk.restart();
         }
         let slow = self.random.around(if power { SECOND } else { 300 * MS });
         let wait = if self.random.permille(400) { slow / 50 } else { slow };
@@ -155,8 +159,8 @@ impl World {
         self.pause(leader);
         for id in working.iter().filter(|id| **id != leader) {
             for _ in 0..2 {
-                let (wait, power) =
-                    (self.random.between(400, 1600) * MS, self.random.permille(500));
+                let wait = self.random.between(400, 1600) * MS;
+                let power = self.random.permille(500);
                 self.at(wait, SimEvent::Repair(Repair::Death(*id, power)));
             }
         }
@@ -192,7 +196,8 @@ impl World {
                 }
                 let skip = self.random.below(ring.len() as u64) as usize;
                 for place in (0..ring.len()).filter(|place| *place != skip || ring.len() > 3) {
-                    let (a, b) = (ring[place], ring[(place + 2) % ring.len()]);
+                    let a = ring[place];
+                    let b = ring[(place + 2) % ring.len()];
                     cuts.extend([(a, b), (b, a)]);
                 }
             }
@@ -255,7 +260,8 @@ impl World {
     // Disks and clocks.
 
     fn bad_disk(&mut self, fault: Fault, id: u64) {
-        let (soon, limit_permille) = (self.random.between(1, 12), self.random.between(400, 1100));
+        let soon = self.random.between(1, 12);
+        let limit_permille = self.random.between(400, 1100);
         let lasts = self.random.between(SECOND, 8 * SECOND);
         let until = self.now + lasts;
         let Some(machine) = self.machines.get_mut(&id) else { return };

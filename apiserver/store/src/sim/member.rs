@@ -285,7 +285,8 @@ impl Process {
     /// Writes the next chunk of an incoming snapshot.
     pub(super) fn receive(&mut self) -> Option<(u64, u64, Result<Option<State>, StoreError>)> {
         let chunk = self.chunks.pop_front()?;
-        let (transfer, number) = (chunk.transfer, chunk.number);
+        let transfer = chunk.transfer;
+        let number = chunk.number;
         Some((transfer, number, self.receiving.write(chunk)))
     }
 

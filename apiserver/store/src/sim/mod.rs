@@ -245,7 +245,8 @@ impl World {
     }
 
     fn begin(&mut self) {
-        let (disk, seed) = (SimDisk::default(), self.random.next());
+        let disk = SimDisk::default();
+        let seed = self.random.next();
         match member::create_cluster(&disk, seed, &self.plan) {
             Ok(identity) => {
                 let id = identity.member_id;
@@ -352,7 +353,9 @@ impl Drop for World {
     fn drop(&mut self) {
         if std::thread::panicking() && !self.reported.get() {
             let seconds = Duration::from_micros(self.now).as_secs_f64();
-            let (seed, members, last) = (self.seed, self.options.members, self.trace.last(&[]));
+            let seed = self.seed;
+            let members = self.options.members;
+            let last = self.trace.last(&[]);
             eprintln!("seed {seed} with {members} members, after {seconds:.6} s; last events:");
             eprintln!("{last}");
         }

@@ -102,7 +102,9 @@ impl Plan {
         }
         let harsh = random.permille(350);
         let mut rate = |most: u64| if harsh { random.below(most) } else { 0 };
-        let (drop, duplicate, reorder) = (rate(100), rate(100), rate(200));
+        let drop = rate(100);
+        let duplicate = rate(100);
+        let reorder = rate(200);
         let retries = random.permille(600);
         let fault = |number: u64| FAULTS[(2 * seed + number) as usize % FAULTS.len()];
         let first = [fault(0), fault(1)].map(|(fault, name, _)| (fault, name)).into();

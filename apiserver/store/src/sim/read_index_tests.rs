@@ -107,7 +107,8 @@ fn raft_confirms_a_stale_read_when_a_context_is_reused() {
     let second = nodes.get_mut(&2).unwrap();
     second.raw.read_index(b"a".to_vec());
     let sent = second.drain();
-    let (mut question, mut delayed) = (None, None);
+    let mut question = None;
+    let mut delayed = None;
     settle(&mut nodes, sent, &mut |message| {
         if is(message, MessageType::MsgReadIndex) {
             question = Some(message.clone());
@@ -223,7 +224,8 @@ fn a_member_does_not_confirm_a_stale_read() {
     let second = nodes.get_mut(&2).unwrap();
     second.replica.read(20);
     let mut sent = second.drain();
-    let (mut questions, mut delayed) = (Vec::new(), Vec::new());
+    let mut questions = Vec::new();
+    let mut delayed = Vec::new();
     for _ in 0..10 {
         settle(&mut nodes, sent, &mut |message| {
             if is(message, MessageType::MsgReadIndex) {

@@ -28,7 +28,8 @@ impl World {
 
     pub(super) fn boot(&mut self, id: u64) {
         self.boots += 1;
-        let (boot, nonce) = (self.boots, self.random.next());
+        let boot = self.boots;
+        let nonce = self.random.next();
         let Some(machine) = self.machines.get(&id) else { return };
         if machine.process.is_some() || machine.gone || machine.damaged {
             return;
@@ -109,9 +110,10 @@ impl World {
         let others: Vec<_> = self.machines.keys().copied().filter(|other| *other != id).collect();
         for other in others {
             // A dead machine is just silent, whereas a dead process's connections are reset.
-            let wait = match at_once {
-                true => self.random.between(MS / 10, 3 * MS),
-                false => self.random.between(SECOND, 3 * SECOND),
+            let wait = if at_once {
+                self.random.between(MS / 10, 3 * MS)
+            } else {
+                self.random.between(SECOND, 3 * SECOND)
             };
             self.net.break_link(id, other, self.now + wait);
             self.at(wait, SimEvent::Input { to: other, boot: 0, input: Input::LinkLost(id) });
@@ -296,9 +298,10 @@ impl World {
 
     fn disk_time(&mut self, id: u64) -> u64 {
         let slow = self.machines.get(&id).is_some_and(|m| m.slow_until > self.now);
-        match slow {
-            true => self.random.between(SECOND, 5 * SECOND),
-            false => self.random.around(self.plan.disk),
+        if slow {
+            self.random.between(SECOND, 5 * SECOND)
+        } else {
+            self.random.around(self.plan.disk)
         }
     }
 
@@ -379,7 +382,8 @@ impl World {
                 Effect::Write(write) => {
                     p.log_bytes.grow(&write.entries);
                     p.writes(&write);
-                    let (number, entries) = (write.number, write.entries.len() as u64);
+                    let number = write.number;
+                    let entries = write.entries.len() as u64;
                     self.note(id, "write", number, entries);
                     self.log_task(id, p, LogTask::Append(Box::new(write)));
                 }
@@ -435,7 +439,8 @@ impl World {
 
     /// Checks that queues stay short: each client has only one request at a time.
     fn check_bounds(&mut self, id: u64, p: &Process) {
-        let (waiting, tasks) = (p.replica.backlog(), p.log.tasks.len());
+        let waiting = p.replica.backlog();
+        let tasks = p.log.tasks.len();
         if tasks > 64 {
             self.count("long queue of the log");
         }
@@ -491,7 +496,8 @@ impl World {
             let checked = self.check.published(events);
             self.expect(id, checked);
         }
-        let (applied, durable) = (p.replica.state().applied_index, p.durable.index);
+        let applied = p.replica.state().applied_index;
+        let durable = p.durable.index;
         if applied > durable {
             self.fail(id, &format!("it has applied {applied}, its disk has {durable} for sure"));
         }
@@ -520,7 +526,9 @@ impl World {
         if let Some(message) = message {
             self.check_message(id, p, &message);
         }
-        let (drop, duplicate, reorder) = (self.plan.drop, self.plan.duplicate, self.plan.reorder);
+        let drop = self.plan.drop;
+        let duplicate = self.plan.duplicate;
+        let reorder = self.plan.reorder;
         let harsh = raft && self.healed.is_none();
         if harsh && self.random.permille(drop) {
             return self.count("dropped frame");

@@ -67,15 +67,17 @@ fn clusters_keep_their_promises() {
     let missing: Vec<_> = wanted.filter(|what| !counts.contains_key(what)).collect();
     assert!(missing.is_empty(), "no run has seen {missing:?}");
     let total = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
-    let (writes, reads, terms) =
-        (total(|r| r.acknowledged), total(|r| r.reads), total(|r| r.terms));
+    let writes = total(|r| r.acknowledged);
+    let reads = total(|r| r.reads);
+    let terms = total(|r| r.terms);
     assert!(writes > 3000 && reads > 3000 && terms > 30, "{writes} {reads} {terms}");
 }
 
 #[test]
 fn same_seed_gives_an_identical_run() {
     let options = Options { seconds: 8, ..Options::default() };
-    let (first, second) = (run(7, &options), run(7, &options));
+    let first = run(7, &options);
+    let second = run(7, &options);
     assert_eq!((first.trace, first.events), (second.trace, second.events));
     assert_eq!(first.counts, second.counts);
     assert_ne!(first.trace, run(8, &options).trace);

@@ -19,7 +19,8 @@ struct TraceEvent {
 
 impl std::fmt::Display for TraceEvent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (seconds, micros) = (self.at / 1_000_000, self.at % 1_000_000);
+        let seconds = self.at / 1_000_000;
+        let micros = self.at % 1_000_000;
         write!(f, "{seconds:3}.{micros:06} {:>6x} {} ", self.who & 0xff_ffff, self.what)?;
         write!(f, "{} {}", self.a, self.b)
     }
@@ -36,7 +37,8 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) fn new(verbose: bool) -> Self {
-        let (counts, notes) = (BTreeMap::new(), VecDeque::with_capacity(MAX_RETAINED_EVENTS));
+        let counts = BTreeMap::new();
+        let notes = VecDeque::with_capacity(MAX_RETAINED_EVENTS);
         Self { hash: 0, events: 0, counts, notes, verbose }
     }
 

@@ -95,7 +95,8 @@ impl World {
             return self.count("lagged watch");
         };
         let bookmark = watch.progress();
-        let (after, until) = (watcher.at, events.last().map_or(watcher.at, |e| e.revision));
+        let after = watcher.at;
+        let until = events.last().map_or(watcher.at, |e| e.revision);
         let got = got(&events);
         let expected = self.check.events(&watcher.scope, after, until);
         let same = got == expected;
@@ -142,7 +143,8 @@ impl World {
     /// Checks that a watch either gets the correct events or reports that it has missed some.
     pub(super) fn check_watch(&self, id: u64, from: u64, mut watch: Watch) {
         let Ok(events) = watch.try_batch() else { return };
-        let (got, until) = (got(&events), watch.progress());
+        let got = got(&events);
+        let until = watch.progress();
         let expected = self.check.events(watch.scope(), from, until);
         if got != expected {
             self.fail(id, &format!("a watch opened at {from} got {got:?}, not {expected:?}"));

@@ -52,7 +52,9 @@ impl Iterator for Chunks {
 
 /// Decodes a whole stream that was saved to a file.
 pub(crate) fn decode(bytes: &[u8], file: &Path) -> Result<Snapshot, StoreError> {
-    let (mut decoder, mut names, mut at) = (Decoder::default(), Interner::default(), 0);
+    let mut decoder = Decoder::default();
+    let mut names = Interner::default();
+    let mut at = 0;
     let damaged = |at: usize, reason: &str| damaged(file, at as u64, reason);
     while decoder.ended.is_none() {
         let (record, length) =
@@ -161,12 +163,12 @@ impl Receiver {
     fn check_head(&self) -> Result<(), StoreError> {
         let Some(snapshot) = &self.decoder.snapshot else { return Ok(()) };
         let found = snapshot.identity;
-        match found.cluster_id == self.identity.cluster_id {
-            true => Ok(()),
-            false => {
-                let (dir, expected) = (self.dir.clone(), self.identity);
-                Err(StoreError::OtherMember { dir, found, expected })
-            }
+        if found.cluster_id == self.identity.cluster_id {
+            Ok(())
+        } else {
+            let dir = self.dir.clone();
+            let expected = self.identity;
+            Err(StoreError::OtherMember { dir, found, expected })
         }
     }
 

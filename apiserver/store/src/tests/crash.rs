@@ -105,7 +105,8 @@ impl Run {
     fn begin() -> Self {
         let disk = SimDisk::default();
         disk.record();
-        let (opened, steps) = (None, Vec::new());
+        let opened = None;
+        let steps = Vec::new();
         let hard_state = HardState { term: 1, commit: 1, ..HardState::default() };
         let mut run = Self { disk, opened, terms: Vec::new(), hard_state, steps };
         run.step(vec![], vec![]);
@@ -152,7 +153,8 @@ impl Run {
     fn append_many(&mut self, count: u64, term: u64) {
         let mut left = count;
         while left > 0 {
-            let (next, now) = (self.terms.len() as u64 + 2, (left % 3 + 1).min(left));
+            let next = self.terms.len() as u64 + 2;
+            let now = (left % 3 + 1).min(left);
             self.append(next, now, term).unwrap();
             left -= now;
         }
@@ -166,7 +168,8 @@ impl Run {
     fn snapshot(&mut self) {
         let terms = self.terms.clone();
         let snapshot = self.snapshot_of(&terms);
-        let (index, disk) = (snapshot.state.applied_index, self.disk.clone());
+        let index = snapshot.state.applied_index;
+        let disk = self.disk.clone();
         snapshot::save(&disk, &snap_dir(), &self.opened().cipher, &snapshot).unwrap();
         snapshot::remove_older(&disk, &snap_dir(), index).unwrap();
         self.opened().wal.compact(index).unwrap();
@@ -177,7 +180,8 @@ impl Run {
         let mut terms = self.terms.clone();
         terms.extend(vec![term; more]);
         let snapshot = self.snapshot_of(&terms);
-        let (index, disk) = (snapshot.state.applied_index, self.disk.clone());
+        let index = snapshot.state.applied_index;
+        let disk = self.disk.clone();
         let hard_state = HardState { term, commit: index, ..HardState::default() };
         self.step(vec![outcome(&terms)], vec![(term, 0)]);
         let cipher = self.opened().cipher.clone();
@@ -277,25 +281,27 @@ fn acknowledged_entries_survive_every_power_loss_image() {
     let mut recorded = run.disk.recorded();
     recorded.push(run.disk.copy());
     let mut random = StdRng::seed_from_u64(3);
-    let (mut images, mut sampled, mut most) = (0_u64, 0, 0);
+    let mut images = 0_u64;
+    let mut sampled = 0;
+    let mut most = 0;
     for (number, disk) in recorded.iter().enumerate() {
         let step = run.steps.iter().rfind(|step| step.from_image <= number).unwrap();
         let parts = disk.unsynced();
         most = most.max(parts);
-        let subsets = match parts <= MAX_EXHAUSTIVE_PARTS {
-            true => 1 << parts,
-            false => SAMPLED_SUBSETS,
-        };
+        let subsets = if parts <= MAX_EXHAUSTIVE_PARTS { 1 << parts } else { SAMPLED_SUBSETS };
         sampled += usize::from(parts > MAX_EXHAUSTIVE_PARTS);
         for subset in 0..subsets {
             let what = format!("sync {number}, {parts} parts, subset {subset}");
             // A sample includes the empty subset, the full one, and random ones.
             let density = [0.0, 1.0, 0.1, 0.5, 0.9][(subset as usize).min(2 + subset as usize % 3)];
-            let image = disk.after_loss(|part| match parts <= MAX_EXHAUSTIVE_PARTS {
-                true => subset >> part & 1 == 1,
-                false => random.random_bool(density),
+            let image = disk.after_loss(|part| {
+                if parts <= MAX_EXHAUSTIVE_PARTS {
+                    subset >> part & 1 == 1
+                } else {
+                    random.random_bool(density)
+                }
             });
-            check(&image, step, images % 61 == 0, &what);
+            check(&image, step, images.is_multiple_of(61), &what);
             images += 1;
         }
     }

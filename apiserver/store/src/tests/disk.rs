@@ -87,7 +87,8 @@ fn found(opened: &Opened) -> (u64, u64, Vec<u64>) {
 fn every_flipped_byte_is_rejected_or_harmless() {
     let disk = image();
     let expected = found(&open(&disk.copy(), 20 << 10).unwrap());
-    let (mut rejected, mut harmless) = (0, 0);
+    let mut rejected = 0;
+    let mut harmless = 0;
     for (path, content) in disk.all() {
         let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         for byte in 0..=used {
@@ -140,7 +141,9 @@ fn a_misdirected_write_is_detected() {
     const SEGMENT_BYTES: usize = 20 << 10;
     let disk = SimDisk::default();
     let mut opened = open(&disk, SEGMENT_BYTES as u64).unwrap();
-    let (mut places, mut id, mut end) = (Vec::new(), 1, 0);
+    let mut places = Vec::new();
+    let mut id = 1;
+    let mut end = 0;
     for index in 2..=40 {
         let commands: Vec<_> = (0..3).map(|n| lease(index * 3 + n)).collect();
         let entries = vec![entry(index, &commands)];
@@ -159,7 +162,8 @@ fn a_misdirected_write_is_detected() {
             if (id, from) == (other, place) {
                 continue;
             }
-            let (wrong, bytes) = (disk.copy(), disk.content(&path(*id))[*from..*to].to_vec());
+            let wrong = disk.copy();
+            let bytes = disk.content(&path(*id))[*from..*to].to_vec();
             wrong.open(&path(*other)).unwrap().write(&bytes, *place as u64).unwrap();
             let error = open(&wrong, 20 << 10).err();
             assert!(matches!(error, Some(StoreError::Corrupt { .. })), "{id} {from}: {error:?}");
@@ -221,7 +225,10 @@ fn disk_usage_stays_bounded_under_lease_renewals() {
     let disk = SimDisk::default();
     let mut opened = open(&disk, SEGMENT_BYTES).unwrap();
     let mut state = State::default();
-    let (mut since, mut snapshots, mut written, mut most) = (0, 0, 0, 0);
+    let mut since = 0;
+    let mut snapshots = 0;
+    let mut written = 0;
+    let mut most = 0;
     let mut early = 0;
     for batch in 0..BATCHES {
         let commands: Vec<_> = (0..BATCH_SIZE).map(|n| lease(batch * BATCH_SIZE + n)).collect();
@@ -266,8 +273,10 @@ fn disk_usage_stays_bounded_under_lease_renewals() {
 
 #[test]
 fn key_rotation_survives_a_power_loss_at_any_point() {
-    let (disk, key) = (image(), Path::new(DIR).join("key"));
-    let (expected, old) = (found(&open(&disk.copy(), 20 << 10).unwrap()), disk.content(&key));
+    let disk = image();
+    let key = Path::new(DIR).join("key");
+    let expected = found(&open(&disk.copy(), 20 << 10).unwrap());
+    let old = disk.content(&key);
     source(8).add(&disk, Path::new(DIR)).unwrap();
     source(9).add(&disk, Path::new(DIR)).unwrap();
     disk.record();

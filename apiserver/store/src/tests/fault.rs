@@ -46,7 +46,8 @@ async fn put(store: &Store, n: usize) -> Result<u64, StoreError> {
 
 #[tokio::test]
 async fn a_failed_sync_stops_the_store_and_fails_every_call() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::default();
     let store = open(dir.path(), &disk).unwrap();
     put(&store, 1).await.unwrap();
     // The next operation is the write, and the one after it is the sync.
@@ -67,7 +68,8 @@ async fn a_failed_sync_stops_the_store_and_fails_every_call() {
 
 #[tokio::test]
 async fn a_full_disk_rejects_writes_until_space_is_freed() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::default();
     let store = open(dir.path(), &disk).unwrap();
     disk.limit(Some(disk.used()));
     let mut acknowledged = 0;
@@ -114,7 +116,9 @@ async fn a_followers_log_waits_for_free_space() {
         let entries = vec![entry];
         log.send(LogTask::Append(Box::new(LogWrite { number, entries, ..LogWrite::default() })));
     }
-    let (mut persisted, mut failed_prepares, mut full) = (0, 0, 0);
+    let mut persisted = 0;
+    let mut failed_prepares = 0;
+    let mut full = 0;
     while persisted < 6 {
         match reports.recv().await.unwrap() {
             Input::Persisted { number, .. } => {
@@ -143,7 +147,8 @@ async fn a_followers_log_waits_for_free_space() {
 
 #[tokio::test]
 async fn a_failed_snapshot_is_retried() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), SimDisk::default());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::default();
     let small = StoreConfig { snapshot_every_bytes: 40_000, ..config(dir.path()) };
     let store = Store::open_on(small, Arc::new(disk.clone())).unwrap();
     disk.limit(Some(disk.used() + (2 << 17)));

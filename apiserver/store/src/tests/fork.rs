@@ -42,7 +42,8 @@ fn value_of(object: &Object) -> Value {
 async fn fork_and_original_diverge_at_the_same_revisions() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig::new(dir.path())).unwrap();
-    let (a, b) = (pod("a"), pod("b"));
+    let a = pod("a");
+    let b = pod("b");
     let base = apply(&store, put(&a, "base")).await;
     let fork = store.fork(UNLIMITED, Box::new(|_| {}));
     for round in 0..3 {
@@ -69,7 +70,8 @@ async fn fork_and_original_diverge_at_the_same_revisions() {
 async fn watches_and_the_observer_receive_the_changes_after_the_base() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(StoreConfig::new(dir.path())).unwrap();
-    let (a, pods) = (pod("a"), Scope::all("pods"));
+    let a = pod("a");
+    let pods = Scope::all("pods");
     apply(&store, put(&a, "old")).await;
     let base = apply(&store, put(&a, "base")).await;
     let (sender, observed) = mpsc::channel();

@@ -351,7 +351,8 @@ fn a_wrong_or_missing_key_is_rejected_and_nothing_is_changed() {
         .unwrap();
     drop(opened);
     let key = Path::new(DIR).join("key");
-    let (without, other) = (disk.copy(), disk.copy());
+    let without = disk.copy();
+    let other = disk.copy();
     without.remove(&key).unwrap();
     source(8).create(&other, Path::new(DIR)).unwrap();
     for changed in [without, other] {
@@ -376,10 +377,7 @@ fn a_wrong_or_missing_key_is_rejected_and_nothing_is_changed() {
 fn files_below(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => files_below(&path, found),
-            false => found.push(path),
-        }
+        if path.is_dir() { files_below(&path, found) } else { found.push(path) }
     }
 }
 

@@ -55,7 +55,7 @@ fn append(index: u64, bytes: usize) -> Message {
     (message.index, message.log_term) = (index, 1);
     let data = vec![7; bytes].into();
     let entry = Entry { index: index + 1, term: 1, data, ..Entry::default() };
-    message.set_entries(Some(entry).filter(|_| bytes > 0).into_iter().collect());
+    message.set_entries((bytes > 0).then_some(entry).into_iter().collect());
     message
 }
 
@@ -230,7 +230,8 @@ async fn three(net: &Net, dir: &Path, disk: &SimDisk) -> (Store, [(Store, SimDis
 }
 
 async fn cluster() -> Cluster {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let (leader, [(healthy, _), (starved, disk)]) =
         three(&net, dir.path(), &SimDisk::default()).await;
     disk.limit(Some(disk.used()));
@@ -261,7 +262,8 @@ async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
 /// Waits until the member has the leader's state.
 async fn catches_up(store: &Store, leader: &Store, revision: u64) {
     in_time("the rest of the log", store.wait_revision(revision)).await;
-    let (own, leaders) = (store.snapshot().await.unwrap(), leader.snapshot().await.unwrap());
+    let own = store.snapshot().await.unwrap();
+    let leaders = leader.snapshot().await.unwrap();
     assert_eq!((own.info.revision, own.info.state_hash), (revision, leaders.info.state_hash));
 }
 
@@ -292,7 +294,9 @@ async fn a_follower_on_a_full_disk_waits_and_the_others_continue() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_on_a_full_disk_hands_over_and_no_write_is_lost() {
-    let (net, dir, disk) = (Net::default(), tempfile::tempdir().unwrap(), SimDisk::default());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::default();
     let (first, [(second, _), (third, _)]) = three(&net, dir.path(), &disk).await;
     disk.limit(Some(disk.used()));
     let mut revision = 0;
@@ -315,7 +319,9 @@ async fn a_leader_on_a_full_disk_hands_over_and_no_write_is_lost() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_single_member_on_a_full_disk_serves_reads_and_recovers() {
-    let (net, dir, disk) = (Net::default(), tempfile::tempdir().unwrap(), SimDisk::default());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SimDisk::default();
     let store = open(&net, &dir.path().join("1"), &disk, Bootstrap::NewCluster).unwrap();
     disk.limit(Some(disk.used()));
     let mut last = 0;

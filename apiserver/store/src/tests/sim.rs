@@ -255,9 +255,10 @@ fn work(
     for _ in 0..batches {
         let commands = random_batch(random);
         reference.propose(&commands);
-        match member.propose(&commands)? {
-            true => reference.acknowledge(),
-            false => reference.reject(),
+        if member.propose(&commands)? {
+            reference.acknowledge();
+        } else {
+            reference.reject();
         }
         assert_eq!(member.replica.state().hash, reference.state.hash);
         if random.random_range(0..12) == 0 {
@@ -340,10 +341,7 @@ fn repeated_crashes_lose_no_acknowledged_write() {
                 reference.recover(member.replica.state(), &what);
                 let _ = work(&mut member, &mut reference, &mut random, 20);
             }
-            match random.random_bool(0.5) {
-                true => disk.restart(),
-                false => disk.power_loss(random.random()),
-            }
+            if random.random_bool(0.5) { disk.restart() } else { disk.power_loss(random.random()) }
         }
         let member = Member::open(&disk).unwrap();
         reference.recover(member.replica.state(), &format!("seed {seed}, at the end"));
@@ -361,12 +359,11 @@ fn a_full_disk_rejects_writes_and_recovers() {
     for _ in 0..60 {
         let commands = random_batch(&mut random);
         reference.propose(&commands);
-        match member.propose(&commands).unwrap() {
-            true => reference.acknowledge(),
-            false => {
-                reference.reject();
-                rejected += 1;
-            }
+        if member.propose(&commands).unwrap() {
+            reference.acknowledge()
+        } else {
+            reference.reject();
+            rejected += 1;
         }
     }
     assert!(rejected > 20, "{rejected} rejected");
@@ -463,7 +460,8 @@ fn a_newer_format_is_rejected_and_left_alone() {
     let dirs = Dirs::of(Path::new(DIR));
     for dir in [dirs.wal, dirs.snap] {
         for name in disk.list(&dir).unwrap() {
-            let (newer, path) = (disk.copy(), dir.join(name));
+            let newer = disk.copy();
+            let path = dir.join(name);
             let mut bytes = disk.content(&path);
             make_newer(&mut bytes);
             newer.open(&path).unwrap().write(&bytes, 0).unwrap();

@@ -157,7 +157,8 @@ pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordErr
     if checksum(head, payload) != crc {
         return Err(RecordError::Invalid("the checksum is wrong"));
     }
-    let (version, kind) = (head[2], head[3]);
+    let version = head[2];
+    let kind = head[3];
     if version > VERSION || flags & !FLAG_SEALED != 0 {
         return Err(RecordError::Newer(version));
     }

@@ -277,7 +277,8 @@ impl Scanner<'_> {
         segment: &Segment,
         previous: Option<(u64, u64)>,
     ) -> Result<u64, StoreError> {
-        let (mut at, mut place) = (0, PlacementCheck::default());
+        let mut at = 0;
+        let mut place = PlacementCheck::default();
         loop {
             let (record, length) = match read_record(&segment.bytes[at..]) {
                 Ok(found) => found,
@@ -331,7 +332,8 @@ impl Scanner<'_> {
         } else if previous.is_none() || self.recovered.is_empty() {
             self.recovered.base = Some(begin);
         } else if self.last() != begin {
-            let (ends, begins) = (self.last(), begin);
+            let ends = self.last();
+            let begins = begin;
             let reason = format!(
                 "the file continues after {begins:?}, but the preceding log ends at {ends:?}"
             );
@@ -471,7 +473,8 @@ fn read_hard_state(reader: &mut Reader<'_>) -> Result<HardState, CodecError> {
 }
 
 fn read_entry(reader: &mut Reader<'_>) -> Result<Entry, CodecError> {
-    let (index, term) = (reader.u64()?, reader.u64()?);
+    let index = reader.u64()?;
+    let term = reader.u64()?;
     let mut entry = Entry { index, term, ..Entry::default() };
     let kind = reader.u8()?;
     entry.set_entry_type(EntryType::from_i32(i32::from(kind)).ok_or(CodecError::Tag(kind))?);

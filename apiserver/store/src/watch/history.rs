@@ -162,7 +162,8 @@ impl History {
     /// Drops events beyond the limits.
     pub(crate) fn trim(&self, now: Instant) {
         let mut kept = self.kept.lock();
-        let (max_bytes, max_age) = (self.max_bytes, self.max_age);
+        let max_bytes = self.max_bytes;
+        let max_age = self.max_age;
         loop {
             let full = kept.bytes > max_bytes;
             let oldest = kept
@@ -202,10 +203,7 @@ impl History {
         let topic = ring.topic(Topic::of(&interest));
         let watch = Watch::new(self.clone(), ring, topic.clone(), interest, from);
         let oldest = topic.dropped.load(Ordering::Acquire);
-        match from < oldest {
-            true => Err(WatchError::Compacted { oldest }),
-            false => Ok(watch),
-        }
+        if from < oldest { Err(WatchError::Compacted { oldest }) } else { Ok(watch) }
     }
 
     /// Returns the events of one resource in `(revision, until]`, for undoing from the state at `until`. Returns `None`

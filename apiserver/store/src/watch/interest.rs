@@ -44,7 +44,8 @@ impl Topic {
     /// The topics of an event.
     pub(crate) fn all(event: &Event) -> impl Iterator<Item = Self> {
         let key = &event.object.key;
-        let (namespace, name) = (Some(key.namespace.clone()), Some(key.name.clone()));
+        let namespace = Some(key.namespace.clone());
+        let name = Some(key.name.clone());
         let keys = [
             Self::Keys { namespace: None, name: None },
             Self::Keys { namespace: None, name: name.clone() },

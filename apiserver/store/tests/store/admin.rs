@@ -39,7 +39,8 @@ async fn member(dir: &Path) -> Store {
 
 /// Keys, values and revisions of all objects.
 fn objects(store: &Store) -> Vec<(Key, String, u64)> {
-    let (view, scope) = (store.view(), Scope::all("pods"));
+    let view = store.view();
+    let scope = Scope::all("pods");
     view.range(&scope, None).map(|o| (o.key.clone(), value_of(&o), o.revision)).collect()
 }
 
@@ -53,10 +54,12 @@ async fn write_snapshot(store: &Store, file: &Path) -> SnapshotInfo {
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
-        let (path, to) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
-        match path.is_dir() {
-            true => copy_dir(&path, &to),
-            false => drop(fs::copy(&path, &to).unwrap()),
+        let path = entry.as_ref().unwrap().path();
+        let to = to.join(entry.unwrap().file_name());
+        if path.is_dir() {
+            copy_dir(&path, &to)
+        } else {
+            fs::copy(&path, &to).unwrap();
         }
     }
 }
@@ -114,7 +117,9 @@ async fn a_snapshot_file_is_inspected_and_restored_as_a_new_cluster() {
     apply(&store, known).await;
     let file = temp.path().join("backup");
     let info = write_snapshot(&store, &file).await;
-    let (expected, status, old) = (objects(&store), store.status(), store.identity());
+    let expected = objects(&store);
+    let status = store.status();
+    let old = store.identity();
     let holds = SnapshotInfo {
         cluster_id: old.cluster_id,
         index: status.applied_index,
@@ -153,7 +158,8 @@ async fn objects_can_be_removed_and_added_before_a_restore() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
     apply(&store, put(&pod("y", "p1"), "stays")).await;
-    let (file, dir) = (temp.path().join("backup"), temp.path().join("new"));
+    let file = temp.path().join("backup");
+    let dir = temp.path().join("new");
     write_snapshot(&store, &file).await;
     let gone = Scope::namespace("pods", "x");
     assert_ne!(store.view().range(&gone, None).count(), 0);
@@ -177,8 +183,9 @@ async fn objects_can_be_removed_and_added_before_a_restore() {
 async fn restore_uses_the_given_key_file() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
-    let (file, dir, key) =
-        (temp.path().join("backup"), temp.path().join("new"), temp.path().join("key"));
+    let file = temp.path().join("backup");
+    let dir = temp.path().join("new");
+    let key = temp.path().join("key");
     let info = write_snapshot(&store, &file).await;
     fs::copy(temp.path().join("old/key"), &key).unwrap();
     let expected = objects(&store);
@@ -199,7 +206,8 @@ async fn restore_uses_the_given_key_file() {
 async fn a_damaged_snapshot_file_is_rejected() {
     let temp = TempDir::new().unwrap();
     let store = member(&temp.path().join("old")).await;
-    let (file, dir) = (temp.path().join("backup"), temp.path().join("new"));
+    let file = temp.path().join("backup");
+    let dir = temp.path().join("new");
     write_snapshot(&store, &file).await;
     let bytes = fs::read(&file).unwrap();
     let rejected = |bytes: &[u8], what: &str| {
@@ -228,7 +236,8 @@ async fn a_damaged_snapshot_file_is_rejected() {
 #[tokio::test]
 async fn recovery_rejects_running_missing_and_damaged_members() {
     let temp = TempDir::new().unwrap();
-    let (dir, empty) = (temp.path().join("old"), temp.path().join("empty"));
+    let dir = temp.path().join("old");
+    let empty = temp.path().join("empty");
     fs::create_dir(&empty).unwrap();
     assert_eq!(existing(&empty).unwrap(), None);
     assert!(matches!(log_end(&empty, None), Err(StoreError::Io { .. })));
@@ -258,7 +267,8 @@ async fn survivor(dir: &Path) -> (Vec<(Key, String, u64)>, LogEnd) {
     let known = Command { request_id: REQUEST_ID, ..put(&pod("x", "p1"), "known") };
     apply(&store, known).await;
     store.change_members(MemberChange::Add { id: 9, info: named("gone") }).await.unwrap();
-    let (status, identity) = (store.status(), store.identity());
+    let status = store.status();
+    let identity = store.identity();
     let expected = objects(&store);
     let members = store.members();
     store.shutdown().await.unwrap();
@@ -306,9 +316,10 @@ async fn a_surviving_member_becomes_a_new_cluster() {
 
 fn part_of(dir: &Path, part: &str) -> BTreeMap<PathBuf, Vec<u8>> {
     let path = dir.join(part);
-    let found = match path.is_dir() {
-        true => files(&path),
-        false => BTreeMap::from([(path.clone(), fs::read(&path).unwrap())]),
+    let found = if path.is_dir() {
+        files(&path)
+    } else {
+        BTreeMap::from([(path.clone(), fs::read(&path).unwrap())])
     };
     let below = |(path, bytes): (PathBuf, _)| (path.strip_prefix(dir).unwrap().to_owned(), bytes);
     found.into_iter().map(below).collect()

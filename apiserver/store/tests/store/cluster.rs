@@ -52,7 +52,8 @@ async fn three_voters(net: &Net, dir: &Path) -> [Store; 3] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_member_serves_and_reads_its_own_writes() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let stores = three_voters(&net, dir.path()).await;
     for (number, store) in stores.iter().enumerate() {
         let key = pod("x", &format!("own-{number}"));
@@ -111,7 +112,8 @@ async fn follower_whose_disk_was_rolled_back_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_is_elected_when_the_leader_dies() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let [first, second, third] = three_voters(&net, dir.path()).await;
     let dead = first.identity().member_id;
     lose(&net, dead, &[&second, &third]);
@@ -138,7 +140,8 @@ async fn new_leader_is_elected_when_the_leader_dies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn graceful_shutdown_transfers_leadership() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let [first, second, third] = three_voters(&net, dir.path()).await;
     let term = first.leadership().borrow().term;
     first.shutdown().await.unwrap();
@@ -154,7 +157,8 @@ async fn graceful_shutdown_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_stops_and_cannot_rejoin() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let [first, second, third] = three_voters(&net, dir.path()).await;
     second.change_members(MemberChange::Remove(3)).await.unwrap();
     assert!(
@@ -179,7 +183,8 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_an_old_term_are_rejected() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let [first, second, third] = three_voters(&net, dir.path()).await;
     let term = first.leadership().borrow().term;
     let fenced = |key: &str, term| Command { term: Some(term), ..put(&pod("x", key), "1") };
@@ -196,7 +201,8 @@ async fn commands_of_an_old_term_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_record_the_same_stamp_and_new_ones_report_the_snapshot() {
-    let (net, dir) = (Net::default(), tempfile::tempdir().unwrap());
+    let net = Net::default();
+    let dir = tempfile::tempdir().unwrap();
     let stores = three_voters(&net, dir.path()).await;
     let reads_stamps = |member: &Member| member.info.level == ENTRY_VERSION;
     within(WAIT_TIMEOUT, "all levels", || {

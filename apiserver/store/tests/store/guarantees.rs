@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 async fn acknowledged_writes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
-    let (a, b) = (pod("x", "a"), pod("x", "b"));
+    let a = pod("x", "a");
+    let b = pod("x", "b");
     assert_eq!(apply(&store, create(&a, "1")).await, 1);
     assert_eq!(apply(&store, create(&b, "2")).await, 2);
     assert_eq!(apply(&store, put(&a, "3")).await, 3);
@@ -164,7 +165,8 @@ async fn lists_are_ranges_in_key_order() {
 async fn a_watch_delivers_all_events_in_order_and_whole_revisions() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
-    let (a, b) = (pod("x", "a"), pod("y", "b"));
+    let a = pod("x", "a");
+    let b = pod("y", "b");
     let mut all = store.watch(Scope::all("pods"), 0).unwrap();
     let mut one = store.watch(Scope::namespace("pods", "y"), 0).unwrap();
     apply(&store, create(&a, "1")).await;
@@ -256,7 +258,8 @@ async fn a_watcher_that_falls_behind_gets_lagged() {
 async fn past_revisions_can_be_read() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
-    let (a, b) = (pod("x", "a"), pod("x", "b"));
+    let a = pod("x", "a");
+    let b = pod("x", "b");
     apply(&store, create(&a, "1")).await;
     apply(&store, create(&b, "1")).await;
     apply(&store, put(&a, "2")).await;
@@ -352,7 +355,8 @@ async fn journaled_revisions_match_the_original_state() {
 #[tokio::test]
 async fn journal_does_not_recreate_a_removed_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, store) = (dir.path().to_owned(), Store::open(config(dir.path())).unwrap());
+    let path = dir.path().to_owned();
+    let store = Store::open(config(dir.path())).unwrap();
     apply(&store, put(&pod("x", "a"), "1")).await;
     dir.close().unwrap();
     store.shutdown().await.unwrap();

@@ -119,7 +119,8 @@ async fn a_term_watch_tracks_its_objects_and_survives_unrelated_events() {
     let revisions = |watch: &mut Watch| -> Vec<u64> {
         watch.try_batch().unwrap().iter().map(|event| event.revision).collect()
     };
-    let (mine, other) = (pod("n", "mine"), pod("n", "other"));
+    let mine = pod("n", "mine");
+    let other = pod("n", "other");
     let noise = async || {
         for round in 0..100 {
             apply(&store, put(&other, &format!("b{round}"))).await;

@@ -48,7 +48,8 @@ where
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (acceptor, handler) = (acceptor.clone(), handler.clone());
+            let acceptor = acceptor.clone();
+            let handler = handler.clone();
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else { return };
                 let _ = hyper::server::conn::http1::Builder::new()

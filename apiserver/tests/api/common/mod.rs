@@ -47,7 +47,8 @@ impl Harness {
         change(&mut config);
         let server = ApiServer::start(config).await.unwrap();
         let shutdown = CancellationToken::new();
-        let (serve, stop) = (Arc::clone(&server), shutdown.clone());
+        let serve = Arc::clone(&server);
+        let stop = shutdown.clone();
         let serving = tokio::spawn(async move { serve.serve(listener, stop).await });
         Harness { server, address, dir, shutdown, serving }
     }

@@ -42,7 +42,8 @@ async fn plan_as_administrator(h: &Harness) -> Plan {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plan_belongs_to_the_identity_that_created_it() {
     let h = server(&[]).await;
-    let (admin, jane) = (h.admin(), h.user("jane", None));
+    let admin = h.admin();
+    let jane = h.user("jane", None);
     let plan = Plan::of(&admin).await;
     let as_jane = [("impersonate-user", "jane")];
     for (method, path) in [(Method::GET, MAPS), (Method::GET, "/report"), (Method::DELETE, "")] {
@@ -107,7 +108,8 @@ async fn a_binding_in_the_plan_reveals_no_real_object() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_namespace_with_leftovers_is_not_new() {
     let h = server(&[]).await;
-    let (admin, secrets) = (h.admin(), "/api/v1/namespaces/shop/secrets");
+    let admin = h.admin();
+    let secrets = "/api/v1/namespaces/shop/secrets";
     admin.post(NAMESPACES, &named("shop")).await.expect(201);
     admin.post(secrets, &named("left")).await.expect(201);
     admin.delete("/api/v1/namespaces/shop").await.expect(200);
@@ -133,9 +135,10 @@ async fn the_copy_enforces_its_own_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn real_permissions_count_as_they_are_now() {
     let h = server(&[]).await;
-    let (admin, jane) = (h.admin(), h.user("jane", None));
-    let (bindings, secrets) =
-        (format!("{RBAC}/namespaces/shop/rolebindings"), "/api/v1/namespaces/shop/secrets");
+    let admin = h.admin();
+    let jane = h.user("jane", None);
+    let bindings = format!("{RBAC}/namespaces/shop/rolebindings");
+    let secrets = "/api/v1/namespaces/shop/secrets";
     admin.post(NAMESPACES, &named("shop")).await.expect(201);
     admin.post(&bindings, &binding("cluster-admin")).await.expect(201);
     let plan = Plan::of(&jane).await;
@@ -166,7 +169,8 @@ async fn a_policy_in_the_plan_quotes_no_real_object() {
         "policyName": "quote", "validationActions": ["Deny"],
         "paramRef": {"name": "real", "namespace": "default", "parameterNotFoundAction": "Deny"},
     }});
-    let (janes, admins) = (plan_as_administrator(&h).await, Plan::of(&h.admin()).await);
+    let janes = plan_as_administrator(&h).await;
+    let admins = Plan::of(&h.admin()).await;
     for plan in [&janes, &admins] {
         let group = "/apis/admissionregistration.k8s.io/v1";
         plan.post(&format!("{group}/validatingadmissionpolicies"), &policy).await.expect(201);

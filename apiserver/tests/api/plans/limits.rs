@@ -26,7 +26,8 @@ async fn oldest_plan_gives_way_to_a_waiting_user() {
     let h = Harness::start().await;
     enable(&h, &[], PlanLimits { contended_lifetime: Duration::ZERO, ..generous() });
     let [a, b, c] = ["a", "b", "c"].map(|name| h.user(name, None));
-    let (administrators, oldest) = (Plan::of(&h.admin()).await, Plan::of(&a).await);
+    let administrators = Plan::of(&h.admin()).await;
+    let oldest = Plan::of(&a).await;
     Plan::of(&b).await;
     soon(Plan::of(&c)).await;
     oldest.get("/version").await.rejected(410, "Gone");

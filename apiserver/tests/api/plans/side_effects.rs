@@ -21,9 +21,12 @@ fn hook_service() -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn real_webhooks_are_called_as_dry_runs() {
     let h = server(&["deployment"]).await;
-    let hook = HookServer::start(|review| match review["request"]["name"] == "bad" {
-        true => denied(&review, json!({"message": "bad name", "code": 403, "reason": "Forbidden"})),
-        false => allowed(&review, &[]),
+    let hook = HookServer::start(|review| {
+        if review["request"]["name"] == "bad" {
+            denied(&review, json!({"message": "bad name", "code": 403, "reason": "Forbidden"}))
+        } else {
+            allowed(&review, &[])
+        }
     })
     .await;
     let rules = json!({"rules": [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"],
@@ -48,7 +51,8 @@ async fn real_webhooks_are_called_as_dry_runs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn webhooks_that_the_plan_defines_or_redirects_are_not_called() {
     let h = server(&[]).await;
-    let (admin, hook) = (h.admin(), HookServer::start(|review| allowed(&review, &[])).await);
+    let admin = h.admin();
+    let hook = HookServer::start(|review| allowed(&review, &[])).await;
     let behind_service = json!({"clientConfig": {"caBundle": hook.ca_bundle(),
         "service": {"namespace": "default", "name": "hook", "port": hook.port()}}});
     admin.post(VALIDATING, &validating("redirected", &hook, behind_service)).await.expect(201);
@@ -77,7 +81,8 @@ async fn webhooks_that_the_plan_defines_or_redirects_are_not_called() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_conversion_webhook_is_called_until_the_plan_changes_it() {
     let h = server(&[]).await;
-    let (admin, hook) = (h.admin(), HookServer::start(|review| conversion::convert(&review)).await);
+    let admin = h.admin();
+    let hook = HookServer::start(|review| conversion::convert(&review)).await;
     admin.post(DEFINITIONS, &conversion::definition(&hook.by_url("/"))).await.expect(201);
     conversion::established(&admin).await;
     let plan = Plan::of(&admin).await;
@@ -93,7 +98,8 @@ async fn a_real_conversion_webhook_is_called_until_the_plan_changes_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_nodes_members_and_aggregated_apis_are_out_of_reach() {
     let h = server(&[]).await;
-    let (admin, hook) = (h.admin(), HookServer::start(|review| review).await);
+    let admin = h.admin();
+    let hook = HookServer::start(|review| review).await;
     admin.post(SERVICES, &hook_service()).await.expect(201);
     let plan = Plan::of(&admin).await;
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";

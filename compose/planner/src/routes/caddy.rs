@@ -15,8 +15,9 @@ pub fn translate<'a>(
 ) -> Vec<Router<'a>> {
     proxy.into_iter().for_each(check);
     // The sites of all services are merged, so one service's users guard another's paths.
-    let (mut routers, mut users, mut private) =
-        (Vec::new(), BTreeMap::<String, Vec<String>>::new(), Vec::new());
+    let mut routers = Vec::new();
+    let mut users = BTreeMap::<String, Vec<String>>::new();
+    let mut private = Vec::new();
     for label in labels {
         let parts = Vec::from_iter(label.name.split('.'));
         let ancestor = |depth: usize| {
@@ -80,7 +81,8 @@ pub fn translate<'a>(
             }) {
                 label.key.reject(format!("the proxy's port is private, and {NOT_PUBLIC}"));
             }
-            let (key, priority) = (label.key.clone(), priority + prefix.len() as i64);
+            let key = label.key.clone();
+            let priority = priority + prefix.len() as i64;
             routers.push(Router {
                 key,
                 host,
@@ -144,7 +146,8 @@ fn prefix(matcher: &str) -> Option<String> {
 fn target(service: &str, template: &str) -> Option<Target> {
     let arguments =
         template.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_prefix("upstreams")?;
-    let (mut is_https, mut port) = (false, None);
+    let mut is_https = false;
+    let mut port = None;
     for word in arguments.split_whitespace() {
         match word {
             "http" | "https" => is_https = word == "https",

@@ -161,7 +161,8 @@ fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<
                 .any(|path| is_engine_socket(path))
     };
     let name = model.services.iter().find(|(_, service)| is_proxy(service))?.0.clone();
-    let (key, service) = (services.at(&name), model.services.remove(&name)?);
+    let key = services.at(&name);
+    let service = model.services.remove(&name)?;
     model.services.values_mut().for_each(|other| _ = other.depends_on.remove(&name));
     key.warn("left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates");
     let mounts =

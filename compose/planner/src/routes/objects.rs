@@ -35,7 +35,8 @@ impl Planner<'_> {
     pub fn routing_objects(&self, members: &[Member], metadata: &Metadata) -> Vec<Value> {
         let owner = &members[0];
         let name = names::hashed(&format!("{} http", owner.object_name));
-        let (mut objects, mut ports) = (Vec::new(), BTreeSet::new());
+        let mut objects = Vec::new();
+        let mut ports = BTreeSet::new();
         for member in members {
             for (route, port) in self.routes_of(member) {
                 objects.extend(self.ingress(
@@ -89,12 +90,12 @@ impl Planner<'_> {
             if tls.is_some() { "https" } else { "http" },
             if host.is_empty() { "*" } else { host }
         );
-        let (mut metadata, mut objects) =
-            (metadata.clone().annotation(labels::URL, &url), Vec::new());
+        let mut metadata = metadata.clone().annotation(labels::URL, &url);
+        let mut objects = Vec::new();
         let mut options = Vec::new();
         if target.users.is_some() || target.realm.is_some() {
-            let (users, secret) =
-                (target.users.as_deref().unwrap_or_default(), format!("users.{name}"));
+            let users = target.users.as_deref().unwrap_or_default();
+            let secret = format!("users.{name}");
             let is_valid = |user: &String| {
                 user.split_once(':').is_some_and(|(_, hash)| htpasswd::scheme(hash).is_some())
             };

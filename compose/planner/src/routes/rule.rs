@@ -86,7 +86,8 @@ impl<'a> Parser<'a> {
     }
 
     fn call(&mut self) -> Option<(&'a str, Vec<&'a str>)> {
-        let (function, mut arguments) = (self.until("(")?.trim(), Vec::new());
+        let function = self.until("(")?.trim();
+        let mut arguments = Vec::new();
         while arguments.is_empty() || self.skip(",") {
             let quote = ["`", "\""].into_iter().find(|quote| self.skip(quote))?;
             arguments.push(self.until(quote)?);
@@ -104,7 +105,8 @@ fn matches_everything(expression: &str) -> bool {
 
 /// The requests that both match, if there are any.
 fn both(a: &Match, b: &Match) -> Option<Match> {
-    let (host, prefix) = ((&a.0).max(&b.0), (&a.1).max(&b.1));
+    let host = (&a.0).max(&b.0);
+    let prefix = (&a.1).max(&b.1);
     let fits = |one: &Match| (one.0.is_empty() || one.0 == *host) && prefix.starts_with(&one.1);
     (fits(a) && fits(b)).then(|| (host.clone(), prefix.clone()))
 }

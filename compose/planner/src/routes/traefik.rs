@@ -85,8 +85,8 @@ impl<'l, 'a> Labels<'l, 'a> {
             }
             _ => return label.key.reject(UNTRANSLATED),
         };
-        let (fields, may_repeat) =
-            (all.entry(name.into()).or_default(), path.starts_with("traefik.http.middlewares."));
+        let fields = all.entry(name.into()).or_default();
+        let may_repeat = path.starts_with("traefik.http.middlewares.");
         let is_shared = !may_repeat && fields.values().any(|other| other.service != label.service);
         if fields.insert(field.into(), label).is_some_and(|other| other.value != label.value)
             || is_shared
@@ -103,7 +103,9 @@ impl<'l, 'a> Labels<'l, 'a> {
             rule.key.warn("ignored: Traefik's own pages do not exist; use `rkubectl console`");
             return None;
         }
-        let (mut priority, mut tls, mut middlewares) = (rule.value.len() as i64, None, "");
+        let mut priority = rule.value.len() as i64;
+        let mut tls = None;
+        let mut middlewares = "";
         for (field, Label { key, value, .. }) in fields {
             match (field.as_str(), value.parse()) {
                 ("rule" | "service" | "entrypoints", _) | ("priority", Ok(0)) => {}
@@ -124,7 +126,8 @@ impl<'l, 'a> Labels<'l, 'a> {
             rule.key.reject("expected a rule of `Host` and `PathPrefix` with plain names and paths, `&&` and `||`");
             return None;
         };
-        let (backend, mut routers) = (self.backend(rule, service), Vec::new());
+        let backend = self.backend(rule, service);
+        let mut routers = Vec::new();
         let entries = self.entry_points(fields.get("entrypoints").copied(), &rule.key);
         for entry in &entries {
             let tls = tls.or(entry.tls);

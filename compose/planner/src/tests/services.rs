@@ -155,7 +155,8 @@ fn process_settings_reach_the_pod() {
          devices: [/dev/fuse], stop_signal: '3', platform: linux/aarch64, sysctls: {net.ipv4.tcp_syncookies: 0}, \
          labels: {tier: front, rule: 'Host(a)'}",
     ));
-    let (pod, container) = (template(&plan, "web"), container(&plan, "web"));
+    let pod = template(&plan, "web");
+    let container = container(&plan, "web");
     let expected = json!({
         "allowPrivilegeEscalation": false,
         "capabilities": {"add": ["NET_ADMIN"]},
@@ -231,7 +232,8 @@ fn service_in_anothers_network_namespace_is_a_container_of_its_pod() {
   db: {image: db}
 ";
     let plan = planned(text);
-    let (vpn, app) = (plan.service("vpn").unwrap(), plan.service("app").unwrap());
+    let vpn = plan.service("vpn").unwrap();
+    let app = plan.service("app").unwrap();
     assert_eq!(
         (app.runs_in.as_deref(), &app.workload, app.objects.len()),
         (Some("vpn"), &vpn.workload, 0)
@@ -256,7 +258,8 @@ fn one_off_pod_joins_the_networks_but_not_the_service() {
         ..OneOff::default()
     };
     let plan = plan_one_off(&load(&text), &Inputs::default(), &run).unwrap();
-    let (metadata, spec) = (&plan.pod["metadata"], &plan.pod["spec"]);
+    let metadata = &plan.pod["metadata"];
+    let spec = &plan.pod["spec"];
     assert_eq!(metadata["name"], "web-run-x1");
     assert_eq!(metadata["labels"][labels::SERVICE], Value::Null);
     assert_eq!(metadata["labels"]["network.compose.rkube.dev/default"], "true");

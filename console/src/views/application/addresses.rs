@@ -402,7 +402,8 @@ mod tests {
 
     #[test]
     fn service_is_at_its_balancer_or_a_node_or_localhost() {
-        let (ip, none) = (|| json!({"ip": "10.0.0.1"}), || Value::Null);
+        let ip = || json!({"ip": "10.0.0.1"});
+        let none = || Value::Null;
         let http = || json!({"port": 80, "nodePort": 30001});
         for (access, port, balancer, expected) in [
             (remote(), http(), ip(), "<http://10.0.0.1/>"),
@@ -464,8 +465,8 @@ mod tests {
         let all = [listener(8443, "x.a.test"), listener(8443, "b.test"), listener(443, "y.a.test")];
         let gateway =
             json!({"spec": {"listeners": all}, "status": {"addresses": [{"value": "10.0.0.1"}]}});
-        let (web, found) =
-            (service(Value::Null, Value::Null), listeners(&gateway, &route.parents[0]));
+        let web = service(Value::Null, Value::Null);
+        let found = listeners(&gateway, &route.parents[0]);
         assert_eq!(shown(remote().of_route(&route, &web, &found)), "<https://x.a.test:8443/>");
     }
 

@@ -31,7 +31,8 @@ pub fn render(page: &Page, app: &App) -> Markup {
 }
 
 fn of_workload(page: &Page, workload: &Workload) -> Markup {
-    let (spec, status) = (&workload.value["spec"], &workload.value["status"]);
+    let spec = &workload.value["spec"];
+    let status = &workload.value["status"];
     let fact = |label: &str, value: &str| html! { @if !value.is_empty() { dt { (label) } dd { (value) } } };
     html! {
         (fact("Strategy", text(&spec["strategy"]["type"])))
@@ -73,7 +74,8 @@ fn autoscaler(page: &Page, workload: &Workload) -> Option<Autoscaler> {
     }
     let ObjectRef { namespace, kind, name, .. } = &workload.object;
     let all = page.watch(&kinds::AUTOSCALER.collection(namespace), |autoscaler: Value| {
-        let (ObjectRef { namespace, name, .. }, spec) = ((&autoscaler).into(), &autoscaler["spec"]);
+        let ObjectRef { namespace, name, .. } = (&autoscaler).into();
+        let spec = &autoscaler["spec"];
         Some(Autoscaler {
             object: ObjectRef::new(kinds::AUTOSCALER, &namespace, &name),
             target: ["kind", "name"].map(|field| text(&spec["scaleTargetRef"][field]).into()),

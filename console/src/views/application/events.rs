@@ -43,7 +43,8 @@ pub fn render(
     pods: &[Rc<Pod>],
 ) -> Result<Markup, Missing> {
     let path = kinds::EVENT.collection(&app.id.namespace);
-    let (all, members) = (page.watch(&path, Event::new)?, members(app, network, pods));
+    let all = page.watch(&path, Event::new)?;
+    let members = members(app, network, pods);
     let is_own = |event: &&Event| members.contains(&(&*event.object.kind, &*event.object.name));
     let own = events::newest_first(all.iter().filter(is_own));
     Ok(events::list(&own[..own.len().min(MAX_ROWS)], true))

@@ -11,7 +11,8 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>]) -> Markup {
-    let (namespace, selector) = (&app.id.namespace, app.selector());
+    let namespace = &app.id.namespace;
+    let selector = app.selector();
     let series = match &selector {
         Some(selector) => usage::pods(page, namespace, selector),
         None => usage::pod(page, namespace, &app.id.name),

@@ -49,12 +49,15 @@ pub fn scale(workload: &Workload) -> Action {
 }
 
 fn actions(page: &Page, app: &App) -> Markup {
-    let (route, workload) = (&page.route, &app.workloads[0]);
+    let route = &page.route;
+    let workload = &app.workloads[0];
     if app.id.ty == AppType::Compose {
         let count = app.workloads.iter().filter(|w| w.health.tone == Tone::Neutral).count();
-        let (has_running, has_idle) = (count < app.workloads.len(), count > 0);
+        let has_running = count < app.workloads.len();
+        let has_idle = count > 0;
         let button = |verb| {
-            let (namespace, project) = (app.id.namespace.clone(), app.title.clone());
+            let namespace = app.id.namespace.clone();
+            let project = app.title.clone();
             // Without a key, the focus would pass from a button that disappears to the next one.
             let key = format!("{verb:?}");
             html! { span data-key=(key) { (action::button(&Action::Compose { namespace, project, verb })) } }

@@ -88,7 +88,8 @@ struct Parts {
 
 impl Parts {
     fn load(page: &Page, app: &App) -> Self {
-        let (pods, network) = (app.pods(page), Network::load(page, app));
+        let pods = app.pods(page);
+        let network = Network::load(page, app);
         let addresses = network.as_ref().map_err(Missing::clone).and_then(|network| {
             Addresses::load(page, app, network, pods.as_deref().unwrap_or_default())
         });

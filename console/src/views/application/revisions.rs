@@ -38,8 +38,8 @@ struct Revision {
 impl Revision {
     fn new(source: &Value) -> Option<Self> {
         let annotations = &source["metadata"]["annotations"];
-        let (number_of_set, stored) =
-            (&annotations["deployment.kubernetes.io/revision"], &source["data"]);
+        let number_of_set = &annotations["deployment.kubernetes.io/revision"];
+        let stored = &source["data"];
         let (revision, workload) = match source["revision"].as_i64() {
             Some(revision) => (revision, stored),
             None => (text(number_of_set).parse().ok()?, source),

@@ -68,8 +68,8 @@ async fn render(name: &'static str, tab: &'static str, forbidden: &'static [&str
 
 #[tokio::test]
 async fn markup_in_objects_stays_text() {
-    let (overview, revisions) =
-        (render("web", "", &[]).await, render("web", "revisions", &[]).await);
+    let overview = render("web", "", &[]).await;
+    let revisions = render("web", "revisions", &[]).await;
     for part in ["Ingress", "Service", "Secret", "Claim", "Pulled", "Limit 4 MiB"] {
         assert!(overview.contains(part), "{part} is missing in {overview}");
     }

@@ -287,7 +287,8 @@ struct Folded<'a> {
 }
 
 fn fold<'a>(pods: &[&'a Pod], is_unfolded: bool) -> Folded<'a> {
-    let (mut shown, mut groups) = (pods.to_vec(), Vec::new());
+    let mut shown = pods.to_vec();
+    let mut groups = Vec::new();
     for (tone, noun) in
         [(Tone::Error, "failed pod"), (Tone::Ok, "healthy pod"), (Tone::Neutral, "finished pod")]
     {

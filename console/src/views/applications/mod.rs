@@ -44,7 +44,8 @@ impl Entry {
             Some(project) if project.ty == AppType::Compose && is_service => project,
             Some(_) => return None,
         };
-        let (health, images) = (Health::of(ty, object), app::images(app::template(ty, object)));
+        let health = Health::of(ty, object);
+        let images = app::images(app::template(ty, object));
         Some(Rc::new(Entry {
             id,
             health,
@@ -88,7 +89,8 @@ fn watch_all(page: &Page) -> [Loaded<Objects<Rc<Entry>>>; 7] {
 
 /// Combines the services of each Compose project.
 fn applications<'a>(entries: impl Iterator<Item = &'a Rc<Entry>>) -> Vec<Rc<Entry>> {
-    let (mut all, mut projects) = (Vec::new(), BTreeMap::<&AppId, Vec<&Entry>>::new());
+    let mut all = Vec::new();
+    let mut projects = BTreeMap::<&AppId, Vec<&Entry>>::new();
     for entry in entries {
         match entry.id.ty {
             AppType::Compose => projects.entry(&entry.id).or_default().push(entry),
@@ -110,7 +112,9 @@ fn matches(entry: &Entry, title: &str, filter: &str) -> bool {
 }
 
 pub fn view(page: &Page) -> View {
-    let (route, names, sources) = (&page.route, ProjectNames::load(page), watch_all(page));
+    let route = &page.route;
+    let names = ProjectNames::load(page);
+    let sources = watch_all(page);
     let failures =
         Vec::from_iter(sources.iter().filter_map(|source| source.as_ref().err()?.error()));
     let list = ui::loaded(|| {
@@ -152,7 +156,8 @@ fn no_applications(page: &Page) -> Markup {
 }
 
 fn filtered(route: &Route, names: &ProjectNames, mut all: Vec<Rc<Entry>>) -> Markup {
-    let (filter, ty) = (route.param("filter").to_lowercase(), AppType::parse(route.param("type")));
+    let filter = route.param("filter").to_lowercase();
+    let ty = AppType::parse(route.param("type"));
     all.retain(|e| ty.is_none_or(|ty| e.id.ty == ty) && matches(e, names.title(&e.id), &filter));
     let controls = controls(route, &all);
     if let Some((.., tones)) =

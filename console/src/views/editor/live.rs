@@ -87,7 +87,8 @@ impl Edit {
     }
 
     async fn write(&self, http: &Http, version: &Value, is_dry_run: bool) -> Result<Value> {
-        let (path, dry_run) = (self.info.path(), if is_dry_run { "&dryRun=All" } else { "" });
+        let path = self.info.path();
+        let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
         let target = format!("{path}?fieldManager={FIELD_MANAGER}&fieldValidation=Strict{dry_run}");
         let mut patch = self.patch.clone();
         for _ in 0..MAX_ATTEMPTS {

@@ -95,7 +95,8 @@ impl Apply {
 
     /// A dry run creates nothing, so it cannot check the objects that need a new namespace or definition.
     async fn dry_run(&self, infos: &[Info], found: &mut Vec<Problem>) -> Result<Report> {
-        let (mut report, mut created) = (Report::default(), Vec::new());
+        let mut report = Report::default();
+        let mut created = Vec::new();
         for info in infos {
             if let Some(needed) = created.iter().find(|other| prerequisites::needs(info, other)) {
                 let message = format!("It was not checked, because {} is new.", needed.shown());

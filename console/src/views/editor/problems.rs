@@ -99,8 +99,10 @@ pub fn of_input(error: &Error, manifests: &[Manifest]) -> Problem {
     });
     placed.unwrap_or_else(|| {
         let position = manifests.iter().find_map(|manifest| {
-            let (object, metadata) = (&manifest.object, &manifest.object["metadata"]);
-            let (kind, version) = (text(&object["kind"]), text(&object["apiVersion"]));
+            let object = &manifest.object;
+            let metadata = &manifest.object["metadata"];
+            let kind = text(&object["kind"]);
+            let version = text(&object["apiVersion"]);
             let mentions = [
                 ("kind", format!("kind {kind:?} in version {version:?}")),
                 ("metadata.namespace", format!("object {:?}", text(&metadata["namespace"]))),

@@ -206,7 +206,8 @@ impl Session<'_> {
     }
 
     fn plan(&mut self) {
-        let (console, subject) = (Rc::clone(self.feed.console()), self.subject.clone());
+        let console = Rc::clone(self.feed.console());
+        let subject = self.subject.clone();
         let draft = Draft::clone(&self.state.draft);
         (self.state.stage, self.state.problems) = (Stage::Planning, Vec::new());
         self.task = Some(spawn_local(async move {
@@ -226,7 +227,8 @@ impl Session<'_> {
     }
 
     fn apply(&mut self, review: Rc<Review>) {
-        let (console, subject) = (Rc::clone(self.feed.console()), self.subject.clone());
+        let console = Rc::clone(self.feed.console());
+        let subject = self.subject.clone();
         let draft = Rc::clone(&self.state.draft);
         self.state.stage = Stage::Applying(Rc::clone(&review));
         self.task =
@@ -332,7 +334,8 @@ mod tests {
             let subject = subject.clone();
             page.source("editor", async move |feed| run(feed, &subject).await)
         };
-        let (_, mut text) = (state(), String::new());
+        let _ = state();
+        let mut text = String::new();
         for (kind, name) in messages {
             text = format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}");
             page.sources

@@ -108,7 +108,8 @@ pub fn with_values(
         let (Some(line), Some(&key)) = (line, path.last()) else { continue };
         let entry =
             |value: &Value| yaml_text::to_string(&json!({key: value})).trim_end().to_owned();
-        let (hidden, mut shown) = (entry(&HIDDEN.into()), entry(value));
+        let hidden = entry(&HIDDEN.into());
+        let mut shown = entry(value);
         if shown.contains('\n') {
             // A JSON string is also YAML, and has one line.
             shown = format!("{}{value}", hidden.trim_end_matches(HIDDEN));

@@ -64,7 +64,8 @@ fn kind(route: &Route, resource: &ApiResource) -> Markup {
 /// Whether each word of the lowercase filter occurs in one of the resource's names.
 fn matches(resource: &ApiResource, filter: &str) -> bool {
     let group = if resource.group.is_empty() { "core" } else { "" };
-    let (name, short_names) = (resource.qualified(), resource.short_names.join(" "));
+    let name = resource.qualified();
+    let short_names = resource.short_names.join(" ");
     let names = format!("{name} {group} {} {short_names}", resource.kind).to_lowercase();
     filter.split_whitespace().all(|word| names.contains(word))
 }

@@ -68,7 +68,8 @@ fn list(page: &Page, resource: &ApiResource) -> Markup {
 }
 
 fn rows(page: &Page, resource: &ApiResource) -> Markup {
-    let (route, selector) = (&page.route, page.route.param(SELECTOR));
+    let route = &page.route;
+    let selector = page.route.param(SELECTOR);
     if let Err(error) = LabelSelector::parse(selector) {
         let message = html! { strong { "Invalid label selector. " } (error.0) };
         return html! { div.panel-body { (ui::notice(Tone::Error, message)) } };
@@ -119,7 +120,8 @@ fn namespace_hint(page: &Page, missing: &Missing) -> Markup {
 }
 
 fn command(page: &Page, resource: &ApiResource) -> Command {
-    let (route, name) = (&page.route, resource.qualified());
+    let route = &page.route;
+    let name = resource.qualified();
     let namespace = route.namespace().filter(|_| resource.namespaced);
     let mut arguments = vec!["get", &name];
     if resource.namespaced && namespace.is_none() {
@@ -144,8 +146,9 @@ pub fn plural_title(resource: &ApiResource) -> String {
     let pairs = kind.bytes().zip(plural.bytes());
     let shared = pairs.take_while(|(a, b)| a.is_ascii() && a.eq_ignore_ascii_case(b)).count();
     // The plural of PodMetrics is `pods`.
-    match shared + 1 < kind.len() {
-        true => kind.clone(),
-        false => format!("{}{}", &kind[..shared], &plural[shared..]),
+    if shared + 1 < kind.len() {
+        kind.clone()
+    } else {
+        format!("{}{}", &kind[..shared], &plural[shared..])
     }
 }

@@ -42,7 +42,8 @@ pub fn sorted_range<'a>(
 }
 
 fn key<'a>(column: &Column<'a>, entry: Entry<'a>) -> Key<'a> {
-    let (text, row) = (column.text(entry), entry.1);
+    let text = column.text(entry);
+    let row = entry.1;
     let number = |value: i64| Key::Number(value.into(), 0);
     let age = |time: Timestamp| number(-time.as_second());
     let parsed = match column.content {
@@ -73,9 +74,12 @@ impl Natural<'_> {
     /// A longer number is a greater one.
     fn parts(&self) -> impl Iterator<Item = (u8, usize, &[u8])> {
         let runs = self.0.as_bytes().chunk_by(|a, b| a.is_ascii_digit() && b.is_ascii_digit());
-        runs.map(|run| match run[0].is_ascii_digit() {
-            true => (b'0', run.len(), run),
-            false => (run[0].to_ascii_lowercase(), 0, &run[..0]),
+        runs.map(|run| {
+            if run[0].is_ascii_digit() {
+                (b'0', run.len(), run)
+            } else {
+                (run[0].to_ascii_lowercase(), 0, &run[..0])
+            }
         })
     }
 }

@@ -62,10 +62,7 @@ fn cell_text(cell: Value) -> Box<str> {
         Value::String(text) => text,
         other => other.to_string(),
     };
-    match text.len() > MAX_CELL_BYTES {
-        true => shortened(&text, MAX_CELL_BYTES).into(),
-        false => text.into(),
-    }
+    if text.len() > MAX_CELL_BYTES { shortened(&text, MAX_CELL_BYTES).into() } else { text.into() }
 }
 
 /// Parses a duration as tables print it, such as `3m5s` or `2y5d`.

@@ -115,8 +115,8 @@ impl<'a> Table<'a> {
 
     /// The cells of one object that have a value, as the terms of a description list.
     pub fn facts(&self, route: &Route, namespace: &str, name: &str) -> Option<Markup> {
-        let (entry, columns) =
-            (self.entry(namespace, name)?, columns(self.resource, &self.rows.columns, false));
+        let entry = self.entry(namespace, name)?;
+        let columns = columns(self.resource, &self.rows.columns, false);
         let tone = status_column(&columns).map(|column| status::tone(column.text(entry)));
         let facts = columns.iter().filter(|column| {
             !matches!(column.content, Content::Name | Content::Age) && !is_blank(column.text(entry))
@@ -163,7 +163,8 @@ impl<'a> Table<'a> {
     }
 
     fn cell(&self, route: &Route, column: &Column, entry: Entry, status: Option<Tone>) -> Markup {
-        let (text, ((namespace, _), row)) = (column.text(entry), entry);
+        let text = column.text(entry);
+        let ((namespace, _), row) = entry;
         let namespace = namespace_segment(namespace);
         let link = |namespace: &str, kind: &str, name: &str| {
             html! { a href=(route.link(&["objects", namespace, kind, name])) { (text) } }

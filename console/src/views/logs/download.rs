@@ -47,13 +47,15 @@ async fn send(
 ) -> Result<()> {
     // A container that waits for a restart has only the log of its last run.
     let is_waiting = !target.is_running && !target.is_finished;
-    let (pod, container) = (POD.path(namespace, &target.pod), escape(&target.container));
+    let pod = POD.path(namespace, &target.pod);
+    let container = escape(&target.container);
     let path = format!("{pod}/log?container={container}&timestamps=true");
     let log = match feed.http().stream(&path).await {
         Err(_) if is_waiting => feed.http().stream(&format!("{path}&previous=true")).await?,
         log => log?,
     };
-    let (mut log, mut pending) = (std::pin::pin!(log), Vec::new());
+    let mut log = std::pin::pin!(log);
+    let mut pending = Vec::new();
     while let Some(chunk) = log.next().await.transpose()? {
         *sent += chunk.len();
         if *sent > MAX_BYTES {

@@ -191,7 +191,8 @@ impl Follower {
         let mut response = request.send(&self.shared.http).await.map_err(Interruption::Failed)?;
         self.report_problem(None).await;
         let expects_position = self.is_interrupted;
-        let (mut allowance, mut is_empty) = (Allowance::default(), true);
+        let mut allowance = Allowance::default();
+        let mut is_empty = true;
         loop {
             let start = Instant::now();
             let Some(lines) = response.next().await.map_err(Interruption::Failed)? else { break };
@@ -256,7 +257,8 @@ impl Follower {
     }
 
     async fn send(&self, time: Timestamp, text: &str, note: Option<String>) {
-        let (time, source) = (format!("{time:.9}"), self.target.label.clone());
+        let time = format!("{time:.9}");
+        let source = self.target.label.clone();
         let line = Line { time, source, color: self.color, runs: ansi::parse_line(text), note };
         self.emit(Event::Line(line)).await;
     }
@@ -324,7 +326,8 @@ mod tests {
         steps: Vec<(&'static str, String, Option<Target>)>,
     ) -> Vec<String> {
         let (status, updates) = watch::channel(target);
-        let (mut steps, mut status) = (steps.into_iter(), Some(status));
+        let mut steps = steps.into_iter();
+        let mut status = Some(status);
         let respond = move |request: Request<kube::client::Body>| {
             let (query, body, next) = steps.next().expect("no further request");
             assert_eq!(

@@ -54,10 +54,12 @@ pub async fn run(feed: &Feed<Status>, namespace: &str) {
     let (targets, mut wanted) = watch::channel(Vec::new());
     feed.set(Status { generation: generations.0.get(), targets, ..Status::default() });
     let (events, receiver) = mpsc::channel(MAX_BATCH_LINES);
-    let (http, namespace) = (feed.http().clone(), namespace.to_owned());
+    let http = feed.http().clone();
+    let namespace = namespace.to_owned();
     let shared = Rc::new(Shared { http, namespace, events, share: Cell::new(MAX_SHARE) });
     let follow = async {
-        let (mut slots, mut followers) = (Slots::default(), FuturesUnordered::new());
+        let mut slots = Slots::default();
+        let mut followers = FuturesUnordered::new();
         let mut colors = (0..COLORS).cycle();
         loop {
             tokio::select! {
@@ -80,7 +82,8 @@ pub async fn run(feed: &Feed<Status>, namespace: &str) {
 async fn forward(feed: &Feed<Status>, mut receiver: mpsc::Receiver<Event>) {
     loop {
         let Message::Ready = feed.receive().await;
-        let (mut lines, mut events) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut events = Vec::new();
         while lines.is_empty() && receiver.recv_many(&mut events, MAX_BATCH_LINES).await > 0 {
             for event in events.drain(..) {
                 match event {
@@ -145,7 +148,8 @@ mod tests {
 
     #[test]
     fn waiting_container_takes_the_stream_of_a_deleted_pod() {
-        let (mut slots, targets) = (Slots::default(), targets(3, false));
+        let mut slots = Slots::default();
+        let targets = targets(3, false);
         let first = slots.update(&targets, 2);
         assert_eq!(first.len(), 2);
         assert!(slots.update(&targets[1..], 0).is_empty());
@@ -155,7 +159,8 @@ mod tests {
 
     #[test]
     fn finished_containers_are_read_once_and_in_limited_number() {
-        let (mut slots, mut targets) = (Slots::default(), targets(100, true));
+        let mut slots = Slots::default();
+        let mut targets = targets(100, true);
         assert_eq!(slots.update(&targets, MAX_STREAMS).len(), MAX_STREAMS);
         assert!(slots.update(&targets, MAX_STREAMS).is_empty());
         targets[0].pod_uid = "recreated".into();

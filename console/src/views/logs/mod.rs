@@ -58,15 +58,16 @@ pub fn tab(page: &Page, app: &App) -> Markup {
     let pods = loaded_pods.as_deref().unwrap_or_default();
     let targets = targets(pods, &options);
     let count = targets.len();
-    let (namespace, download_key) =
-        (app.id.namespace.clone(), format!("download {}", app.id.url()));
+    let namespace = app.id.namespace.clone();
+    let download_key = format!("download {}", app.id.url());
     if let Ok(download) =
         page.source(&download_key, async move |feed| download::run(feed, &namespace).await)
     {
         download.targets.replace(targets.clone());
     }
     let notices = ui::loaded(|| {
-        let (status, _) = (status.clone()?, loaded_pods.as_ref().map_err(Clone::clone)?);
+        let status = status.clone()?;
+        let _ = loaded_pods.as_ref().map_err(Clone::clone)?;
         if *status.targets.borrow() != targets {
             status.targets.send_replace(targets);
         }
@@ -119,9 +120,10 @@ fn target(pod: &Pod, container: &Container) -> Target {
         pod: pod.name.clone(),
         pod_uid: pod.uid.clone(),
         container: container.name.clone(),
-        label: match is_only_main {
-            true => pod.name.clone(),
-            false => format!("{}/{}", pod.name, container.name),
+        label: if is_only_main {
+            pod.name.clone()
+        } else {
+            format!("{}/{}", pod.name, container.name)
         },
         restarts: container.restarts,
         is_running: container.state == State::Running,
@@ -210,8 +212,8 @@ mod tests {
     use serde_json::{Value, json};
 
     fn pod(name: &str, containers: Value) -> Rc<Pod> {
-        let (spec, status) =
-            (json!({"containers": containers}), json!({"containerStatuses": containers}));
+        let spec = json!({"containers": containers});
+        let status = json!({"containerStatuses": containers});
         Rc::new(Pod::new(&json!({"metadata": {"name": name}, "spec": spec, "status": status})))
     }
 
@@ -250,7 +252,8 @@ mod tests {
         let value = rkube_api::uri::escape(MARKUP);
         let page = testing::page(&format!("/?q={value}&pod={value}&container={value}"), |_| None);
         let app = App::new(Workload::new(AppType::Pod, json!({"metadata": {"name": MARKUP}})));
-        let (pods, options) = ([pod(MARKUP, json!([{"name": MARKUP}]))], Options::new(&page.route));
+        let pods = [pod(MARKUP, json!([{"name": MARKUP}]))];
+        let options = Options::new(&page.route);
         let status =
             Status { problems: [(MARKUP.into(), MARKUP.into())].into(), ..Status::default() };
         for html in [

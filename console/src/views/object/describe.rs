@@ -19,7 +19,8 @@ const MAX_PODS: usize = 300;
 const MAX_OUTPUT_BYTES: usize = 128 << 10;
 
 pub fn panel(page: &Page, subject: &Subject) -> Markup {
-    let (command, pods) = (subject.command("describe", &[]), pods_path(subject));
+    let command = subject.command("describe", &[]);
+    let pods = pods_path(subject);
     let shown = ui::command(page, &command);
     let output =
         page.poll(&format!("{command} {pods:?}"), REFRESH_INTERVAL, async move |console| {

@@ -12,9 +12,10 @@ const PAGE_ROWS: usize = 20;
 
 pub fn panel(page: &Page, subject: &Subject) -> Markup {
     // A kubelet's events have the node's name in place of its UID.
-    let selector = match subject.is("Node") {
-        true => format!("involvedObject.kind=Node,involvedObject.name={}", subject.name),
-        false => format!("involvedObject.uid={}", subject.uid()),
+    let selector = if subject.is("Node") {
+        format!("involvedObject.kind=Node,involvedObject.name={}", subject.name)
+    } else {
+        format!("involvedObject.uid={}", subject.uid())
     };
     let path = EVENT.collection(subject.namespace) + &query(&[("fieldSelector", selector)]);
     ui::panel("Events", || {

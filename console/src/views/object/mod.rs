@@ -147,12 +147,14 @@ fn tabs(route: &Route, subject: &Subject, current: &str) -> Markup {
 }
 
 fn reference(resource: &ApiResource, namespace: &str, name: &str) -> ObjectRef {
-    let (api_version, kind) = (resource.api_version(), resource.kind.clone());
+    let api_version = resource.api_version();
+    let kind = resource.kind.clone();
     ObjectRef { namespace: namespace.into(), api_version, kind, name: name.into() }
 }
 
 fn buttons(page: &Page, subject: &Subject) -> Markup {
-    let (route, Subject { resource, namespace, name, .. }) = (&page.route, subject);
+    let route = &page.route;
+    let Subject { resource, namespace, name, .. } = subject;
     let scope = namespace_segment(namespace);
     html! {
         @if let Some(app) = AppId::of(&subject.reference()) {
@@ -174,18 +176,21 @@ fn buttons(page: &Page, subject: &Subject) -> Markup {
 }
 
 fn actions(page: &Page, subject: &Subject) -> Vec<Action> {
-    let (namespace, name) = (subject.namespace.to_owned(), subject.name.to_owned());
+    let namespace = subject.namespace.to_owned();
+    let name = subject.name.to_owned();
     let target = Target { namespace, resource: subject.resource.qualified(), name: name.clone() };
     let scale =
         replicas(page, subject).map(|replicas| Action::Scale { target: target.clone(), replicas });
     let drain = subject.is("Node").then(|| Action::Drain { node: name.clone() });
     let is_cron_job = subject.resource.qualified() == "cronjobs.batch";
     let schedule = is_cron_job.then(|| action::of_cron_job(target.clone(), subject.object));
-    let cordon =
-        subject.is("Node").then(|| match subject.object["spec"]["unschedulable"] == true {
-            true => Action::Uncordon { node: name },
-            false => Action::Cordon { node: name },
-        });
+    let cordon = subject.is("Node").then(|| {
+        if subject.object["spec"]["unschedulable"] == true {
+            Action::Uncordon { node: name }
+        } else {
+            Action::Cordon { node: name }
+        }
+    });
     let delete = supports(subject.resource, "delete").then_some(Action::Delete(target));
     schedule
         .into_iter()

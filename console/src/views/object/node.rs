@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 const MAX_PODS: usize = 8;
 
 pub fn usage(page: &Page, node: &Value) -> Markup {
-    let (series, day) = (usage::nodes(page), usage::day(page, &[("node", name(node).into())]));
+    let series = usage::nodes(page);
+    let day = usage::day(page, &[("node", name(node).into())]);
     let allocatable = Amount::of(&node["status"]["allocatable"]);
     let graphs = graph::panels(page, &series, &day, |resource, series| {
         // In the samples of the day, the node has no name.
@@ -46,7 +47,8 @@ fn busiest(day: &Day, since: i64) -> Vec<Busy> {
     let mut all = BTreeMap::<_, Busy>::new();
     for series in day.series.iter().filter(|series| !series.pod.is_empty()) {
         for (time, amount) in graph::samples(series).filter(|(time, _)| *time >= since) {
-            let (namespace, pod) = (&series.namespace, &series.pod);
+            let namespace = &series.namespace;
+            let pod = &series.pod;
             let new = || Busy { namespace: namespace.clone(), pod: pod.clone(), ..Busy::default() };
             let busy = all.entry((namespace, pod)).or_insert_with(new);
             busy.cpu_time += amount.cpu;

@@ -59,9 +59,10 @@ fn entry(source: &str, path: &[&str], stored: &str, is_revealed: bool) -> Markup
         }
         _ => ("annotation".into(), stored.into()),
     };
-    let (label, message) = match is_revealed {
-        true => ("Hide", Message::Hide(path.join("."))),
-        false => ("Reveal", Message::Reveal(path.join("."))),
+    let (label, message) = if is_revealed {
+        ("Hide", Message::Hide(path.join(".")))
+    } else {
+        ("Reveal", Message::Reveal(path.join(".")))
     };
     let button = html! {
         button.small type="button" data-to=(source) data-message=(json!(message)) aria-label={ (label) " " (key) } {

@@ -22,7 +22,8 @@ const MAX_TEXT_BYTES: usize = 500;
 
 /// `original` is the object without masks.
 pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
-    let (route, object) = (&page.route, subject.object);
+    let route = &page.route;
+    let object = subject.object;
     let conditions = list(&object["status"]["conditions"]);
     let is_secret = secret::is_secret(object);
     html! {
@@ -168,9 +169,10 @@ fn pods(page: &Page, node: &str) -> Markup {
         let path =
             pods.collection(None) + &query(&[("fieldSelector", format!("spec.nodeName={node}"))]);
         let table = Table::watch(page, &pods, &path, true)?.with_usage(page, None);
-        Ok(match table.is_empty() {
-            true => ui::empty(icons::POD, "No pods", "No pod is scheduled to this node."),
-            false => table.render(&page.route),
+        Ok(if table.is_empty() {
+            ui::empty(icons::POD, "No pods", "No pod is scheduled to this node.")
+        } else {
+            table.render(&page.route)
         })
     })
 }

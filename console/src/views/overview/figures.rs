@@ -71,9 +71,11 @@ fn distribution(counts: &BTreeMap<Tone, usize>) -> Markup {
     // One faulty object among thousands stays visible.
     let least = counts.values().sum::<usize>() as f64 / 30.0;
     let weight = |count: &usize| (*count as f64).max(least);
-    let (total, mut start) = (counts.values().map(weight).sum(), 0.0);
+    let total = counts.values().map(weight).sum();
+    let mut start = 0.0;
     let segments = counts.iter().rev().map(|(tone, count)| {
-        let (x, width) = (start, percent(weight(count), total));
+        let x = start;
+        let width = percent(weight(count), total);
         start += width;
         (tone, format!("{x:.1}%"), format!("{width:.1}%"))
     });
@@ -107,7 +109,8 @@ fn readiness(counts: &BTreeMap<Tone, usize>, ready: usize, words: &[(Tone, &str)
 
 fn problems(report: &Report) -> Figure {
     let of = |severity| report.findings.iter().filter(|f| f.severity == severity).count();
-    let (errors, warnings) = (of(Severity::Error), of(Severity::Warning));
+    let errors = of(Severity::Error);
+    let warnings = of(Severity::Warning);
     let mut counts = count(report.findings.iter().map(|f| crate::findings::tone(f.severity)));
     let (value, note) = match (errors + warnings, report.is_conclusive()) {
         (0, false) => ("?".into(), "Inconclusive".into()),

@@ -47,7 +47,8 @@ impl Gauge {
 
     /// An amount and what is allocatable, with their unit only once if it is the same: `1.5` and `2 cores`.
     pub fn share(&self, amount: i64) -> (String, String) {
-        let (part, whole) = ((self.format)(amount), (self.format)(self.allocatable));
+        let part = (self.format)(amount);
+        let whole = (self.format)(self.allocatable);
         let unit = whole.rfind(' ').map_or("", |at| &whole[at..]);
         (part.strip_suffix(unit).unwrap_or(&part).to_owned(), whole)
     }

@@ -25,11 +25,13 @@ const MAX_NODES_BESIDE: usize = 5;
 const MAX_IN_PROGRESS: usize = 5;
 
 pub fn view(page: &Page) -> View {
-    let (namespace, inventory) = (page.route.namespace(), Inventory::watch(page));
+    let namespace = page.route.namespace();
+    let inventory = Inventory::watch(page);
     // A survey would delay the lists, and each list that arrives would cause another survey.
-    let report = match inventory.is_loading() {
-        true => Err(Missing::Loading),
-        false => findings::survey(page, namespace, &inventory),
+    let report = if inventory.is_loading() {
+        Err(Missing::Loading)
+    } else {
+        findings::survey(page, namespace, &inventory)
     };
     let is_small =
         !inventory.nodes.as_ref().is_ok_and(|nodes| nodes.items.len() > MAX_NODES_BESIDE);

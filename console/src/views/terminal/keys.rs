@@ -86,10 +86,7 @@ pub fn plain_text(text: &str) -> String {
 }
 
 pub fn paste(text: &str, is_bracketed: bool) -> String {
-    match is_bracketed {
-        true => format!("\x1b[200~{}\x1b[201~", plain_text(text)),
-        false => plain_text(text),
-    }
+    if is_bracketed { format!("\x1b[200~{}\x1b[201~", plain_text(text)) } else { plain_text(text) }
 }
 
 #[cfg(test)]

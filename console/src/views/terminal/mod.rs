@@ -20,7 +20,8 @@ use session::{State, Target};
 use std::rc::Rc;
 
 pub fn tab(page: &Page, app: &App) -> Markup {
-    let (key, namespace) = (format!("terminal {}", app.id.url()), app.id.namespace.clone());
+    let key = format!("terminal {}", app.id.url());
+    let namespace = app.id.namespace.clone();
     let state = page.source(&key, async move |feed| {
         session::run(feed, &namespace).await;
         Ok(())
@@ -193,7 +194,8 @@ mod tests {
 
     #[tokio::test]
     async fn markup_in_names_and_errors_stays_text() {
-        let (page, pods) = (testing::page("/", |_| None), [pod(MARKUP, "waiting")]);
+        let page = testing::page("/", |_| None);
+        let pods = [pod(MARKUP, "waiting")];
         let choice = Choice::new(&page.route, &pods);
         for state in [
             State::Connected { target: choice.target.clone(), warning: Some(MARKUP.into()) },

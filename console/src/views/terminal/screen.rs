@@ -59,7 +59,8 @@ struct Line {
 
 impl From<&Row> for Line {
     fn from(row: &Row) -> Self {
-        let (cells, wraps) = (row.cells(), row.wraps_to_next());
+        let cells = row.cells();
+        let wraps = row.wraps_to_next();
         let last = cells.iter().rposition(|c| wraps || c.char() != ' ' || !c.pen().is_default());
         let mut line = Line { runs: Vec::new(), wide: String::new(), wraps };
         for cell in cells[..last.map_or(0, |last| last + 1)].iter().filter(|c| c.width() > 0) {
@@ -262,7 +263,8 @@ mod tests {
     #[test]
     fn skipping_a_flood_does_not_change_the_frame() {
         let flood: String = (0..5000).map(|number| format!("{number}\r\n")).collect();
-        let (mut skipping, mut complete) = (screen(), screen());
+        let mut skipping = screen();
+        let mut complete = screen();
         let rest = skipping.skip_invisible(flood.as_bytes());
         assert!(rest.len() < flood.len() / 4);
         skipping.feed(rest);

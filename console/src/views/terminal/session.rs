@@ -107,10 +107,14 @@ impl Session<'_> {
         else {
             unreachable!("a process with a terminal has these streams");
         };
-        let (mut screen, mut process_size) = (Screen::new(self.size), None);
-        let (mut input, mut buffer) = (VecDeque::new(), vec![0; READ_BYTES]);
-        let (mut is_outdated, mut is_browser_ready) = (true, true);
-        let (mut next_read, mut next_frame) = (Instant::now(), Instant::now());
+        let mut screen = Screen::new(self.size);
+        let mut process_size = None;
+        let mut input = VecDeque::new();
+        let mut buffer = vec![0; READ_BYTES];
+        let mut is_outdated = true;
+        let mut is_browser_ready = true;
+        let mut next_read = Instant::now();
+        let mut next_frame = Instant::now();
         let mut keep_alive = interval(KEEP_ALIVE_INTERVAL);
         loop {
             let read = async {

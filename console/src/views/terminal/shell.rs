@@ -94,9 +94,10 @@ async fn read_process_id(process: &mut Process) -> Result<u32, String> {
 }
 
 fn exit_code(status: &Value) -> Result<u8, String> {
-    match status["status"] == "Success" {
-        true => Ok(0),
-        false => stream::exit_code(status).ok_or_else(|| stream::failure(status)),
+    if status["status"] == "Success" {
+        Ok(0)
+    } else {
+        stream::exit_code(status).ok_or_else(|| stream::failure(status))
     }
 }
 

@@ -188,14 +188,16 @@ impl Chart<'_> {
     }
 
     fn pod(&self, track: Track) -> Markup {
-        let (pod, window) = (track.pod, self.window);
+        let pod = track.pod;
+        let window = self.window;
         let segments = track.segments(window.start, window.end);
         let is_deleted = track.deleted().is_some_and(|time| window.contains(time));
         let describe = |&(start, end, phase): &(Timestamp, Timestamp, Phase)| {
             let label = style(phase).0;
-            match window.start < start && end < window.end {
-                true => format!("{label} for {}", duration_text(end.duration_since(start))),
-                false => label.to_owned(),
+            if window.start < start && end < window.end {
+                format!("{label} for {}", duration_text(end.duration_since(start)))
+            } else {
+                label.to_owned()
             }
         };
         let story = segments.iter().map(describe).chain(is_deleted.then(|| "deleted".into()));

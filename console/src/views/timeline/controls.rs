@@ -89,11 +89,11 @@ pub fn presets(route: &Route) -> Markup {
 
 /// The period, and the links that do for the keyboard what dragging does.
 pub fn navigation(route: &Route, window: Window, now: Timestamp) -> Markup {
-    let (end, seconds) = (window.end.as_second(), window.seconds());
+    let end = window.end.as_second();
+    let seconds = window.seconds();
     // A live window keeps its end, and any other its middle.
-    let zoomed = |length: i64| match window.is_live {
-        true => (end, length),
-        false => (end + (length - seconds) / 2, length),
+    let zoomed = |length: i64| {
+        if window.is_live { (end, length) } else { (end + (length - seconds) / 2, length) }
     };
     let half = (seconds / 2).max(1);
     let links = [

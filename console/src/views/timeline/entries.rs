@@ -58,7 +58,8 @@ impl Filter {
             && (self.author.is_empty() || self.author == author.to_string())
             && self.has_words(|| {
                 let fields = Vec::from_iter(change.diff.fields.iter().flat_map(diff::texts));
-                let (verb, fields) = (operation.past_tense(), fields.join(" "));
+                let verb = operation.past_tense();
+                let fields = fields.join(" ");
                 format!("{author} {} {verb} {object} {} {fields}", author.client, object.namespace)
             })
     }
@@ -101,7 +102,9 @@ pub fn collect<'a>(
         entries.extend(chosen.iter().take(MAX_EVENTS).map(|event| Entry::Events(vec![event])));
         entries.extend(chosen.get(MAX_EVENTS).map(|event| Entry::Limit(event.time, description)));
     }
-    if let Some(history) = history.filter(|_| filter.has_changes) {
+    if let Some(history) = history
+        && filter.has_changes
+    {
         for (index, change) in history.changes.iter().enumerate() {
             if window.contains(change.time) && filter.accepts_change(change) {
                 let can_undo = can_undo(change, &history.changes[..index])

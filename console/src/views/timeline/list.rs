@@ -111,10 +111,12 @@ impl List<'_> {
     }
 
     fn events(&self, events: &[&Event]) -> Markup {
-        let (first, last) = (events[0], events[events.len() - 1]);
-        let (tone, icon) = match first.is_warning {
-            true => (Tone::Warning, icons::WARNING),
-            false => (Tone::Neutral, icons::EVENT),
+        let first = events[0];
+        let last = events[events.len() - 1];
+        let (tone, icon) = if first.is_warning {
+            (Tone::Warning, icons::WARNING)
+        } else {
+            (Tone::Neutral, icons::EVENT)
         };
         let mut reasons = Vec::from_iter(events.iter().map(|event| event.reason.as_str()));
         reasons.sort_unstable();

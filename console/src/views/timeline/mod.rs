@@ -85,7 +85,8 @@ pub fn tab(page: &Page, app: &App) -> Markup {
 }
 
 fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
-    let (route, now) = (&page.route, Timestamp::now());
+    let route = &page.route;
+    let now = Timestamp::now();
     let range = match Range::parse(route, now) {
         Ok(range) => range,
         Err(error) => {

@@ -76,7 +76,8 @@ async fn follow(feed: &Feed<Past>, subject: &Subject, range: Range, unfold: bool
     let mut history = changes(&History::default()).await?;
     feed.set(Past { history: Rc::clone(&history), ..Past::default() });
     let mut refreshed = Instant::now();
-    let (mut newest, mut is_outdated): (Option<(u64, Timestamp)>, bool) = (None, false);
+    let mut newest: Option<(u64, Timestamp)> = None;
+    let mut is_outdated: bool = false;
     for round in 0_u64.. {
         let started = Instant::now();
         let is_last = range.until.is_some_and(|until| until < Timestamp::now());
@@ -237,7 +238,8 @@ mod tests {
         let pages = [page(&[8, 5, 2], None), page(&[9, 8, 4], Some(4))];
         assert_eq!(merge(pages.into_iter()), page(&[9, 8, 5, 4], Some(4)));
 
-        let (known, mut latest) = (page(&[8, 5, 2], None), page(&[12, 10], Some(10)));
+        let known = page(&[8, 5, 2], None);
+        let mut latest = page(&[12, 10], Some(10));
         assert!(!append_known(&mut latest, &known));
         latest = page(&[12, 8], Some(8));
         assert!(append_known(&mut latest, &known));

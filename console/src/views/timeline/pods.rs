@@ -68,7 +68,8 @@ pub struct Track<'a> {
 
 impl Pod {
     pub fn new(pod: Value) -> Option<Pod> {
-        let (metadata, status) = (&pod["metadata"], &pod["status"]);
+        let metadata = &pod["metadata"];
+        let status = &pod["status"];
         let created = time(&metadata["creationTimestamp"])?;
         let transition = |kind: &str| time(&condition(&pod, kind)["lastTransitionTime"]);
         let containers = list(&status["containerStatuses"]);
@@ -77,9 +78,10 @@ impl Pod {
         };
         let initialized = transition("Initialized").or(time(&status["startTime"]));
         // After a restart, the status no longer has the first start.
-        let started = match containers.iter().any(|c| number(&c["restartCount"]) > 0) {
-            true => initialized,
-            false => latest("running", "startedAt").max(latest("terminated", "startedAt")),
+        let started = if containers.iter().any(|c| number(&c["restartCount"]) > 0) {
+            initialized
+        } else {
+            latest("running", "startedAt").max(latest("terminated", "startedAt"))
         };
         let end = latest("terminated", "finishedAt").or(transition("Ready")).unwrap_or(created);
         let (started, finished) = match text(&status["phase"]) {
@@ -91,7 +93,8 @@ impl Pod {
         let grace = SignedDuration::from_secs(number(&metadata["deletionGracePeriodSeconds"]));
         let terminating =
             time(&metadata["deletionTimestamp"]).and_then(|end| end.checked_sub(grace).ok());
-        let (namespace, name) = (object::namespace(&pod), object::name(&pod));
+        let namespace = object::namespace(&pod);
+        let name = object::name(&pod);
         let owner = controller(&pod).map(|owner| ObjectRef {
             namespace: namespace.into(),
             api_version: text(&owner["apiVersion"]).into(),

@@ -82,9 +82,10 @@ impl Window {
     /// The URL of the period of `seconds` that ends at `end`. A period that reaches the present follows it.
     pub fn link(route: &Route, end: i64, seconds: i64, now: Timestamp) -> String {
         let seconds = seconds.clamp(MIN_SECONDS, MAX_SECONDS);
-        let (since, until) = match end >= now.as_second() {
-            true => (duration(seconds), String::new()),
-            false => (second(end - seconds).to_string(), second(end).to_string()),
+        let (since, until) = if end >= now.as_second() {
+            (duration(seconds), String::new())
+        } else {
+            (second(end - seconds).to_string(), second(end).to_string())
         };
         route.with(&[("since", &since), ("until", &until), ("page", "")])
     }
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn links_lead_to_their_period_and_follow_the_present() {
-        let (route, text) = (Route::parse("/timeline?page=2").unwrap(), "2026-01-01T12:00:00Z");
+        let route = Route::parse("/timeline?page=2").unwrap();
+        let text = "2026-01-01T12:00:00Z";
         let now: Timestamp = text.parse().unwrap();
         assert_eq!(Window::link(&route, now.as_second() + 5, 900, now), "/timeline?since=15m");
         let past = window(&Window::link(&route, now.as_second() - 60, 30, now), text).unwrap();

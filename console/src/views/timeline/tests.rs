@@ -112,7 +112,8 @@ async fn chart_of_many_pods_is_bounded_and_keeps_the_unhealthy_one() {
 #[tokio::test]
 async fn idle_history_is_polled_only_for_new_writes_and_has_deleted_pods() {
     let history = json!({"changes": [change(5, "Delete", "pods", "gone")]});
-    let (server, (sender, requests)) = (cluster(Vec::new(), Vec::new(), history), mpsc::channel());
+    let server = cluster(Vec::new(), Vec::new(), history);
+    let (sender, requests) = mpsc::channel();
     let page = page("/timeline?ns=shop", move |path| {
         sender.send(path.to_owned()).unwrap();
         server(path)

@@ -237,10 +237,12 @@ impl Caches {
     {
         let store = CloseOnDrop(store.clone());
         let name = format!("cache of {resource}");
-        let (fields, resource) = (field_selector.to_owned(), resource.to_owned());
+        let fields = field_selector.to_owned();
+        let resource = resource.to_owned();
         let feed = move || {
             let objects = ListWatch::decoding(api.clone(), Trimmed::read).fields(&fields);
-            let (store, resource) = (store.0.clone(), resource.clone());
+            let store = store.0.clone();
+            let resource = resource.clone();
             async move { match watch::feed(store, objects, &resource).await {} }.boxed()
         };
         self.supervise(name, Box::new(feed), stop);

@@ -61,7 +61,8 @@ const UNUSED_WHILE_RUNNING: Omit = {
 /// Decodes a pod as [`trim`] would leave it. The trimmed spec is the same text for all replicas and throughout their
 /// lifetime, so it is decoded once.
 pub(super) fn read(json: &mut Scanner<'_>) -> Result<Pod> {
-    let (mut pod, mut status) = (Pod::default(), None);
+    let mut pod = Pod::default();
+    let mut status = None;
     json.fields(|json, name| {
         match &*name {
             _ if json.skip_if("null") => {}

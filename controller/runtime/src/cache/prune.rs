@@ -54,9 +54,10 @@ impl Omit {
         out.push('[');
         json.items(|json| {
             let start = out.len();
-            match self.copy(json, out)? {
-                true => out.push(','),
-                false => out.truncate(start),
+            if self.copy(json, out)? {
+                out.push(',');
+            } else {
+                out.truncate(start);
             }
             Ok(())
         })?;

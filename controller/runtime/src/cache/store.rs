@@ -269,7 +269,8 @@ impl<K: Stored> State<K> {
                 (place, None)
             }
         };
-        let (had, has) = (old.as_deref().map(terms).unwrap_or_default(), terms(new.as_ref()));
+        let had = old.as_deref().map(terms).unwrap_or_default();
+        let has = terms(new.as_ref());
         if had != has {
             self.unindex(place, had);
             for (index, term) in has {
@@ -440,7 +441,8 @@ mod tests {
     #[test]
     fn closed_store_is_freed_even_if_its_handler_references_it() {
         let store = Store::<Pod>::default();
-        let (held, watched) = (store.clone(), Arc::downgrade(&store.shared));
+        let held = store.clone();
+        let watched = Arc::downgrade(&store.shared);
         store.on_change(move |_| held.is_synced());
         store.close();
         drop(store);

@@ -63,7 +63,9 @@ impl Cluster {
             let policy = json!({"whenScaled": "Delete"});
             set.spec.persistent_volume_claim_retention_policy = from_value(policy).unwrap();
         }
-        let (world, nodes, claims) = (World::new(set), Default::default(), BTreeMap::new());
+        let world = World::new(set);
+        let nodes = Default::default();
+        let claims = BTreeMap::new();
         Cluster { world, nodes, dice, ordered, max_unavailable, lowest, claims }
     }
 
@@ -93,7 +95,8 @@ impl Cluster {
     }
 
     fn edit(&mut self) {
-        let (replicas, image) = (self.lowest + self.dice.roll(4), self.dice.roll(5));
+        let replicas = self.lowest + self.dice.roll(4);
+        let image = self.dice.roll(5);
         self.world.edit(|set| {
             set.spec.replicas = i32::try_from(replicas).ok();
             let spec = set.spec.template.spec.as_mut().unwrap();
@@ -123,7 +126,8 @@ impl Cluster {
     fn run_nodes(&mut self) {
         let pods: Vec<Pod> = self.world.pods.now.values().cloned().collect();
         for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
-            let (name, uid) = (name(&pod.metadata), uid(&pod.metadata));
+            let name = name(&pod.metadata);
+            let uid = uid(&pod.metadata);
             let node = match self.nodes.iter().position(|node| node.runs.contains_key(uid)) {
                 Some(node) => node,
                 None => {

@@ -28,14 +28,16 @@ pub struct Objects<K> {
 
 impl<K: Stored> Objects<K> {
     fn new() -> Self {
-        let (now, pending) = (BTreeMap::new(), VecDeque::new());
+        let now = BTreeMap::new();
+        let pending = VecDeque::new();
         Objects { now, pending, cache: Store::default(), version: 0 }
     }
 
     /// Creates or updates an object. An update preserves the uid.
     pub fn put(&mut self, mut object: K) -> K {
         self.version += 1;
-        let (version, key) = (self.version, name(object.object_meta()).to_owned());
+        let version = self.version;
+        let key = name(object.object_meta()).to_owned();
         let meta = object.object_meta_mut();
         meta.resource_version = Some(version.to_string());
         meta.uid.get_or_insert_with(|| format!("{key}/{version}"));

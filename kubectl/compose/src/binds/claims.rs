@@ -112,7 +112,8 @@ async fn schedule(http: &Http, namespace: &str, pod: Value) -> Result<()> {
         let mut conditions = list(&deleted["status"]["conditions"]).iter();
         let cause = conditions.find_map(|condition| condition["message"].as_str());
         let advice = format!("see `rkubectl describe -n {namespace} pvc`");
-        let (names, cause) = (names.join(", "), cause.unwrap_or(&advice));
+        let names = names.join(", ");
+        let cause = cause.unwrap_or(&advice);
         Err(Error::msg(format!("failed to provision volumes for {names}: {cause}")))
     })
 }
@@ -120,7 +121,8 @@ async fn schedule(http: &Http, namespace: &str, pod: Value) -> Result<()> {
 /// A pod with the claims and node constraints of `spec`, which lists every claim that must share a node with `claim`.
 /// If rkubectl is interrupted, the pod expires, and is deleted with the claim.
 fn placeholder(claim: &Value, spec: &Value) -> Value {
-    let (name, uid) = (text(&claim["metadata"]["name"]), &claim["metadata"]["uid"]);
+    let name = text(&claim["metadata"]["name"]);
+    let uid = &claim["metadata"]["uid"];
     let claims = BTreeSet::from_iter(claim_names(spec).chain([name]));
     let volumes = claims.iter().enumerate().map(|(index, claim)| {
         json!({"name": format!("claim-{index}"), "persistentVolumeClaim": {"claimName": claim}})

@@ -32,8 +32,8 @@ impl Uploader {
         let claim =
             http.get(&format!("{}/{}", claims::collection(namespace), upload.claim)).await?;
         let annotations = &claim["metadata"]["annotations"];
-        let (node, volume) =
-            (text(&annotations[SELECTED_NODE]), text(&claim["spec"]["volumeName"]));
+        let node = text(&annotations[SELECTED_NODE]);
+        let volume = text(&claim["spec"]["volumeName"]);
         if annotations[PROVISIONER] != LOCAL_PROVISIONER || node.is_empty() || volume.is_empty() {
             return Err(Error::msg(format!(
                 "failed to upload {:?}: the claim {} has no volume of the provisioner {LOCAL_PROVISIONER}",
@@ -60,16 +60,18 @@ impl Uploader {
             scan.skipped.iter().map(|(path, why)| format!("{:?}: {why}", self.local(path)));
         warn(ctx, "not uploading", skipped.collect());
         let transfers = self.transfers(&scan, self.source.try_exists().unwrap_or(true));
-        let (mut sent, mut conflicts) = (0, Vec::new());
+        let mut sent = 0;
+        let mut conflicts = Vec::new();
         let done = |transfer: &Transfer, outcome: Outcome| {
             let path = transfer.change.path[self.base.len()..].trim_start_matches('/');
             match outcome.record {
                 Some(record) => self.records.insert(path.to_owned(), record),
                 None => self.records.remove(path),
             };
-            match outcome.conflict {
-                true => conflicts.push(format!("{:?}", transfer.source)),
-                false => sent += 1,
+            if outcome.conflict {
+                conflicts.push(format!("{:?}", transfer.source));
+            } else {
+                sent += 1;
             }
             ctx.io.waiting(&format!("Uploading {:?}: {sent} of {}", self.source, transfers.len()));
         };
@@ -93,7 +95,8 @@ impl Uploader {
     /// missing in another checkout of the project.
     fn transfers(&self, scan: &Scan, source_exists: bool) -> Vec<Transfer> {
         let transfer = |(path, entry): (&str, Option<&Entry>)| {
-            let (entry, previous) = (entry.cloned(), self.records.get(path).cloned());
+            let entry = entry.cloned();
+            let previous = self.records.get(path).cloned();
             let change = Change { path: join(&self.base, path), entry, previous };
             Transfer { change, source: self.local(path) }
         };
@@ -127,7 +130,8 @@ mod tests {
             std::fs::write(dir.path().join(name), name).unwrap();
         }
         let scan = Scan::of(dir.path(), vec![String::new()], |_| Visit::List).unwrap();
-        let (source, route) = (dir.path().to_owned(), Route::new("n", &[]));
+        let source = dir.path().to_owned();
+        let route = Route::new("n", &[]);
         let mut uploader =
             Uploader { source, base: "content".into(), route, records: Manifest::new() };
         let paths = |uploader: &Uploader, source_exists| {

@@ -55,7 +55,7 @@ pub fn gated<'a>(
         (_, args) if !args.is_empty() => [default("Entrypoint"), args].concat(),
         _ => [default("Entrypoint"), default("Cmd")].concat(),
     };
-    let mut container = Some(container.clone()).filter(|_| !words.is_empty())?;
+    let mut container = (!words.is_empty()).then_some(container.clone())?;
     json_patch::merge(
         &mut container,
         &json!({"command": GATE, "args": words, "stdin": true, "stdinOnce": true}),
@@ -81,7 +81,9 @@ pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) 
     if let Some(mut stdin) = process.stdin.take_if(|_| !streams.stdin) {
         stdin.shutdown().await?;
     }
-    if let Some(stdout) = process.stdout.as_mut().filter(|_| streams.tty) {
+    if let Some(stdout) = process.stdout.as_mut()
+        && streams.tty
+    {
         // The terminal echoes the line as CR LF.
         stdout.read_exact(&mut [0; 2]).await?;
     }
@@ -94,7 +96,8 @@ async fn await_echo(
     stdin: &mut (impl AsyncWrite + Unpin),
     output: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<()> {
-    let (mut sent, mut spaces) = (0, 0);
+    let mut sent = 0;
+    let mut spaces = 0;
     loop {
         sent += 1;
         stdin.write_all(format!("{}\n", " ".repeat(sent)).as_bytes()).await?;
@@ -110,9 +113,10 @@ async fn await_echo(
 
 /// Prints a container's output from its log, and passes stdin to it unless it has already exited.
 pub async fn through_log(session: &Session<'_>, pod: &Info, streams: &Streams) -> Result<()> {
-    let attached = match streams.stdin {
-        true => stream::start(session.ctx, pod, None, streams).await,
-        false => return print_log(session, pod, streams, true).await,
+    let attached = if streams.stdin {
+        stream::start(session.ctx, pod, None, streams).await
+    } else {
+        return print_log(session, pod, streams, true).await;
     };
     let mut process = match attached {
         Ok(process) => process,
@@ -129,7 +133,8 @@ pub async fn through_log(session: &Session<'_>, pod: &Info, streams: &Streams) -
             let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         }
     };
-    let (stdout, stderr) = (discard(process.stdout.take()), discard(process.stderr.take()));
+    let stdout = discard(process.stdout.take());
+    let stderr = discard(process.stderr.take());
     let input = stream::join(session.ctx, process, streams);
     // Attaching fails if the process has just exited, which the log and the exit code show.
     let (log, ..) = tokio::join!(print_log(session, pod, streams, true), input, stdout, stderr);
@@ -171,8 +176,8 @@ mod tests {
 
     #[tokio::test]
     async fn lost_and_late_echoes_take_none_of_the_output() {
-        let ((mut stdin, mut input), (mut stderr, mut output)) =
-            (tokio::io::duplex(64), tokio::io::duplex(64));
+        let (mut stdin, mut input) = tokio::io::duplex(64);
+        let (mut stderr, mut output) = tokio::io::duplex(64);
         let gate = async {
             let mut lines = [0; 9];
             input.read_exact(&mut lines).await.unwrap();

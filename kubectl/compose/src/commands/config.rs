@@ -65,7 +65,8 @@ fn keys(map: &Value) -> impl Iterator<Item = &str> {
 
 /// Keeps only the named services, their dependencies, and the resources that these use.
 fn restrict(model: &mut Value, names: &[String]) {
-    let (mut kept, mut pending) = (BTreeSet::new(), names.to_vec());
+    let mut kept = BTreeSet::new();
+    let mut pending = names.to_vec();
     while let Some(name) = pending.pop() {
         let service = &model["services"][&name];
         if !kept.insert(("services", name)) {

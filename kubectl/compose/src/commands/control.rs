@@ -144,7 +144,8 @@ pub async fn wait(ctx: &Context, flags: &ProjectFlags, args: &WaitArgs) -> Resul
             .all(Container::is_idle)
             .then(|| Vec::from_iter(containers.iter().map(exit)))
     });
-    let (exits, mut worst) = (exits.await?, 0);
+    let exits = exits.await?;
+    let mut worst = 0;
     if exits.is_empty() {
         return Err(Error::msg(format!(
             "no containers for project {:?}",

@@ -14,7 +14,8 @@ fn remote(text: &str) -> Option<(&str, &str)> {
 }
 
 pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()> {
-    let (from, to) = (args.source.as_str(), args.destination.as_str());
+    let from = args.source.as_str();
+    let to = args.destination.as_str();
     let ((service, path), is_upload) = match (remote(from), remote(to)) {
         _ if from == "-" || to == "-" => {
             return Err(Error::msg(
@@ -28,7 +29,8 @@ pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()
     let names = [service.to_owned()];
     let deployed = Deployed::find(ctx, flags, &names).await?;
     // As in Docker, the path is relative to the container's root.
-    let (path, pods) = (format!("/{}", path.trim_start_matches('/')), ctx.resource("pods").await?);
+    let path = format!("/{}", path.trim_start_matches('/'));
+    let pods = ctx.resource("pods").await?;
     for target in deployed.running(&names, args.index)? {
         let pod = resource::from_item(&pods, target.pod);
         let container = Remote { pod: &pod, container: target.service.container };

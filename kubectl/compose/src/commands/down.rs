@@ -36,15 +36,20 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
     for one_off in
         tracker.read(|snapshot| Vec::from_iter(snapshot.one_offs.iter().map(Workload::owned)))?
     {
-        match is_terminal(one_off.value()) || Rest::of_pod(one_off.value()).is_some() {
-            _ if !names.is_empty() && !one_off.runs_any(names) => {}
-            true => removed.push(one_off),
-            false => orphans.push(one_off),
+        let is_stopped = is_terminal(one_off.value()) || Rest::of_pod(one_off.value()).is_some();
+        if !names.is_empty() && !one_off.runs_any(names) {
+            continue;
+        }
+        if is_stopped {
+            removed.push(one_off);
+        } else {
+            orphans.push(one_off);
         }
     }
-    match args.remove_orphans {
-        true => removed.append(&mut orphans),
-        false => warn_about_orphans(session, &orphans),
+    if args.remove_orphans {
+        removed.append(&mut orphans);
+    } else {
+        warn_about_orphans(session, &orphans);
     }
 
     let claims = session.list_metadata(&[kinds::CLAIM]).await?;
@@ -110,9 +115,10 @@ pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()
     let claims = anonymous_volumes(&existing, &removed);
     Lifecycle::new(session, tracker, None).discarding(&claims).remove_all(&removed).await?;
     prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
-    match args.volumes {
-        true => delete_volumes(session, tracker, claims).await,
-        false => retire_volumes(session, tracker, claims).await,
+    if args.volumes {
+        delete_volumes(session, tracker, claims).await
+    } else {
+        retire_volumes(session, tracker, claims).await
     }
 }
 
@@ -190,7 +196,9 @@ async fn remove_images(
     let recorded = removed.iter().flat_map(|workload| &workload.record.services);
     let mut images =
         BTreeSet::from_iter(recorded.map(|service| (&service.name, service.image.clone())));
-    if let Some(project) = deployed.project.as_ref().filter(|_| names.is_empty()) {
+    if let Some(project) = deployed.project.as_ref()
+        && names.is_empty()
+    {
         images.extend(active_services(project).map(|service| {
             let image = project.model["services"][service]["image"].as_str();
             (service, image.map_or_else(|| default_name(service), Into::into))
@@ -198,9 +206,10 @@ async fn remove_images(
     }
     images.retain(|(service, image)| which == RemoveImages::All || *image == default_name(service));
     for image in BTreeSet::from_iter(images.iter().map(|(_, image)| image)) {
-        let event = match rkube_kubectl_core::images::unpublish(session.ctx, image).await? {
-            true => "Removed",
-            false => "Skipped: it is not a built image",
+        let event = if rkube_kubectl_core::images::unpublish(session.ctx, image).await? {
+            "Removed"
+        } else {
+            "Skipped: it is not a built image"
         };
         session.report("Image", image, event);
     }

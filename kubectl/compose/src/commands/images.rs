@@ -78,7 +78,8 @@ pub async fn obtain(
     live: &[OwnedWorkload],
     flags: ImageFlags,
 ) -> Result<Obtained> {
-    let (ctx, model) = (session.cluster(), &checked.model);
+    let ctx = session.cluster();
+    let model = &checked.model;
     // Services may share an image, which only one of them needs to build.
     let mut sources = BTreeMap::<String, (&str, Source)>::new();
     for name in services {

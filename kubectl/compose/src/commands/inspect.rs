@@ -63,10 +63,8 @@ pub async fn stats(ctx: &Context, flags: &ProjectFlags, args: &StatsArgs) -> Res
     let path =
         format!("/apis/metrics.k8s.io/v1beta1/namespaces/{}/pods", deployed.session.namespace);
     loop {
-        let (metrics, running) = (
-            deployed.session.http.get(&path).await?,
-            deployed.running(&args.services.names, None)?,
-        );
+        let metrics = deployed.session.http.get(&path).await?;
+        let running = deployed.running(&args.services.names, None)?;
         let rows = running.iter().map(|container| usage(container, &metrics));
         if !args.no_stream && std::io::stdout().is_terminal() {
             ctx.io.print_raw(CLEAR_SCREEN);

@@ -33,7 +33,8 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     let start = parse_tail(&args.tail)?;
     let time =
         |text: &Option<String>| text.as_deref().map(|text| parse_time(text, ctx.now())).transpose();
-    let (since, until) = (time(&args.since)?, time(&args.until)?);
+    let since = time(&args.since)?;
+    let until = time(&args.until)?;
     let deployed = Deployed::find(ctx, flags, names).await?;
     let workloads = deployed.select(names);
     let services =
@@ -151,7 +152,8 @@ pub struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     pub fn new(session: &'a Session<'a>, flags: PrefixFlags, timestamps: bool) -> Self {
-        let (width, labels) = (Cell::default(), RefCell::default());
+        let width = Cell::default();
+        let labels = RefCell::default();
         Printer { session, flags, timestamps, since: None, until: None, width, labels }
     }
 
@@ -196,7 +198,8 @@ impl<'a> Printer<'a> {
             let key = (uid(pod).to_owned(), container.service.container.clone());
             let start = start(container).filter(|_| !known.contains(&key))?;
             let (label, color) = self.label(&container.name(&self.session.project));
-            let (pod, restarts) = (name(pod).to_owned(), container.attempt());
+            let pod = name(pod).to_owned();
+            let restarts = container.attempt();
             Some(Source { key, pod, label, color, start, restarts, position: None })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
@@ -210,8 +213,8 @@ impl<'a> Printer<'a> {
         start: impl Fn(&Container<'_>) -> Option<Start>,
         finished: &CancellationToken,
     ) -> Result<()> {
-        let (mut known, mut streams) =
-            (BTreeSet::<(String, String)>::new(), FuturesUnordered::new());
+        let mut known = BTreeSet::<(String, String)>::new();
+        let mut streams = FuturesUnordered::new();
         loop {
             let added = tracker
                 .until(|s| Some(self.sources(s, &start, &known)).filter(|new| !new.is_empty()));
@@ -324,7 +327,8 @@ impl<'a> Printer<'a> {
     /// The number of lines in the current log, up to `limit`.
     async fn count(&self, source: &Source, limit: u64) -> Result<u64> {
         let request = self.request(source, ("follow", false), Some(limit));
-        let (mut response, mut count) = (request.send(self.session.http).await?, 0);
+        let mut response = request.send(self.session.http).await?;
+        let mut count = 0;
         while let Some(lines) = response.next().await? {
             count += lines.len() as u64;
         }
@@ -338,7 +342,8 @@ impl<'a> Printer<'a> {
         tail: Option<u64>,
     ) -> Result<()> {
         let request = self.request(source, instance, tail);
-        let (mut response, mut is_shown) = (request.send(self.session.http).await?, true);
+        let mut response = request.send(self.session.http).await?;
+        let mut is_shown = true;
         while let Some(lines) = response.next().await? {
             let mut output = Vec::new();
             for line in lines.into_iter().filter(|line| line.novelty != Novelty::Repeated) {
@@ -361,18 +366,18 @@ impl<'a> Printer<'a> {
     fn prefix(&self, source: &Source, time: Option<Timestamp>) -> String {
         let time =
             time.filter(|_| self.timestamps).map(|time| format!("{time:.9} ")).unwrap_or_default();
-        match self.flags.no_log_prefix {
-            true => time,
-            false => {
-                self.colored(source, format!("{:1$}  | ", source.label, self.width.get())) + &time
-            }
+        if self.flags.no_log_prefix {
+            time
+        } else {
+            self.colored(source, format!("{:1$}  | ", source.label, self.width.get())) + &time
         }
     }
 
     fn colored(&self, source: &Source, text: String) -> String {
-        match self.session.uses_color() && !self.flags.no_color {
-            true => format!("\x1b[{}m{text}\x1b[0m", source.color),
-            false => text,
+        if self.session.uses_color() && !self.flags.no_color {
+            format!("\x1b[{}m{text}\x1b[0m", source.color)
+        } else {
+            text
         }
     }
 }

@@ -89,7 +89,8 @@ fn row(
     is_complete: bool,
     now: Timestamp,
 ) -> Row {
-    let (pod, state) = (container.pod.unwrap_or(&Value::Null), container.state());
+    let pod = container.pod.unwrap_or(&Value::Null);
+    let state = container.state();
     let mut command = container.service.command.join(" ");
     if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
         command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();

@@ -86,7 +86,8 @@ fn one_off(
     args: &RunArgs,
     streams: &Streams,
 ) -> Result<OneOff> {
-    let (process, parsed) = (&args.process, parse_like_a_file(flags, args)?);
+    let process = &args.process;
+    let parsed = parse_like_a_file(flags, args)?;
     let named = parsed.volumes.iter().filter(|mount| mount.kind == MountKind::Volume);
     if let Some(volume) = named
         .filter_map(|mount| mount.source.as_ref())
@@ -166,7 +167,8 @@ impl Run<'_> {
         args: &RunArgs,
         streams: &Streams,
     ) -> Result<()> {
-        let (session, tracker) = (self.session, &self.rollout.tracker);
+        let session = self.session;
+        let tracker = &self.rollout.tracker;
         for object in owned {
             self.owned.push(session.create(object).await?);
         }
@@ -183,9 +185,10 @@ impl Run<'_> {
             return Ok(());
         }
         let info = resource::from_item(&session.ctx.resource("pods").await?, pod.value().clone());
-        match is_gated {
-            true => attach::through_gate(session, &info, streams).await?,
-            false => attach::through_log(session, &info, streams).await?,
+        if is_gated {
+            attach::through_gate(session, &info, streams).await?;
+        } else {
+            attach::through_log(session, &info, streams).await?;
         }
         tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_none_or(is_terminal)).await?;
         match self.exit(&pod)?["exitCode"].as_i64() {

@@ -90,7 +90,8 @@ pub fn check_flags(args: &UpArgs) -> Result<(), String> {
     let on_failure = ("--abort-on-container-failure", args.abort_on_container_failure);
     let attach = ("--attach", !args.attach.is_empty());
     let dependencies = ("--attach-dependencies", args.attach_dependencies);
-    let (no_build, watch) = (("--no-build", args.images.no_build), ("--watch", args.watch));
+    let no_build = ("--no-build", args.images.no_build);
+    let watch = ("--watch", args.watch);
     let attached = [
         on_exit,
         on_failure,
@@ -119,9 +120,10 @@ pub fn check_flags(args: &UpArgs) -> Result<(), String> {
             return Err(format!("{flag} cannot be combined with {other}"));
         }
     }
-    match args.wait.wait_timeout > 0 && !args.wait.wait {
-        true => Err("--wait-timeout requires --wait".into()),
-        false => Ok(()),
+    if args.wait.wait_timeout > 0 && !args.wait.wait {
+        Err("--wait-timeout requires --wait".into())
+    } else {
+        Ok(())
     }
 }
 
@@ -140,11 +142,19 @@ fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
         return Err(Error::msg(format!("service {name:?} is not among the services to start")));
     }
     let named = checked.select(&args.services.names, false);
-    let recreate = |service: &String| match named.contains(service) {
-        _ if args.no_recreate => Recreate::Never,
-        true if args.force_recreate || args.renew_anon_volumes => Recreate::Always,
-        false if args.always_recreate_deps => Recreate::Always,
-        _ => Recreate::IfChanged,
+    let recreate = |service: &String| {
+        let is_forced = if named.contains(service) {
+            args.force_recreate || args.renew_anon_volumes
+        } else {
+            args.always_recreate_deps
+        };
+        if args.no_recreate {
+            Recreate::Never
+        } else if is_forced {
+            Recreate::Always
+        } else {
+            Recreate::IfChanged
+        }
     };
     Ok(Request {
         recreate: services.iter().map(|service| (service.clone(), recreate(service))).collect(),
@@ -162,9 +172,10 @@ fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
 
 /// The services whose logs `up` shows.
 fn attached_services(checked: &Checked, request: &Request, args: &UpArgs) -> BTreeSet<String> {
-    let mut services = match args.attach_dependencies {
-        true => request.services.clone(),
-        false => checked.select(&args.services.names, false),
+    let mut services = if args.attach_dependencies {
+        request.services.clone()
+    } else {
+        checked.select(&args.services.names, false)
     };
     services.retain(|name| checked.model.services[name].attach != Some(false));
     if !args.attach.is_empty() {

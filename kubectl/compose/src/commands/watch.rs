@@ -50,7 +50,8 @@ pub async fn watch(
     let mut events = Events::watch(sources)?;
     let mut services = Vec::new();
     for service in planned {
-        let (name, selector) = (&service.record.name, service.workload.pod_selector());
+        let name = &service.record.name;
+        let selector = service.workload.pod_selector();
         let containers =
             Containers { namespace: &plan.namespace, selector, name: &service.record.container };
         services.push(Service { name, containers, rules: Rule::of_service(model, name)? });
@@ -74,9 +75,10 @@ pub async fn watch(
     loop {
         let changes = events.next().await?;
         for (uploader, is_current) in &mut uploaders {
-            let scopes = match is_current {
-                true => changes.scopes(&canonical(&uploader.source)),
-                false => vec![String::new()],
+            let scopes = if *is_current {
+                changes.scopes(&canonical(&uploader.source))
+            } else {
+                vec![String::new()]
             };
             *is_current = report(ctx, uploader.update(ctx, scopes).await.map(drop));
         }
@@ -132,7 +134,9 @@ impl Service<'_> {
         changes: &Changes,
         rebuild: &impl AsyncFn(&str, Recreate) -> Result<()>,
     ) -> Result<()> {
-        let (mut update, mut differences, mut rebuilds) = (Update::default(), Vec::new(), false);
+        let mut update = Update::default();
+        let mut differences = Vec::new();
+        let mut rebuilds = false;
         for (index, rule) in self.rules.iter_mut().enumerate() {
             let (difference, skipped) = rule.changed(changes)?;
             for (path, why) in skipped {
@@ -167,7 +171,8 @@ impl Service<'_> {
         if update.is_empty() {
             return Ok(());
         }
-        let (name, containers) = (self.name, &self.containers);
+        let name = self.name;
+        let containers = &self.containers;
         let mut pods = containers.pods(ctx, false).await?;
         // The change may well be the fix for what stopped the container, so the service starts again from its image.
         if pods == Pods::Exited {

@@ -39,7 +39,8 @@ impl Route {
 
     /// A route for the processes of a container.
     pub fn processes(target: &Running, action: &[&str]) -> Self {
-        let (pod, container) = (&target.pod, target.service.container.as_str());
+        let pod = &target.pod;
+        let container = target.service.container.as_str();
         let segments = [&["processes", namespace(pod), name(pod), container], action].concat();
         Self::new(text(&pod["spec"]["nodeName"]), &segments)
     }

@@ -50,7 +50,8 @@ pub async fn check(
     {
         let Some(requested) = annotation(new, labels::REQUESTED) else { continue };
         let Some(old) = session.get(kinds::CLAIM, name(new)).await? else { continue };
-        let (name, namespace) = (name(new), &session.namespace);
+        let name = name(new);
+        let namespace = &session.namespace;
         let [has, wants] = [&old, new].map(|claim| text(&claim["spec"]["storageClassName"]));
         let was_never_bound = old["spec"]["volumeName"].is_null();
         if has != wants && was_never_bound {

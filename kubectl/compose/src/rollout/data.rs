@@ -42,7 +42,8 @@ pub fn left_behind(
     planned: &OwnedWorkload,
     uploads: &[Upload],
 ) -> Vec<String> {
-    let (before, after) = (pinned_nodes(live), pinned_nodes(planned));
+    let before = pinned_nodes(live);
+    let after = pinned_nodes(planned);
     let nodes = Vec::from_iter(before.iter().copied()).join(", ");
     let describe = |(container, path, old): (&Value, &str, &Value)| {
         let (.., new) = mounts(planned).find(|other| (other.0, other.1) == (container, path))?;
@@ -80,7 +81,8 @@ pub fn switched_uploads<'a>(
         {
             return None;
         }
-        let (root, claim_name) = (join_paths(directory, origin), name(claim));
+        let root = join_paths(directory, origin);
+        let claim_name = name(claim);
         let is_used = uploads.iter().any(|upload| upload.claim == claim_name);
         let overlaps =
             |s: &&BindSource<'_>| root.starts_with(s.path) || Path::new(s.path).starts_with(&root);

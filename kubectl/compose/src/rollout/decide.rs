@@ -76,8 +76,8 @@ pub fn step(
         (Some(live), _) if has_changed => (live.definition(wanted.replicas()), Action::Keep),
         _ => (wanted.clone(), Action::Keep),
     };
-    let (kept, services) =
-        (live.filter(|_| action == Action::Keep), workload.record.services.clone());
+    let kept = live.filter(|_| action == Action::Keep);
+    let services = workload.record.services.clone();
     for service in &services {
         let was_stopped = kept.is_none_or(|live| {
             live.is_suspended() || live.control(service).is_some_and(|control| control.stopped)
@@ -97,10 +97,12 @@ pub fn step(
     let mut started =
         containers.iter().filter(|container| starts.contains(&container.service.name));
     let is_down = live.is_suspended() || containers.is_empty() || started.any(Container::is_idle);
-    let action = match is_down && !starts.is_empty() && workload.replicas() > 0 {
-        true => Action::Start,
-        false if is_current => Action::Keep,
-        false => Action::Update,
+    let action = if is_down && !starts.is_empty() && workload.replicas() > 0 {
+        Action::Start
+    } else if is_current {
+        Action::Keep
+    } else {
+        Action::Update
     };
     Step { workload, action, starts }
 }

@@ -87,8 +87,9 @@ impl Planned {
         let plan = plan(&checked.project, inputs).map_err(invalid)?;
         let plan = Plan { namespace: session.namespace.clone(), ..plan };
         let mut objects = Vec::from_iter(plan.all_objects().into_iter().cloned());
-        let (mut uploads, mut external, mut one_off) =
-            (plan.uploads.clone(), plan.external.clone(), None);
+        let mut uploads = plan.uploads.clone();
+        let mut external = plan.external.clone();
+        let mut one_off = None;
         let place = |object| in_namespace(object, &session.namespace);
         if let Some(run) = run {
             let plan = plan_one_off(&checked.project, inputs, run).map_err(invalid)?;
@@ -115,7 +116,9 @@ impl Planned {
             let pod = Workload::new(place(plan.pod)).map_err(Error::msg)?;
             one_off = Some((pod, plan.owned.into_iter().map(place).collect()));
         }
-        let (mut namespace, mut supporting, mut workloads) = (Value::Null, Vec::new(), Vec::new());
+        let mut namespace = Value::Null;
+        let mut supporting = Vec::new();
+        let mut workloads = Vec::new();
         for object in objects.into_iter().map(place) {
             match kind_of(&object)? {
                 kinds::NAMESPACE => namespace = object,
@@ -178,7 +181,8 @@ impl<'a> Rollout<'a> {
         checked: &'a Checked,
         request: &'a Request,
     ) -> Result<Self> {
-        let (run, model) = (request.one_off.as_ref(), &checked.model);
+        let run = request.one_off.as_ref();
+        let model = &checked.model;
         let mut needed = request.services.clone();
         needed.extend(run.map(|run| run.service.clone()));
         let mut inputs = checked.inputs(&needed)?;
@@ -375,7 +379,9 @@ impl<'a> Rollout<'a> {
 
     /// Applies the plan, and returns when all services have started.
     pub async fn execute(&self, wait: WaitFlags) -> Result<()> {
-        let (session, tracker, planned) = (self.session, &self.tracker, &self.planned);
+        let session = self.session;
+        let tracker = &self.tracker;
+        let planned = &self.planned;
         let began = Instant::now();
         if self.namespace == Namespace::Missing {
             objects::create_namespace(session, &planned.namespace).await?;
@@ -405,14 +411,12 @@ impl<'a> Rollout<'a> {
         planned.upload(session).await?;
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;
         objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
-        match self.request.no_start {
-            true => Ok(()),
-            false => {
-                backups::report_uncovered(session, planned.workloads.iter().map(|w| w.value()))
-                    .await;
-                ports::report(session, tracker, &planned.workloads).await?;
-                super::urls::report(session, tracker, &planned.plan, wait, began).await
-            }
+        if self.request.no_start {
+            Ok(())
+        } else {
+            backups::report_uncovered(session, planned.workloads.iter().map(|w| w.value())).await;
+            ports::report(session, tracker, &planned.workloads).await?;
+            super::urls::report(session, tracker, &planned.plan, wait, began).await
         }
     }
 

@@ -37,7 +37,8 @@ fn runs(workload: &OwnedWorkload) -> bool {
 
 /// Whether a step replaces the pods of `live` with a rolling update.
 pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
-    let (old, new) = (live.value(), step.workload.value());
+    let old = live.value();
+    let new = step.workload.value();
     step.action == Action::Replace
         && step.workload.is_rolling()
         && (&old["kind"], &old["spec"]["selector"]) == (&new["kind"], &new["spec"]["selector"])
@@ -63,7 +64,8 @@ pub async fn overwrite(
     wanted: &OwnedWorkload,
 ) -> Result<Value> {
     let fields = |workload: &OwnedWorkload| {
-        let (metadata, spec) = (&workload.value()["metadata"], &workload.value()["spec"]);
+        let metadata = &workload.value()["metadata"];
+        let spec = &workload.value()["spec"];
         let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
         annotations.retain(|key, _| !key.starts_with(CONTROLLER_PREFIX));
         json!({"metadata": {"labels": metadata["labels"], "annotations": annotations}, "spec": spec})

@@ -105,7 +105,8 @@ pub async fn apply_all(ctx: &Context, args: &ApplyOptions, input: Input) -> Resu
     let format = args.change.output.format(true)?;
     // As in kubectl, formats that print whole objects print multiple objects as one List.
     let as_list = infos.len() > 1 && !matches!(format, Format::Human { .. } | Format::Name);
-    let (mut applied, mut items) = (Vec::new(), Vec::new());
+    let mut applied = Vec::new();
+    let mut items = Vec::new();
     for info in &infos {
         match apply_object(ctx, args, info).await {
             Ok((object, outcome)) => {
@@ -116,9 +117,10 @@ pub async fn apply_all(ctx: &Context, args: &ApplyOptions, input: Input) -> Resu
                         prerequisites::await_served(ctx, info, &object, &infos).await.err(),
                     );
                 }
-                match as_list {
-                    true => items.push(object),
-                    false => errors.extend(args.change.report(ctx, info, &object, outcome).err()),
+                if as_list {
+                    items.push(object)
+                } else {
+                    errors.extend(args.change.report(ctx, info, &object, outcome).err())
                 }
             }
             Err(e @ Error::Unreachable(_)) => return Err(e),

@@ -122,9 +122,10 @@ pub async fn candidates(
         ctx.resources().await?.iter().filter(|r| wanted(r)).cloned().collect();
     let mut found = Vec::new();
     for resource in &served {
-        let scopes: Vec<Option<&str>> = match resource.namespaced {
-            true => namespaces.iter().map(|n| Some(n.as_str())).collect(),
-            false => vec![None],
+        let scopes: Vec<Option<&str>> = if resource.namespaced {
+            namespaces.iter().map(|n| Some(n.as_str())).collect()
+        } else {
+            vec![None]
         };
         for scope in scopes {
             for info in resource::list(ctx, resource, scope, Some(&select)).await? {

@@ -87,7 +87,9 @@ pub fn fill(root: &Path, mut files: Vec<File>, cache: Option<&Path>) -> Result<(
     }
     let is_outdated = unknown.iter().any(|file| file.stamp.is_settled(now));
     hash_all(root, unknown)?;
-    if let Some(cache) = cache.filter(|_| is_outdated) {
+    if let Some(cache) = cache
+        && is_outdated
+    {
         files.retain(|file| file.stamp.is_settled(now));
         // Without a writable cache, builds are slower but still correct.
         let _ = save(cache, &files);
@@ -212,7 +214,8 @@ mod tests {
     #[test]
     fn stamp_settles_one_tick_after_the_change() {
         let at = |milliseconds| UNIX_EPOCH + Duration::from_millis(milliseconds);
-        let (fine, coarse) = (Stamp(0, 0, 0, 10_001_000_000), Stamp(0, 0, 0, 10_000_000_000));
+        let fine = Stamp(0, 0, 0, 10_001_000_000);
+        let coarse = Stamp(0, 0, 0, 10_000_000_000);
         assert!(!fine.is_settled(at(10_010)) && fine.is_settled(at(10_100)));
         assert!(!coarse.is_settled(at(12_000)) && coarse.is_settled(at(13_100)));
     }

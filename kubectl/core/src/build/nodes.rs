@@ -86,7 +86,8 @@ fn rank(mut nodes: Vec<core::Node>) -> Result<Vec<Node>, String> {
         let is_disk_full = has_node_condition(node, "DiskPressure", "True");
         (is_disk_full, is_cordoned, created, node.metadata.name.clone())
     });
-    let (mut usable, mut first_problem) = (Vec::new(), None);
+    let mut usable = Vec::new();
+    let mut first_problem = None;
     for node in &nodes {
         let name = node.metadata.name.clone().unwrap_or_default();
         match platform(node) {

@@ -108,7 +108,8 @@ impl FromStr for Output {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str = "expected DIR, type=local,dest=DIR or type=tar,dest=FILE";
-        let (mut kind, mut destination) = (None, None);
+        let mut kind = None;
+        let mut destination = None;
         for field in text.split(',') {
             match field.split_once('=') {
                 _ if !text.contains('=') => destination = Some(text),

@@ -21,11 +21,15 @@ pub async fn write(ctx: &Context, agent: &Agent<'_>, built: &Built, output: Outp
             return Ok(());
         }
     };
-    let (mut archive, to) = (SyncIoBridge::new(StreamReader::new(chunks)), path.clone());
-    let written = tokio::task::spawn_blocking(move || match unpacks {
-        // The crate writes nothing outside the directory, not even through a link.
-        true => tar::Archive::new(archive).unpack(to),
-        false => io::copy(&mut archive, &mut std::fs::File::create(to)?).map(drop),
+    let mut archive = SyncIoBridge::new(StreamReader::new(chunks));
+    let to = path.clone();
+    let written = tokio::task::spawn_blocking(move || {
+        if unpacks {
+            // The crate writes nothing outside the directory, not even through a link.
+            tar::Archive::new(archive).unpack(to)
+        } else {
+            io::copy(&mut archive, &mut std::fs::File::create(to)?).map(drop)
+        }
     });
     let failed = |e| Error::msg(format!("failed to write the files to {}: {e}", path.display()));
     written.await.map_err(io::Error::from)?.map_err(failed)

@@ -129,7 +129,8 @@ impl Walk<'_> {
         let mut children = Vec::new();
         for child in fs::read_dir(root.join(directory))? {
             let child = child?;
-            let (name, kind) = (child.file_name(), child.file_type()?);
+            let name = child.file_name();
+            let kind = child.file_type()?;
             let separator = if directory.is_empty() { "" } else { "/" };
             let path = [directory, separator, &name.to_string_lossy()].concat();
             let is_selected = self.filter.includes(&path)

@@ -44,7 +44,8 @@ fn server(status: u16, body: String) -> (Context, Arc<Mutex<Vec<u8>>>) {
     let received = Arc::new(Mutex::new(Vec::new()));
     let log = received.clone();
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (log, body) = (log.clone(), body.clone());
+        let log = log.clone();
+        let body = body.clone();
         async move {
             let node = json!({"metadata": {"name": "n1"}, "status": {
                 "conditions": [{"type": "Ready", "status": "True"}],

@@ -45,15 +45,17 @@ pub fn locate(
             }
         }
     }
-    match wanted.is_empty() {
-        true => Ok(files),
-        false => Err(Error::msg("the node requested a file that is not part of the context")),
+    if wanted.is_empty() {
+        Ok(files)
+    } else {
+        Err(Error::msg("the node requested a file that is not part of the context"))
     }
 }
 
 /// The node verifies the digests, so the files are hashed again only to explain a failure.
 pub async fn send(agent: &Agent<'_>, files: Vec<File>) -> Result<()> {
-    let (files, (sender, mut chunks)) = (Arc::new(files), mpsc::channel(MAX_QUEUED_CHUNKS));
+    let files = Arc::new(files);
+    let (sender, mut chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     let read = files.clone();
     let reading = blocking("read", move || read_all(&read, &sender));
     let sending = async {

@@ -81,7 +81,8 @@ impl Http {
     /// Wraps an existing client.
     pub fn new(client: kube::Client, io: Io, server: &str) -> Self {
         let servers: Endpoints = client.into();
-        let (upgrades, server) = (servers.clone(), server.to_owned());
+        let upgrades = servers.clone();
+        let server = server.to_owned();
         let advice = CONNECTION_REFUSED_ADVICE.to_owned();
         Http {
             servers,
@@ -138,7 +139,8 @@ impl Http {
         })?;
         let upgrades = Endpoints::lazy(&urls, client_by(Protocol::Http1));
         let timeout = request_timeout(flags)?;
-        let (verbosity, prefix) = (flags.verbosity, String::new());
+        let verbosity = flags.verbosity;
+        let prefix = String::new();
         Ok(Http { servers, upgrades, io, server, advice, verbosity, timeout, prefix })
     }
 

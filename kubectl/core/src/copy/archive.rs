@@ -173,8 +173,10 @@ mod tests {
 
     #[test]
     fn round_trip_preserves_long_names_contents_and_modes() {
-        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (name, content) = (format!("sub/{}", "n".repeat(150)), vec![7; 1 << 20]);
+        let from = tempfile::tempdir().unwrap();
+        let to = tempfile::tempdir().unwrap();
+        let name = format!("sub/{}", "n".repeat(150));
+        let content = vec![7; 1 << 20];
         fs::create_dir(from.path().join("sub")).unwrap();
         fs::write(from.path().join(&name), &content).unwrap();
         fs::set_permissions(from.path().join(&name), Permissions::from_mode(0o640)).unwrap();
@@ -228,7 +230,9 @@ mod tests {
     #[test]
     fn links_are_packed_as_links_and_special_files_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
-        let (fifo, mut archive, mut warnings) = (dir.path().join("fifo"), Vec::new(), 0);
+        let fifo = dir.path().join("fifo");
+        let mut archive = Vec::new();
+        let mut warnings = 0;
         assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         for (name, target) in [("outside", "/etc/passwd"), ("dangling", "missing"), ("cycle", ".")]
         {

@@ -40,16 +40,18 @@ impl Remote<'_> {
         let Some(stdin) = process.stdin.take() else {
             return Err(Error::msg("the container's stdin is not available"));
         };
-        let (mut stdin, source) = (SyncIoBridge::new(stdin), from.to_owned());
+        let mut stdin = SyncIoBridge::new(stdin);
+        let source = from.to_owned();
         let io = ctx.io.clone();
         let warn = move |warning: String| io.warn(&warning);
         let send = spawn_blocking(move || {
             archive::pack(&source, &name, &mut stdin, warn).and(stdin.shutdown())
         });
-        let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
+        let stdout = process.stdout.take();
+        let stderr = process.stderr.take();
         let (sent, _, stderr) = tokio::join!(send, text_of(stdout), text_of(stderr));
-        let (exit, sent) =
-            (wait_for_exit(process, &stderr).await, sent.map_err(std::io::Error::from)?);
+        let exit = wait_for_exit(process, &stderr).await;
+        let sent = sent.map_err(std::io::Error::from)?;
         // A local error truncates the archive, so tar's error would only be its consequence.
         match sent {
             Err(e) if exit.is_ok() || e.kind() != std::io::ErrorKind::BrokenPipe => {
@@ -89,7 +91,8 @@ impl Remote<'_> {
         let dir = if parent.is_empty() { "/" } else { parent };
         let to = if to.is_dir() { to.join(name) } else { to.to_owned() };
         let mut process = self.start(ctx, &["tar", "cf", "-", "-C", dir, name], false).await?;
-        let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
+        let stdout = process.stdout.take();
+        let stderr = process.stderr.take();
         let unpack = async {
             match stdout {
                 Some(archive) => unpack(ctx, archive, name, &to).await,
@@ -132,7 +135,9 @@ async fn wait_for_exit(mut process: Process, stderr: &str) -> Result<()> {
 
 /// Unpacks on a blocking thread, and prints the warnings.
 async fn unpack(ctx: &Context, from: DuplexStream, name: &str, to: &Path) -> Result<usize> {
-    let (from, name, to) = (SyncIoBridge::new(from), name.to_owned(), to.to_owned());
+    let from = SyncIoBridge::new(from);
+    let name = name.to_owned();
+    let to = to.to_owned();
     let (sender, mut warnings) = mpsc::channel(1);
     let warn = move |warning: String| _ = sender.blocking_send(warning);
     let unpacked = spawn_blocking(move || archive::unpack(from, &name, &to, warn));

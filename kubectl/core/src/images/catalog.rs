@@ -44,7 +44,8 @@ pub async fn unpublish(ctx: &Context, name: &str) -> Result<bool> {
 
 /// Deletes a shared name from the catalog, and from all ready nodes other than `except`.
 pub(super) async fn withdraw(ctx: &Context, name: &str, except: Option<&str>) -> Result<bool> {
-    let (http, name) = (ctx.http().await?, qualified(name));
+    let http = ctx.http().await?;
+    let name = qualified(name);
     if !edit(http, read(http).await?, |catalog| drop(catalog.names.remove(&name))).await? {
         return Ok(false);
     }

@@ -151,12 +151,14 @@ async fn run_helper(program: &str, server: &str) -> Result<Credentials, String> 
     }
     let output = child.wait_with_output().await.map_err(failed)?;
     let text = String::from_utf8_lossy(&output.stdout);
-    match output.status.success() {
-        true => serde_json::from_str::<Stored>(&text)
+    if output.status.success() {
+        serde_json::from_str::<Stored>(&text)
             .map_err(|_| format!("{program} printed invalid JSON"))?
-            .decode(),
-        false if text.contains(NOT_FOUND) => Ok(Credentials::default()),
-        false => Err(format!("{program} failed ({}): {:?}", output.status, text.trim())),
+            .decode()
+    } else if text.contains(NOT_FOUND) {
+        Ok(Credentials::default())
+    } else {
+        Err(format!("{program} failed ({}): {:?}", output.status, text.trim()))
     }
 }
 

@@ -119,7 +119,8 @@ fn update_reference(place: &mut Value, kind: &str, namespace: &str, targets: &[R
             }
             let text =
                 |field: &str| map.get(field).and_then(Value::as_str).unwrap_or("").to_owned();
-            let (name, own) = (text("name"), text("namespace"));
+            let name = text("name");
+            let own = text("namespace");
             let found = find(targets, kind, &name, &own).or_else(|| only(targets, kind, &name));
             if let Some(found) = found {
                 map.insert("name".into(), found.name().into());

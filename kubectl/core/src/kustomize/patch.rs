@@ -10,9 +10,10 @@ pub fn run(k: &Kustomization, all: &mut Vec<Res>) -> Result<()> {
     for entry in k.list("patchesStrategicMerge") {
         let text = entry.as_str().unwrap_or("");
         // The entry is a file name or an inline patch.
-        let patches = match text.contains('\n') {
-            true => objects("patchesStrategicMerge", text)?,
-            false => k.objects(text)?,
+        let patches = if text.contains('\n') {
+            objects("patchesStrategicMerge", text)?
+        } else {
+            k.objects(text)?
         };
         patches.iter().try_for_each(|p| strategic_by_id(all, p))?;
     }
@@ -40,13 +41,12 @@ fn apply_entry(k: &Kustomization, entry: &Value, all: &mut Vec<Res>) -> Result<(
     }
     let patches = objects(&source, &text)?;
     for patch in &patches {
-        match target.is_object() {
-            false => strategic_by_id(all, patch)?,
-            true => {
-                for i in selected(all, target)? {
-                    strategic(all, i, patch, &entry["options"])?;
-                }
+        if target.is_object() {
+            for i in selected(all, target)? {
+                strategic(all, i, patch, &entry["options"])?;
             }
+        } else {
+            strategic_by_id(all, patch)?
         }
     }
     all.retain(|r| !r.object.is_null());

@@ -10,8 +10,9 @@ use serde_json::{Map, Value};
 const KEEP_NAME: [&str; 3] = ["Namespace", "CustomResourceDefinition", "APIService"];
 
 pub fn run(k: &Kustomization, all: &mut [Res]) -> Result<()> {
-    let (namespace, prefix, suffix) =
-        (k.text("namespace"), k.text("namePrefix"), k.text("nameSuffix"));
+    let namespace = k.text("namespace");
+    let prefix = k.text("namePrefix");
+    let suffix = k.text("nameSuffix");
     for res in all.iter_mut() {
         if !namespace.is_empty() {
             set_namespace(res, namespace);

@@ -36,8 +36,8 @@ impl CustomColumns {
                 "template has no columns: a line of headings and a line of paths are expected",
             ));
         };
-        let (names, paths): (Vec<&str>, Vec<&str>) =
-            (names.split_whitespace().collect(), paths.split_whitespace().collect());
+        let names: Vec<&str> = names.split_whitespace().collect();
+        let paths: Vec<&str> = paths.split_whitespace().collect();
         if names.len() != paths.len() {
             return Err(Error::msg(format!(
                 "number of headers ({}) and field specifications ({}) don't match",

@@ -118,12 +118,13 @@ pub async fn versions(ctx: &Context) -> Result<()> {
 
 pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
     let own = format!("v{}", rkube_process::version::RELEASE);
-    let server = match args.client {
-        true => Ok(None),
-        false => match ctx.http().await {
+    let server = if args.client {
+        Ok(None)
+    } else {
+        match ctx.http().await {
             Ok(http) => http.get("/version").await.map(Some),
             Err(e) => Err(e),
-        },
+        }
     };
     let mut shown = json!({"clientVersion": {"gitVersion": own, "platform": platform()}});
     if let Some(commit) = rkube_process::version::commit() {
@@ -158,12 +159,11 @@ fn platform() -> String {
 pub async fn cluster_info(ctx: &Context) -> Result<()> {
     let http = ctx.http().await?;
     http.get("/version").await?;
-    let (green, yellow, end) = match ctx.io.color {
-        true => ("\x1b[0;32m", "\x1b[0;33m", "\x1b[0m"),
-        false => ("", "", ""),
-    };
+    let (green, yellow, end) =
+        if ctx.io.color { ("\x1b[0;32m", "\x1b[0;33m", "\x1b[0m") } else { ("", "", "") };
     let print = |name: &str, url: &str| {
-        let (name, url) = (escape(name), escape(url));
+        let name = escape(name);
+        let url = escape(url);
         ctx.io.print_raw(format!("{green}{name}{end} is running at {yellow}{url}{end}\n"));
     };
     print("Kubernetes control plane", &http.server);

@@ -43,12 +43,10 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
     let live = match http.get(&info.path()).await {
         Ok(live) => live,
         Err(e) if e.is_not_found() => {
-            let made = match try_only {
-                true => info.object.clone(),
-                false => {
-                    http.create(&format!("{}{query}", info.collection()), info.object.clone())
-                        .await?
-                }
+            let made = if try_only {
+                info.object.clone()
+            } else {
+                http.create(&format!("{}{query}", info.collection()), info.object.clone()).await?
             };
             return args.change.report(ctx, info, &made, "reconciled");
         }
@@ -56,7 +54,8 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
     };
     let binding = info.resource.kind.ends_with("Binding");
     let field = if binding { "subjects" } else { "rules" };
-    let (wanted, has) = (list(&info.object[field]), list(&live[field]));
+    let wanted = list(&info.object[field]);
+    let has = list(&live[field]);
     let covers: fn(&[Value], &Value) -> bool = if binding { has_subject } else { grants };
     let missing: Vec<Value> = wanted.iter().filter(|w| !covers(has, w)).cloned().collect();
     let extra: Vec<Value> = has.iter().filter(|h| !covers(wanted, h)).cloned().collect();

@@ -360,7 +360,8 @@ impl Joiner {
                 .cloned()
                 .chain((self.role == Role::Agent).then(|| "--server=unused".into())),
         );
-        let (program, role) = (staged.unpacked(), self.role.name());
+        let program = staged.unpacked();
+        let role = self.role.name();
         let skip = if skips_programs { "--skip-programs" } else { "" };
         format!("{files}{program} install --dry-run {skip} {role} {}", words(flags))
     }
@@ -384,7 +385,8 @@ impl Joiner {
 
     /// The output is dropped, because that of the first member has join tokens.
     async fn start(&self, staged: &Staged, flags: &[String], token: &str) -> Result<()> {
-        let (ssh, role) = (&self.machine.ssh, self.role.name());
+        let ssh = &self.machine.ssh;
+        let role = self.role.name();
         ssh.say(&format!("starting the {role}"));
         let script = format!(
             "{} install {role} {}",

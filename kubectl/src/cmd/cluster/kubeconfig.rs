@@ -42,14 +42,16 @@ pub async fn run(ctx: &Context, login: &Login, args: &KubeconfigArgs) -> Result<
         return args.context.select(ctx, &site, &args.context.name_for(ctx, &site.entry)?).await;
     };
     let mut site = Site::of(Machine::connect(login, destination).await?).await?;
-    let (name, member) = (args.context.name_for(ctx, &site.entry)?, site.entry.name.clone());
+    let name = args.context.name_for(ctx, &site.entry)?;
+    let member = site.entry.name.clone();
     site.record(&member, Some(destination)).await?;
     args.context.select(ctx, &site, &name).await
 }
 
 /// Updates the members in the current context's cluster, and nothing else.
 pub async fn update_members(ctx: &Context, site: &Site) -> Result<()> {
-    let (config, name) = (Kubeconfig::load_own(&ctx.flags)?, cluster_name(ctx).await?);
+    let config = Kubeconfig::load_own(&ctx.flags)?;
+    let name = cluster_name(ctx).await?;
     let old = config.entry("clusters", &name).unwrap_or(&Value::Null);
     let addresses = addresses(site, extension(old)["endpoint"].as_str()).await?;
     kubeconfig::update(&config.file_of("clusters", &name), |file| {
@@ -60,7 +62,8 @@ pub async fn update_members(ctx: &Context, site: &Site) -> Result<()> {
 
 /// The servers for the API, and the content of [`EXTENSION`].
 async fn addresses(site: &Site, endpoint: Option<&str>) -> Result<(Vec<String>, Value)> {
-    let (mut servers, mut members) = (Vec::from_iter(endpoint.map(String::from)), json!({}));
+    let mut servers = Vec::from_iter(endpoint.map(String::from));
+    let mut members = json!({});
     for member in &site.members {
         let destination = site.destination(name(member));
         members[name(member)] = destination.into();

@@ -97,9 +97,12 @@ impl Packages {
         }
         let mut files = Vec::new();
         for place in places {
-            let list = || match place.metadata()?.is_dir() {
-                true => place.read_dir()?.map(|entry| Ok(entry?.path())).collect(),
-                false => std::io::Result::Ok(vec![place.clone()]),
+            let list = || {
+                if place.metadata()?.is_dir() {
+                    place.read_dir()?.map(|entry| Ok(entry?.path())).collect()
+                } else {
+                    std::io::Result::Ok(vec![place.clone()])
+                }
             };
             files.extend(
                 list().map_err(|error| Error::msg(format!("{}: {error}", place.display())))?,
@@ -112,7 +115,8 @@ impl Packages {
 
     /// Uploads and unpacks the machine's package, which changes nothing that runs.
     pub async fn stage(&self, machine: &Machine) -> Result<Staged> {
-        let (files, ssh) = (self.files()?, &machine.ssh);
+        let files = self.files()?;
+        let ssh = &machine.ssh;
         let (file, format) = select(&files, &Format::of(machine), &machine.architecture)
             .map_err(|why| ssh.error(&why.unprefixed()))?;
         ssh.say(&format!("uploading {}", file.display()));

@@ -68,8 +68,8 @@ impl std::fmt::Display for Data {
 
 fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
     let own = volumes.iter().filter(|volume| volume["metadata"]["annotations"][LOCAL_NODE] == node);
-    let own = own.map(|volume| match volume["status"]["phase"] == "Bound" {
-        true => {
+    let own = own.map(|volume| {
+        if volume["status"]["phase"] == "Bound" {
             let [namespace, name] =
                 ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]).into());
             Data::Claim {
@@ -77,11 +77,12 @@ fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
                 name,
                 has_standby: volume["metadata"]["annotations"][ROLES].is_string(),
             }
+        } else {
+            Data::Fixed(format!(
+                "the PersistentVolume {}, which has no claim (bind or delete it)",
+                name(volume)
+            ))
         }
-        false => Data::Fixed(format!(
-            "the PersistentVolume {}, which has no claim (bind or delete it)",
-            name(volume)
-        )),
     });
     let has_diverged = |claim: &&Value| {
         Status::of(claim).is_some_and(|all| all.diverged.iter().any(|one| one.node == node))
@@ -258,7 +259,8 @@ async fn check(
     site: &Site,
     args: &RemoveArgs,
 ) -> Result<(Option<Machine>, Vec<String>)> {
-    let (name, mut effects) = (&*args.name, Vec::new());
+    let name = &*args.name;
+    let mut effects = Vec::new();
     if !site.names().contains(name) && site.recorded(name).is_none() {
         return Err(Error::msg(format!(
             "the cluster has no machine {name}, but {}",

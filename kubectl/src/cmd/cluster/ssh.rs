@@ -41,7 +41,8 @@ impl Login {
     /// ssh and this function may prompt on the terminal, so call it for one machine at a time.
     pub async fn connect(&self, destination: &str) -> Result<Ssh> {
         let options = options(&configuration(destination).await?);
-        let (destination, io) = (destination.to_owned(), self.io.clone());
+        let destination = destination.to_owned();
+        let io = self.io.clone();
         let mut ssh = Ssh { destination, options, sudo: "", password: None, io };
         let probe = "if [ $(id -u) = 0 ]; then echo root; elif ! command -v sudo >/dev/null; then echo none; \
             elif sudo -k -n true 2>/dev/null; then echo free; fi";
@@ -110,12 +111,10 @@ async fn configuration(destination: &str) -> Result<String> {
     let ran = ran.map_err(|error| {
         Error::msg(format!("failed to run ssh, which OpenSSH provides: {error}"))
     })?;
-    match ran.status.success() {
-        true => Ok(String::from_utf8_lossy(&ran.stdout).into()),
-        false => Err(Error::msg(format!(
-            "{destination}: {}",
-            String::from_utf8_lossy(&ran.stderr).trim()
-        ))),
+    if ran.status.success() {
+        Ok(String::from_utf8_lossy(&ran.stdout).into())
+    } else {
+        Err(Error::msg(format!("{destination}: {}", String::from_utf8_lossy(&ran.stderr).trim())))
     }
 }
 
@@ -145,7 +144,9 @@ fn options(configuration: &str) -> Vec<String> {
     // The path of a socket is limited to about 100 bytes, and ssh adds 64.
     let dir = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh"));
     let dir = dir.filter(|dir| cfg!(unix) && dir.is_dir() && dir.as_os_str().len() < 38);
-    if let Some(dir) = dir.filter(|_| is_unset("controlpath")) {
+    if let Some(dir) = dir
+        && is_unset("controlpath")
+    {
         let path = format!("ControlPath=\"{}/rkube-%C\"", dir.display());
         options.extend([path, "ControlMaster=auto".into(), "ControlPersist=60".into()]);
     }
@@ -242,10 +243,11 @@ impl Ssh {
             }
             std::io::Result::Ok(has_begun)
         };
-        let (mut said, mut stderr) = (Vec::new(), stderr.take(MAX_OUTPUT_BYTES));
+        let mut said = Vec::new();
+        let mut stderr = stderr.take(MAX_OUTPUT_BYTES);
         let (written, has_begun, _) = tokio::join!(write, read, stderr.read_to_end(&mut said));
-        let (status, said) =
-            (child.wait().await?, String::from_utf8_lossy(&said).replace('\r', ""));
+        let status = child.wait().await?;
+        let said = String::from_utf8_lossy(&said).replace('\r', "");
         // The forced command of a cloud image's key for root prints which user to use instead.
         let said = format!("{said}{last_before_marker}");
         match (status.success() && has_begun?, said.trim()) {

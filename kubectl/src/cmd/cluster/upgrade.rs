@@ -76,8 +76,8 @@ async fn check(site: &Site, machine: &Machine, packages: &Packages) -> Result<St
         .role()
         .map(Role::name)
         .ok_or_else(|| machine.ssh.error("rkube is not installed as a service"))?;
-    let (staged, running) =
-        (packages.stage(machine).await?, site.version(&machine.name).unwrap_or_default());
+    let staged = packages.stage(machine).await?;
+    let running = site.version(&machine.name).unwrap_or_default();
     if release(&staged.version) < release(&running) {
         return Err(machine.ssh.error(&format!(
             "it runs the later version {running}; docs/upgrade.md describes a rollback"

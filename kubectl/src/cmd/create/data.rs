@@ -199,7 +199,8 @@ fn env_file(path: &str) -> Result<Vec<(String, Vec<u8>)>> {
 
 /// Rejects files without a certificate or a key, with the messages of Go's TLS package.
 fn check_pair(certificate: &[u8], key: &[u8]) -> Result<()> {
-    let (certificates, keys) = (pem_types(certificate), pem_types(key));
+    let certificates = pem_types(certificate);
+    let keys = pem_types(key);
     let is_key = |t: &String| t.ends_with("PRIVATE KEY");
     let why = if certificates.is_empty() {
         "failed to find any PEM data in certificate input"
@@ -225,7 +226,8 @@ fn pem_types(file: &[u8]) -> Vec<String> {
 }
 
 pub fn config_map(name: &str, data: &[(String, Vec<u8>)]) -> Result<Value> {
-    let (mut texts, mut bytes) = (Map::new(), Map::new());
+    let mut texts = Map::new();
+    let mut bytes = Map::new();
     for (key, content) in data {
         match std::str::from_utf8(content) {
             Ok(text) => texts.insert(key.clone(), text.into()),
@@ -307,7 +309,8 @@ pub async fn secret(ctx: &Context, secret: &Secret) -> Result<()> {
             create_from_flags(ctx, flags, "secret", hashed(object, *append_hash)).await
         }
         Secret::Tls { name, cert, key, append_hash, flags } => {
-            let (cert, key) = (key_file(cert)?, key_file(key)?);
+            let cert = key_file(cert)?;
+            let key = key_file(key)?;
             check_pair(&cert, &key)?;
             let data = [("tls.crt".to_owned(), cert), ("tls.key".to_owned(), key)];
             let object = secret_object(name, "kubernetes.io/tls", &data);
@@ -346,7 +349,8 @@ mod tests {
     #[test]
     fn tls_pair_must_be_a_pem_certificate_and_key() {
         let block = |kind: &str| format!("-----BEGIN {kind}-----\nAA==\n-----END {kind}-----\n");
-        let (cert, key) = (block("CERTIFICATE"), block("EC PRIVATE KEY"));
+        let cert = block("CERTIFICATE");
+        let key = block("EC PRIVATE KEY");
         let check = |cert: &str, key: &str| {
             check_pair(cert.as_bytes(), key.as_bytes()).map_err(|e| e.to_string())
         };

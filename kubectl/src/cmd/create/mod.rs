@@ -217,10 +217,7 @@ async fn edited(
     info: Info,
     text: String,
 ) -> Result<Option<Info>> {
-    let mut text = match args.windows_line_endings {
-        true => text.replace('\n', "\r\n"),
-        false => text,
-    };
+    let mut text = if args.windows_line_endings { text.replace('\n', "\r\n") } else { text };
     let mut why = String::new();
     loop {
         let new = super::edit::in_editor(&info, &text, &why, false)?;

@@ -93,7 +93,8 @@ fn budget_object(args: &BudgetArgs) -> Result<Value> {
 /// Converts a selector string to a `LabelSelector` object.
 pub fn selector_value(text: &str) -> Result<Value> {
     let selector = LabelSelector::parse(text).map_err(|e| Error::msg(e.to_string()))?;
-    let (mut labels, mut expressions) = (Map::new(), Vec::new());
+    let mut labels = Map::new();
+    let mut expressions = Vec::new();
     for r in selector.requirements() {
         let values: Vec<&String> = r.values.iter().collect();
         let operator = match (&r.operator, values.as_slice()) {

@@ -221,10 +221,8 @@ pub async fn role_binding(ctx: &Context, args: &RoleBindingArgs) -> Result<()> {
     if cluster.is_empty() == args.role.is_empty() {
         return Err(Error::msg("exactly one of clusterrole or role must be specified"));
     }
-    let (kind, name) = match cluster.is_empty() {
-        true => ("Role", &args.role),
-        false => ("ClusterRole", cluster),
-    };
+    let (kind, name) =
+        if cluster.is_empty() { ("Role", &args.role) } else { ("ClusterRole", cluster) };
     let object = binding("RoleBinding", &args.binding, kind, name)?;
     create_from_flags(ctx, &args.binding.flags, "rolebinding", object).await
 }

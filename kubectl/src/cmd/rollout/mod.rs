@@ -233,7 +233,8 @@ fn group_kind(info: &Info) -> String {
 /// kubectl's error for a kind without history. It distinguishes workloads without history from kinds that have no pods
 /// at all.
 fn without_history(info: &Info, what: &str, viewer: &str) -> Error {
-    let (group, kind) = (info.resource.group.as_str(), info.resource.kind.as_str());
+    let group = info.resource.group.as_str();
+    let kind = info.resource.kind.as_str();
     let shown = group_kind(info);
     let workloads = [
         ("apps", "ReplicaSet"),
@@ -242,10 +243,11 @@ fn without_history(info: &Info, what: &str, viewer: &str) -> Error {
         ("", "Pod"),
         ("", "ReplicationController"),
     ];
-    Error::msg(match workloads.contains(&(group, kind)) {
-        true => format!("no {viewer} has been implemented for {shown:?}"),
-        false => format!(
+    Error::msg(if workloads.contains(&(group, kind)) {
+        format!("no {viewer} has been implemented for {shown:?}")
+    } else {
+        format!(
             "error retrieving {what} for {shown:?}, no visitor method exists for {{{group} {kind}}}"
-        ),
+        )
     })
 }

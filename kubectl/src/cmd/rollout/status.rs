@@ -95,11 +95,9 @@ fn deployment(name: &str, d: &Value, wanted_revision: i64) -> Result<(String, bo
         return Err(Error::msg(format!("deployment {name:?} exceeded its progress deadline")));
     }
     let wanted = d["spec"]["replicas"].as_i64().unwrap_or(1);
-    let (updated, all, available) = (
-        number(&status["updatedReplicas"]),
-        number(&status["replicas"]),
-        number(&status["availableReplicas"]),
-    );
+    let updated = number(&status["updatedReplicas"]);
+    let all = number(&status["replicas"]);
+    let available = number(&status["availableReplicas"]);
     let waiting = |what: String| {
         Ok((format!("Waiting for deployment {name:?} rollout to finish: {what}..."), false))
     };
@@ -122,8 +120,8 @@ fn daemon_set(name: &str, d: &Value) -> Result<(String, bool)> {
         return Ok(("Waiting for daemon set spec update to be observed...".into(), false));
     }
     let wanted = number(&status["desiredNumberScheduled"]);
-    let (updated, available) =
-        (number(&status["updatedNumberScheduled"]), number(&status["numberAvailable"]));
+    let updated = number(&status["updatedNumberScheduled"]);
+    let available = number(&status["numberAvailable"]);
     let waiting = |what: String| {
         Ok((format!("Waiting for daemon set {name:?} rollout to finish: {what}..."), false))
     };
@@ -138,7 +136,8 @@ fn daemon_set(name: &str, d: &Value) -> Result<(String, bool)> {
 
 fn stateful_set(s: &Value) -> Result<(String, bool)> {
     only_rolling(s)?;
-    let (spec, status) = (&s["spec"], &s["status"]);
+    let spec = &s["spec"];
+    let status = &s["status"];
     let observed = number(&status["observedGeneration"]);
     if observed == 0 || number(&s["metadata"]["generation"]) > observed {
         return Ok(("Waiting for statefulset spec update to be observed...".into(), false));
@@ -151,43 +150,45 @@ fn stateful_set(s: &Value) -> Result<(String, bool)> {
     let updated = number(&status["updatedReplicas"]);
     if let Some(partition) = spec["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
         let due = wanted - partition;
-        return Ok(match updated < due {
-            true => (
+        return Ok(if updated < due {
+            (
                 format!(
                     "Waiting for partitioned roll out to finish: {updated} out of {due} new pods have been updated..."
                 ),
                 false,
-            ),
-            false => (
+            )
+        } else {
+            (
                 format!("partitioned roll out complete: {updated} new pods have been updated..."),
                 true,
-            ),
+            )
         });
     }
-    let (new, old) = (text(&status["updateRevision"]), text(&status["currentRevision"]));
-    Ok(match new != old {
-        true => (
+    let new = text(&status["updateRevision"]);
+    let old = text(&status["currentRevision"]);
+    Ok(if new != old {
+        (
             format!(
                 "waiting for statefulset rolling update to complete {updated} pods at revision {new}..."
             ),
             false,
-        ),
-        false => (
+        )
+    } else {
+        (
             format!(
                 "statefulset rolling update complete {} pods at revision {old}...",
                 number(&status["currentReplicas"])
             ),
             true,
-        ),
+        )
     })
 }
 
 fn only_rolling(object: &Value) -> Result<()> {
-    match object["spec"]["updateStrategy"]["type"] == json!("RollingUpdate") {
-        true => Ok(()),
-        false => {
-            Err(Error::msg("rollout status is only available for RollingUpdate strategy type"))
-        }
+    if object["spec"]["updateStrategy"]["type"] == json!("RollingUpdate") {
+        Ok(())
+    } else {
+        Err(Error::msg("rollout status is only available for RollingUpdate strategy type"))
     }
 }
 

@@ -47,9 +47,10 @@ pub async fn undo(ctx: &Context, info: &Info, to: i64, change: &ChangeFlags) -> 
         let done = format!("skipped rollback (current template already matches revision {to})");
         return change.report(ctx, info, &info.object, &done);
     }
-    let (kind, patch) = match is_deployment {
-        true => (PatchType::Json, deployment_patch(&info.object, back, &template)),
-        false => (PatchType::Strategic, back.source["data"].clone()),
+    let (kind, patch) = if is_deployment {
+        (PatchType::Json, deployment_patch(&info.object, back, &template))
+    } else {
+        (PatchType::Strategic, back.source["data"].clone())
     };
     let path = format!("{}{}", info.path(), change.query_text(FIELD_MANAGER));
     let done = ctx.http().await?.patch(&path, kind, &patch).await;

@@ -103,7 +103,9 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
     }
     let risk = consequences::show(ctx, &steps).await?;
     if args.dry_run == DryRun::None {
-        if let Some(risk) = risk.filter(|_| !args.delete_data) {
+        if let Some(risk) = risk
+            && !args.delete_data
+        {
             return Err(Error::msg(format!(
                 "nothing was changed: {risk}. To proceed, add --delete-data"
             )));
@@ -153,10 +155,7 @@ pub(super) fn confirm(ctx: &Context) -> Result<()> {
             "nothing was changed: stdin is not a terminal, so confirm with --yes",
         ));
     }
-    match ctx.io.confirm()? {
-        true => Ok(()),
-        false => Err(Error::Plain("Nothing was changed.".into())),
-    }
+    if ctx.io.confirm()? { Ok(()) } else { Err(Error::Plain("Nothing was changed.".into())) }
 }
 
 fn describe(change: &Change) -> String {
@@ -274,9 +273,10 @@ impl Undo<'_> {
         if let Some((change, is_before_gap)) = found {
             return self.check_last(change, is_before_gap);
         }
-        Err(self.error(match is_deleted {
-            true => "it does not exist, and the history has no object of that name",
-            false => "the history has no change of it by a user",
+        Err(self.error(if is_deleted {
+            "it does not exist, and the history has no object of that name"
+        } else {
+            "the history has no change of it by a user"
         }))
     }
 
@@ -425,7 +425,8 @@ impl Undo<'_> {
     }
 
     async fn patch_managers(&self, earlier: &Value, written: Value) -> Result<()> {
-        let (http, path) = (self.ctx.http().await?, self.info.path());
+        let http = self.ctx.http().await?;
+        let path = self.info.path();
         let mut current = written.clone();
         for _ in 0..CONFLICT_RETRIES {
             let Some(managers) = restore::earlier_managers(earlier, &current) else {

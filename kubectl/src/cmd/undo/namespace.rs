@@ -17,8 +17,11 @@ const SKIPPED: [&str; 3] = ["events", "events.events.k8s.io", "leases.coordinati
 pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
     let Undo { ctx, info: Info { name: namespace, .. }, live } = undo;
     let time = deletion_time(undo).await?;
-    let (http, prefix) = (ctx.http().await?, at_prefix(time));
-    let (mut steps, mut notes, mut seen) = (Vec::new(), Vec::new(), Vec::new());
+    let http = ctx.http().await?;
+    let prefix = at_prefix(time);
+    let mut steps = Vec::new();
+    let mut notes = Vec::new();
+    let mut seen = Vec::new();
     for resource in ctx.resources().await? {
         let has_verbs =
             ["create", "list"].iter().all(|verb| resource.verbs.iter().any(|v| v == verb));

@@ -274,7 +274,8 @@ mod tests {
             let metadata = json!({"annotations": {LAST_APPLIED: format!("{a}{b}")}});
             object("v1", "ConfigMap", json!({"metadata": metadata, "data": {"a": a, "b": b}}))
         };
-        let (before, after) = (version("1", "1"), version("2", "1"));
+        let before = version("1", "1");
+        let after = version("2", "1");
         assert_eq!(revert_earlier(&after, &before, &after).unwrap().object, before);
         let restored = revert_earlier(&version("2", "2"), &before, &after).unwrap().object;
         assert_eq!(restored["data"], json!({"a": "1", "b": "2"}));

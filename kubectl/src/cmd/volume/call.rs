@@ -34,13 +34,15 @@ pub async fn call<T: DeserializeOwned>(
     };
     if uploads {
         // The runtime would wait for a blocking task, and stdin may never end.
-        let (io, to) = (ctx.io.clone(), to.clone());
+        let io = ctx.io.clone();
+        let to = to.clone();
         std::thread::spawn(move || {
             let failed = |error| Frame::Failed(format!("failed to read stdin: {error}"));
             to.blocking_send(upload(&io, &to).map_or_else(failed, |()| Frame::message(&())))
         });
     }
-    let (mut step, mut received) = (String::new(), 0);
+    let mut step = String::new();
+    let mut received = 0;
     loop {
         let frame = match from.next().await {
             Ok(frame) => frame,

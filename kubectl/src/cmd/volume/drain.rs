@@ -28,7 +28,8 @@ async fn claims_on(ctx: &Context, node: &str, pods: &[Info]) -> Result<BTreeMap<
     }
     let volumes = ctx.http().await?.get("/api/v1/persistentvolumes").await?;
     let there = list(&volumes["items"]).iter().filter_map(|volume| {
-        let (marks, claim) = (&volume["metadata"]["annotations"], &volume["spec"]["claimRef"]);
+        let marks = &volume["metadata"]["annotations"];
+        let claim = &volume["spec"]["claimRef"];
         let claim: Claim = ["namespace", "name"].map(|key| text(&claim[key]).to_owned()).into();
         (marks[LOCAL_NODE] == node).then_some((claim, marks[ROLES].is_string()))
     });
@@ -69,10 +70,7 @@ pub async fn move_away(
             && let Err(error) = perform(ctx, namespace, name, Action::Move(None)).await
         {
             let message = format!("failed to move {namespace}/{name}: {}", error.unprefixed());
-            match all {
-                true => return Err(Error::msg(message)),
-                false => ctx.io.warn(&message),
-            }
+            if all { return Err(Error::msg(message)) } else { ctx.io.warn(&message) }
         }
     }
     Ok(!moved.is_empty())

@@ -216,7 +216,8 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
             let plan: Promotion = call(ctx, namespace, &name, Action::PlanPromotion).await?;
             if !yes {
                 let Promotion { from, to, copied_at, claims } = &plan;
-                let (claims, age) = (claims.join(" and "), tables::age(ctx, *copied_at));
+                let claims = claims.join(" and ");
+                let age = tables::age(ctx, *copied_at);
                 ctx.io.line(format!(
                     "This continues {claims} on node {to}, and replaces the pods. Writes after {copied_at:.0} ({age} ago) \
                      are lost; if node {from} returns, it keeps them for 7 days."

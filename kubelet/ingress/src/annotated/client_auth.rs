@@ -53,9 +53,10 @@ impl Exchange<'_> {
             }
         };
         let Some((leaf, intermediates)) = chain.split_first() else {
-            return match is_required && !self.is_acme_challenge() {
-                true => Err(failed("a client certificate is required")),
-                false => Ok([Some("NONE".into()), None, None, None]),
+            return if is_required && !self.is_acme_challenge() {
+                Err(failed("a client certificate is required"))
+            } else {
+                Ok([Some("NONE".into()), None, None, None])
             };
         };
         let intermediates =

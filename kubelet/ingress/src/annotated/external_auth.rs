@@ -61,8 +61,8 @@ impl Exchange<'_> {
 
     /// The sign-in page, with the request's URL as a parameter unless the annotation has that parameter.
     fn signin_url(&self, auth: &ExternalAuth) -> Option<String> {
-        let (page, parameter) =
-            (auth.signin.as_ref()?, auth.signin_parameter.as_deref().unwrap_or("rd"));
+        let page = auth.signin.as_ref()?;
+        let parameter = auth.signin_parameter.as_deref().unwrap_or("rd");
         let url = page.expand(&self.variables, &[]);
         if ['?', '&'].iter().any(|start| page.as_str().contains(&format!("{start}{parameter}="))) {
             return Some(url);
@@ -126,7 +126,8 @@ impl Exchange<'_> {
         url: &AuthUrl,
         uri: &mut Uri,
     ) -> Result<Option<&Running>, AnyError> {
-        let (routing, table) = (self.routing, &self.routing.table);
+        let routing = self.routing;
+        let table = &self.routing.table;
         let service = table.auth_backends.get(&ingress).map(|backend| &routing.running[*backend]);
         if let Some(service) = service.filter(|service| service.upstream.exists) {
             return Ok(Some(service));

@@ -76,7 +76,8 @@ impl Limiter {
 
     /// Removes the clients that no limit currently affects.
     pub fn sweep(&self) {
-        let (mut clients, now) = (self.clients.lock(), Instant::now());
+        let mut clients = self.clients.lock();
+        let now = Instant::now();
         clients
             .retain(|_, usage| usage.in_progress > 0 || usage.drained.iter().any(|at| *at > now));
         clients.shrink_to_fit();
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn client_is_rate_limited_after_its_burst() {
-        let (limiter, start) = (Arc::new(Limiter::default()), Instant::now());
+        let limiter = Arc::new(Limiter::default());
+        let start = Instant::now();
         let limits = Limits { per_second: 2, ..Limits::default() };
         let admitted = |key, millis| {
             let now = start + Duration::from_millis(millis);
@@ -114,8 +116,8 @@ mod tests {
 
     #[test]
     fn finished_request_releases_its_slot_and_client_entry() {
-        let (limiter, limits) =
-            (Arc::new(Limiter::default()), Limits { concurrent: 1, ..Limits::default() });
+        let limiter = Arc::new(Limiter::default());
+        let limits = Limits { concurrent: 1, ..Limits::default() };
         let admit = || limiter.admit(&Name::default(), [192, 0, 2, 1].into(), &limits);
         let first = admit().unwrap();
         limiter.sweep();

@@ -64,7 +64,8 @@ pub async fn serve(
     client: &Client,
     request: Request<Incoming>,
 ) -> Reply {
-    let (uri, authority) = (request.uri().clone(), client.host.to_str().unwrap_or_default());
+    let uri = request.uri().clone();
+    let authority = client.host.to_str().unwrap_or_default();
     let variables = Variables {
         scheme: client.scheme(),
         host: &headers::name(authority),
@@ -83,7 +84,8 @@ pub async fn serve(
 
 impl Exchange<'_> {
     async fn run(&self, request: Request<Incoming>, is_preflight: bool) -> Step<Reply> {
-        let ((mut head, body), mut edits) = (request.into_parts(), Edits::default());
+        let (mut head, body) = request.into_parts();
+        let mut edits = Edits::default();
         self.check_host()?;
         self.check_certificate(&mut edits)?;
         self.check_redirects()?;

@@ -41,7 +41,8 @@ impl Progress {
         if body.is_end_stream() {
             self.0.send_replace(Phase::Sent);
         } else {
-            let (remaining, phase) = (max_size.unwrap_or(u64::MAX), self.0.clone());
+            let remaining = max_size.unwrap_or(u64::MAX);
+            let phase = self.0.clone();
             body.wrap(|body| Observed { body, remaining, phase }.boxed());
         }
     }
@@ -52,7 +53,8 @@ impl Progress {
         reply: impl Future<Output = Reply>,
         timeouts: Timeouts,
     ) -> Step<Reply> {
-        let (mut reply, mut phases) = (pin!(reply), self.0.subscribe());
+        let mut reply = pin!(reply);
+        let mut phases = self.0.subscribe();
         loop {
             let timeout = match *phases.borrow_and_update() {
                 Phase::Sending => timeouts.send,

@@ -78,8 +78,8 @@ pub async fn echo() -> SocketAddr {
 
 /// A proxy with one Ingress in front of [`echo`].
 async fn proxy(path: &str, annotations: &[(&str, &str)]) -> Harness {
-    let (harness, users) =
-        (Harness::new(), [("auth", "\u{feff}ann:{PLAIN}secret\r\n"), ("bob", "{PLAIN}secret")]);
+    let harness = Harness::new();
+    let users = [("auth", "\u{feff}ann:{PLAIN}secret\r\n"), ("bob", "{PLAIN}secret")];
     serve(&harness, &[ingress("app", path, annotations)], &[("app", echo().await)], secret(&users));
     harness
 }
@@ -131,7 +131,8 @@ async fn paths_are_rewritten_as_by_nginx() {
 
 #[tokio::test]
 async fn redirect_annotations_redirect_requests() {
-    let (force, acme) = (("force-ssl-redirect", "true"), "/.well-known/acme-challenge/t");
+    let force = ("force-ssl-redirect", "true");
+    let acme = "/.well-known/acme-challenge/t";
     let permanent = ("permanent-redirect", "https://b.example$request_uri");
     for (path, annotations, request, status, line) in [
         ("/", &[force][..], "/a?b=1", 308, "location: https://app.example/a?b=1"),
@@ -153,8 +154,8 @@ async fn redirect_annotations_redirect_requests() {
         let harness = proxy(path, annotations).await;
         check(&send(&harness, &format!("GET {request}"), "").await, status, &[line]);
     }
-    let (harness, mut with_tls) =
-        (Harness::new(), ingress("app", "/", &[("ssl-redirect", "true")]));
+    let harness = Harness::new();
+    let mut with_tls = ingress("app", "/", &[("ssl-redirect", "true")]);
     with_tls.spec.as_mut().unwrap().tls =
         serde_json::from_value(json!([{"hosts": ["*.example"], "secretName": "t"}])).unwrap();
     serve(&harness, &[with_tls], &[], Certificates::default());
@@ -163,12 +164,13 @@ async fn redirect_annotations_redirect_requests() {
 
 #[tokio::test]
 async fn source_ranges_and_passwords_combine() {
-    let (here, office) =
-        (("allowlist-source-range", "127.0.0.0/8"), ("whitelist-source-range", "192.0.2.0/24"));
-    let ([kind, users], any, denied) =
-        (BASIC, ("satisfy", "any"), ("denylist-source-range", "127.0.0.1"));
-    let (wrong, bob) =
-        ("authorization: Basic YW5uOg==\r\n", "authorization: basic Ym9iOnNlY3JldA==\r\n");
+    let here = ("allowlist-source-range", "127.0.0.0/8");
+    let office = ("whitelist-source-range", "192.0.2.0/24");
+    let [kind, users] = BASIC;
+    let any = ("satisfy", "any");
+    let denied = ("denylist-source-range", "127.0.0.1");
+    let wrong = "authorization: Basic YW5uOg==\r\n";
+    let bob = "authorization: basic Ym9iOnNlY3JldA==\r\n";
     for (annotations, headers, status) in [
         (&[here][..], "", 200),
         (&[office], "x-forwarded-for: 192.0.2.1\r\n", 403),
@@ -215,7 +217,8 @@ async fn external_auth_allows_or_denies_requests() {
         let response = Response::builder().status(header("x-status")).header("x-user", seen);
         response.header("set-cookie", "s=1").body(Full::new(Bytes::new())).unwrap()
     });
-    let (harness, services) = (Harness::new(), [("auth", service.await), ("app", echo().await)]);
+    let harness = Harness::new();
+    let services = [("auth", service.await), ("app", echo().await)];
     let protect = |url: &str, others: &[Ingress]| {
         let signin = ("auth-signin", "https://$host/start");
         let annotations = [("auth-url", url), signin, ("auth-response-headers", "X-User, X-Group")];
@@ -315,8 +318,8 @@ async fn sizes_rates_and_timeouts_are_limited() {
 
 #[tokio::test]
 async fn affinity_cookie_pins_client_to_endpoint() {
-    let (harness, services) =
-        (Harness::new(), [("app", named("one").await), ("app", named("two").await)]);
+    let harness = Harness::new();
+    let services = [("app", named("one").await), ("app", named("two").await)];
     let sticky = [ingress("app", "/", &[("affinity", "cookie"), ("session-cookie-max-age", "60")])];
     serve(&harness, &sticky, &services, Certificates::default());
     let first = send(&harness, "GET /", "").await;
@@ -333,8 +336,8 @@ async fn affinity_cookie_pins_client_to_endpoint() {
 
 #[tokio::test]
 async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
-    let (harness, services) =
-        (Harness::new(), [("app", named("main").await), ("a", named("canary").await)]);
+    let harness = Harness::new();
+    let services = [("app", named("main").await), ("a", named("canary").await)];
     let with_canary = |more: &[(&str, &str)]| {
         let canary = ingress("a", "/", &[&[("canary", "true")], more].concat());
         serve(
@@ -344,7 +347,8 @@ async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
             secret(&[("auth", "ann:{PLAIN}secret")]),
         );
     };
-    let (header, cookie) = (("canary-by-header", "X-Canary"), ("canary-by-cookie", "c"));
+    let header = ("canary-by-header", "X-Canary");
+    let cookie = ("canary-by-cookie", "c");
     for (annotations, headers, reached) in [
         (&[header, cookie][..], "", "main"),
         (&[header, cookie], "x-canary: always\r\ncookie: c=never\r\n", "canary"),
@@ -369,7 +373,8 @@ async fn a_canary_gets_its_share_behind_the_access_control_of_both_ingresses() {
 #[tokio::test]
 async fn a_trusted_proxy_reports_the_client() {
     let annotations = [("allowlist-source-range", "198.51.100.7"), ("force-ssl-redirect", "true")];
-    let (app, services) = ([ingress("app", "/", &annotations)], [("app", echo().await)]);
+    let app = [ingress("app", "/", &annotations)];
+    let services = [("app", echo().await)];
     let settings =
         Settings { trusted_proxies: vec!["127.0.0.1/32".parse().unwrap()], ..Settings::default() };
     let harness = Harness::with_settings(settings.clone());
@@ -402,7 +407,8 @@ async fn a_response_may_have_many_headers() {
         "HTTP/1.1 200 OK\r\n{}content-length: 0\r\n\r\n",
         "set-cookie: a=b\r\n".repeat(500)
     );
-    let (harness, (app, _)) = (Harness::new(), raw(vec![response.leak()]).await);
+    let harness = Harness::new();
+    let (app, _) = raw(vec![response.leak()]).await;
     serve(&harness, &[ingress("app", "/", &[])], &[("app", app)], Certificates::default());
     assert_eq!(send(&harness, "GET /", "").await.matches("set-cookie").count(), 500);
 }
@@ -418,8 +424,8 @@ async fn an_upload_survives_an_application_that_pauses() {
     });
     let harness = Harness::new();
     serve(&harness, &[ingress("app", "/", &[])], &[("app", app.await)], Certificates::default());
-    let (mut stream, mut response) =
-        (TcpStream::connect(harness.http).await.unwrap(), String::new());
+    let mut stream = TcpStream::connect(harness.http).await.unwrap();
+    let mut response = String::new();
     let head = format!(
         "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: {SIZE}\r\n\r\n"
     );

@@ -22,8 +22,8 @@ fn client(name: &str, ca: &TestCa) -> Arc<ClientConfig> {
 
 /// The response to a request for `app.example`, on a connection with this server name.
 async fn request(harness: &Harness, server: &str, client: &Arc<ClientConfig>) -> String {
-    let (mut stream, mut response) =
-        (connect_tls(harness.https, server, client).await.unwrap(), String::new());
+    let mut stream = connect_tls(harness.https, server, client).await.unwrap();
+    let mut response = String::new();
     let request =
         get("app.example", "/").replace("\r\n\r\n", "\r\nssl-client-subject-dn: CN=root\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
@@ -33,9 +33,12 @@ async fn request(harness: &Harness, server: &str, client: &Arc<ClientConfig>) ->
 
 #[tokio::test]
 async fn client_certificate_from_the_ca_is_required_for_the_whole_host() {
-    let (harness, ca, services) = (Harness::new(), TestCa::default(), [("app", echo().await)]);
-    let (ann, bob, forged) =
-        (client("ann", &ca), client("bob,CN=ann", &ca), client("ann", &TestCa::default()));
+    let harness = Harness::new();
+    let ca = TestCa::default();
+    let services = [("app", echo().await)];
+    let ann = client("ann", &ca);
+    let bob = client("bob,CN=ann", &ca);
+    let forged = client("ann", &TestCa::default());
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
     let bundle = ca.certificate().pem();
     let protect = |more: &[(&str, &str)], keys: &[(&str, &str)]| {
@@ -86,7 +89,8 @@ async fn auth_service_receives_the_verified_subject_and_not_the_claimed_one() {
         let response = Response::builder().status(if is_admin { 200 } else { 403 });
         response.body(Full::new(Bytes::new())).unwrap()
     });
-    let (harness, ca) = (Harness::new(), TestCa::default());
+    let harness = Harness::new();
+    let ca = TestCa::default();
     let services = [("auth", auth.await), ("app", echo().await)];
     let anonymous = Arc::new(tls::client(Arc::new(Insecure)).with_no_client_auth());
     let annotations = [
@@ -113,7 +117,8 @@ async fn trailers_cannot_carry_headers_that_the_proxy_sets() {
         let body = request.into_body().collect().await.unwrap();
         Response::new(Full::new(Bytes::from(format!("{:?}", body.trailers()))))
     });
-    let (harness, services) = (Harness::new(), [("auth", echo().await), ("app", app.await)]);
+    let harness = Harness::new();
+    let services = [("auth", echo().await), ("app", app.await)];
     let annotations = [("auth-url", "http://auth.shop.svc/"), ("auth-response-headers", "X-User")];
     serve(&harness, &[ingress("app", "/", &annotations)], &services, secret(&[]));
     let request = "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\n\

@@ -164,7 +164,8 @@ async fn waiting_request_skips_all_endpoints_of_a_failed_node() {
 
 #[tokio::test]
 async fn retry_uses_the_endpoints_of_an_update() {
-    let (old, new) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), named("new").await);
+    let old = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let new = named("new").await;
     let harness = Harness::with(&[old.local_addr().unwrap()], AppProtocol::Plain);
     let update = async {
         let _connection = old.accept().await.unwrap();

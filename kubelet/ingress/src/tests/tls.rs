@@ -76,7 +76,8 @@ async fn certificate_is_selected_by_host_and_rotation_keeps_connections() {
 #[test]
 fn invalid_tls_secret_reports_the_cause() {
     let made = [(); 2].map(|()| rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap());
-    let (certificate, key) = (made[0].cert.pem(), made[1].signing_key.serialize_pem());
+    let certificate = made[0].cert.pem();
+    let key = made[1].signing_key.serialize_pem();
     for (secret, why) in [
         (Secret::default(), "it has no tls.crt"),
         (secret("x", "y"), "tls.crt contains no certificate"),

@@ -71,7 +71,9 @@ impl Packet {
 
 /// Builds a frame to `to`, with the sender's addresses `of` and the target's addresses `about`.
 fn frame(to: Mac, kind: [u8; 2], of: (Mac, Ipv4Addr), about: (Mac, Ipv4Addr)) -> Vec<u8> {
-    let (ethertype, own, other) = (ETHERTYPE.to_be_bytes(), of.1.octets(), about.1.octets());
+    let ethertype = ETHERTYPE.to_be_bytes();
+    let own = of.1.octets();
+    let other = about.1.octets();
     let parts: [&[u8]; 9] =
         [&to, &of.0, &ethertype, &ETHERNET_IPV4_HEADER, &kind, &of.0, &own, &about.0, &other];
     parts.concat()
@@ -87,7 +89,8 @@ mod tests {
 
     #[test]
     fn messages_round_trip() {
-        let (from, ip) = ([2, 0, 0, 0, 0, 1], Ipv4Addr::new(192, 0, 2, 7));
+        let from = [2, 0, 0, 0, 0, 1];
+        let ip = Ipv4Addr::new(192, 0, 2, 7);
         for kind in [MessageKind::Probe, MessageKind::Announce] {
             let message = Message { from, kind, ip: ip.into() };
             let frame = build(from, kind, ip);
@@ -98,7 +101,8 @@ mod tests {
 
     #[test]
     fn request_gets_a_reply() {
-        let (client, own) = ([2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]);
+        let client = [2, 0, 0, 0, 0, 1];
+        let own = [2, 0, 0, 0, 0, 2];
         let [from, ip] = [1, 7].map(|last| Ipv4Addr::new(192, 0, 2, last));
         let question = frame(BROADCAST, REQUEST, (client, from), (ZERO_MAC, ip));
         let request = Packet::read(&question).unwrap();

@@ -109,7 +109,9 @@ impl Claims {
         for ip in wanted {
             let is_held = held.contains(ip);
             let at = if is_held { now } else { now + jitter(self.own, *ip) };
-            let (probes_sent, is_known, holder) = (0, is_held, None);
+            let probes_sent = 0;
+            let is_known = is_held;
+            let holder = None;
             let claim = Claim {
                 at,
                 sent: probes_sent,
@@ -136,7 +138,8 @@ impl Claims {
 
     /// Processes a message from another machine.
     pub fn receive(&mut self, message: &Message, now: Instant) -> Option<Action> {
-        let (Message { from, kind, ip }, own) = (*message, self.own);
+        let Message { from, kind, ip } = *message;
+        let own = self.own;
         let claim = self.all.get_mut(&ip).filter(|_| from != own)?;
         let later = now + PROBE_INTERVAL + jitter(own, ip);
         match (kind, claim.is_held) {
@@ -174,10 +177,11 @@ impl Claims {
                     claim.last_announced = None;
                 }
                 self.postpone(Some(from), now);
-                match was_held {
+                if was_held {
                     // Notify the other holder, so that it announces the address again.
-                    true => Some(Action::Send(MessageKind::Announce, ip)),
-                    false => is_conflict.then_some(Action::Report(ClaimEvent::Conflict(ip, from))),
+                    Some(Action::Send(MessageKind::Announce, ip))
+                } else {
+                    is_conflict.then_some(Action::Report(ClaimEvent::Conflict(ip, from)))
                 }
             }
         }

@@ -70,9 +70,10 @@ impl Addresses {
             return Ok(());
         }
         self.wanted = wanted;
-        self.notices = match self.wanted.is_empty() {
-            true => None,
-            false => self.notices.take().or_else(|| Some(RouteNotices::open())),
+        self.notices = if self.wanted.is_empty() {
+            None
+        } else {
+            self.notices.take().or_else(|| Some(RouteNotices::open()))
         };
         self.refresh_links().await
     }
@@ -150,9 +151,10 @@ impl Addresses {
     async fn refresh_links(&mut self) -> Result<(), NetError> {
         self.there = None;
         let there = self.read().await?;
-        let links = match self.wanted.is_empty() {
-            true => Vec::new(),
-            false => link::links().map_err(NetError::Socket)?,
+        let links = if self.wanted.is_empty() {
+            Vec::new()
+        } else {
+            link::links().map_err(NetError::Socket)?
         };
         let now = Instant::now();
         let mut left = self.wanted.clone();

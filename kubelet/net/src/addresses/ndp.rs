@@ -78,8 +78,9 @@ pub fn parse(frame: &[u8], own: Mac) -> Option<Received> {
         return None;
     }
     let address = |at: usize| Some(Ipv6Addr::from(*frame[at..].first_chunk::<16>()?));
-    let (from, source, ip) =
-        (*frame[6..].first_chunk()?, address(SOURCE_OFFSET)?, address(TARGET_OFFSET)?);
+    let from = *frame[6..].first_chunk()?;
+    let source = address(SOURCE_OFFSET)?;
+    let ip = address(TARGET_OFFSET)?;
     let (kind, reply) = match frame[ICMP_TYPE_OFFSET] {
         SOLICITATION if source.is_unspecified() => {
             (Some(MessageKind::Probe), Some(build(own, MessageKind::Reply, ip)))

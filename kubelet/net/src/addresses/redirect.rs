@@ -52,7 +52,8 @@ impl Redirect {
 
 /// Builds the nft script as a single line, so that it is applied as one transaction.
 fn script(table: &str, from: SocketAddr, to: SocketAddr) -> String {
-    let (ip, port) = (from.ip(), from.port());
+    let ip = from.ip();
+    let port = from.port();
     let family = Family::of(ip).word();
     let chain = |name: &str, hook: &str| {
         format!(
@@ -60,6 +61,7 @@ fn script(table: &str, from: SocketAddr, to: SocketAddr) -> String {
              add rule {table} {name} {family} daddr {ip} tcp dport {port} dnat to {to}"
         )
     };
-    let (others, own) = (chain("others", "prerouting"), chain("own", "output"));
+    let others = chain("others", "prerouting");
+    let own = chain("own", "output");
     format!("add table {table} {{ flags owner; }}; {others}; {own}\n")
 }

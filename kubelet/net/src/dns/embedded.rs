@@ -62,7 +62,8 @@ pub async fn listen(
 ) -> Result<impl Future<Output = Infallible> + Send, NetError> {
     let bind = || {
         let at = (RESOLVER, 0);
-        let (udp, tcp) = (std::net::UdpSocket::bind(at)?, std::net::TcpListener::bind(at)?);
+        let udp = std::net::UdpSocket::bind(at)?;
+        let tcp = std::net::TcpListener::bind(at)?;
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         Ok((rules(udp.local_addr()?.port(), tcp.local_addr()?.port()), udp, tcp))
@@ -79,15 +80,16 @@ pub async fn listen(
 /// Replaces the table of a previous agent. As with cluster DNS, a firewall in the pod sees only port 53. In a user
 /// namespace, where recent kernels forbid rules that rewrite packets, the port is translated by NAT instead.
 fn rules(udp: u16, tcp: u16) -> String {
-    let chains = match rkube_process::host::in_user_namespace() {
-        true => format!(
+    let chains = if rkube_process::host::in_user_namespace() {
+        format!(
             "  chain queries {{
     type nat hook output priority -110;
     ip daddr {RESOLVER} udp dport {PORT} dnat to {RESOLVER}:{udp}
     ip daddr {RESOLVER} tcp dport {PORT} dnat to {RESOLVER}:{tcp}
   }}"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "  chain queries {{
     type filter hook input priority 200;
     ip daddr {RESOLVER} udp dport {PORT} udp dport set {udp}
@@ -98,7 +100,7 @@ fn rules(udp: u16, tcp: u16) -> String {
     ip saddr {RESOLVER} udp sport {udp} udp sport set {PORT}
     ip saddr {RESOLVER} tcp sport {tcp} tcp sport set {PORT}
   }}"
-        ),
+        )
     };
     format!(
         "table ip rkube-dns {{ }}\ndelete table ip rkube-dns\ntable ip rkube-dns {{\n{chains}\n}}\n"
@@ -146,7 +148,8 @@ impl PodResolver {
 
     /// The step for a name or an address on the pod's networks.
     fn on_networks(&self, name: &str) -> Option<Step> {
-        let (services, client) = (self.cluster.resolver.services().read(), &self.pod.client);
+        let services = self.cluster.resolver.services().read();
+        let client = &self.pod.client;
         let records: Vec<Data> = match reversed(name) {
             Some(ip) => vec![Data::Ptr(client.name_of(&services, ip)?)],
             None => client.addresses(&services, name)?.into_iter().map(Data::Address).collect(),

@@ -123,7 +123,9 @@ impl Question {
     pub fn read(message: &[u8]) -> Result<Question, Option<Vec<u8>>> {
         let mut reader = Reader { message, at: 0 };
         let mut word = || reader.word().ok_or(None);
-        let (id, flags, questions) = (word()?, word()?, word()?);
+        let id = word()?;
+        let flags = word()?;
+        let questions = word()?;
         let others = [word()?, word()?, word()?];
         if flags & RESPONSE != 0 {
             return Err(None);
@@ -158,7 +160,8 @@ impl Question {
         self.place = HEADER_LEN..reader.at;
         for _ in 0..records {
             reader.skip_name()?;
-            let (kind, udp_size) = (reader.word()?, reader.word()?);
+            let kind = reader.word()?;
+            let udp_size = reader.word()?;
             let [_, version, ..] = reader.long()?.to_be_bytes();
             let length = reader.word()?;
             reader.take(length.into())?;
@@ -231,7 +234,8 @@ impl Question {
         let end = self.extension.map_or(0, |_| OPT_LENGTH);
         let mut out = header(self.id, self.flags, code, 1, [0; 3]);
         out.extend_from_slice(&message[self.place.clone()]);
-        let (mut answers, mut is_truncated) = (0u16, false);
+        let mut answers = 0u16;
+        let mut is_truncated = false;
         for (name, data) in reply.records {
             let before = out.len();
             self.write_name(&mut out, name);
@@ -379,11 +383,14 @@ impl UpstreamResponse {
             reader.skip_name()?;
             reader.take(4)?;
         }
-        let (mut times, mut ttl, mut records) = (Vec::new(), None, Vec::new());
+        let mut times = Vec::new();
+        let mut ttl = None;
+        let mut records = Vec::new();
         for place in 0..answers + authorities + more {
             let name = reader.at;
             reader.skip_name()?;
-            let (kind, _) = (reader.word()?, reader.word()?);
+            let kind = reader.word()?;
+            let _ = reader.word()?;
             let time_at = reader.at;
             let time = reader.long()?;
             let length = reader.word()?;

@@ -307,7 +307,8 @@ mod tests {
 
     #[test]
     fn records_beyond_the_specification_match_coredns() {
-        let (web, peers) = ("web.shop.svc.cluster.local", "peers.shop.svc.cluster.local");
+        let web = "web.shop.svc.cluster.local";
+        let peers = "peers.shop.svc.cluster.local";
         for (name, port, target) in
             [(web, 80, web.into()), (peers, 8080, format!("10-42-1-5.{peers}"))]
         {

@@ -62,7 +62,8 @@ impl Resolver {
     /// address.
     pub fn new(own: IpAddr, domain: &str, services: Arc<RwLock<Services>>) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
-        let (address, custom) = (SocketAddr::new(own, PORT), RwLock::default());
+        let address = SocketAddr::new(own, PORT);
+        let custom = RwLock::default();
         Resolver { domain, services, upstreams: Upstreams::new(own), address, custom }
     }
 
@@ -147,7 +148,8 @@ impl Resolver {
 
     /// Collects the cluster's records for a question, following CNAMEs.
     fn follow(&self, question: &Question, records: &mut Vec<Record>) -> Resolution {
-        let (services, custom) = (self.services.read(), self.custom.read());
+        let services = self.services.read();
+        let custom = self.custom.read();
         let mut name = question.name.clone();
         for _ in 0..MAX_CNAME_DEPTH {
             let route = self.route(&custom, &name);
@@ -165,7 +167,8 @@ impl Resolver {
                     let Some(servers) = route.upstream else {
                         return Resolution::End(Code::ServerFailure);
                     };
-                    let (rewritten, servers) = (route.name.into_owned(), servers.to_vec());
+                    let rewritten = route.name.into_owned();
+                    let servers = servers.to_vec();
                     return Resolution::Upstream(Forward { name: rewritten, owner: name, servers });
                 }
                 // A node that has just started must not return NXDOMAIN for a name that exists.

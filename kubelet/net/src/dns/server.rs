@@ -145,7 +145,9 @@ pub async fn datagrams<R: Responder>(socket: Arc<UdpSocket>, resolver: Arc<R>) -
         if in_flight.len() >= R::MAX_IN_FLIGHT {
             continue;
         }
-        let (message, resolver, socket) = (message.to_vec(), resolver.clone(), socket.clone());
+        let message = message.to_vec();
+        let resolver = resolver.clone();
+        let socket = socket.clone();
         in_flight.spawn(async move {
             let reply = resolver.complete(later, &message, Transport::Udp).await;
             let _ = socket.send_to(&reply, from).await;

@@ -162,7 +162,8 @@ async fn unsynced_resolver_returns_servfail() {
 /// An upstream server that knows `db.corp.example` and counts the queries.
 async fn upstream_server(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (at, queries) = (socket.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));
+    let at = socket.local_addr().unwrap();
+    let queries = Arc::new(AtomicUsize::new(0));
     let count = queries.clone();
     tokio::spawn(async move {
         let mut buffer = [0; 1500];
@@ -181,7 +182,8 @@ async fn upstream_server(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
                 reply.answers.push(ResourceRecord::new(name, CLASS::IN, 60, data));
             } else {
                 *reply.rcode_mut() = RCODE::NameError;
-                let (mname, rname) = (name.clone(), name.clone());
+                let mname = name.clone();
+                let rname = name.clone();
                 let soa =
                     SOA { mname, rname, serial: 1, refresh: 1, retry: 1, expire: 1, minimum: 60 };
                 reply.name_servers.push(ResourceRecord::new(name, CLASS::IN, 60, RData::SOA(soa)));
@@ -194,8 +196,8 @@ async fn upstream_server(code: RCODE) -> (SocketAddr, Arc<AtomicUsize>) {
 
 #[tokio::test]
 async fn positive_and_negative_upstream_responses_are_cached() {
-    let ((broken, failures), (able, queries)) =
-        (upstream_server(RCODE::ServerFailure).await, upstream_server(RCODE::NoError).await);
+    let (broken, failures) = upstream_server(RCODE::ServerFailure).await;
+    let (able, queries) = upstream_server(RCODE::NoError).await;
     let resolver = resolver(0);
     let servers = vec![broken, able];
     resolver.forward(Forwarding {

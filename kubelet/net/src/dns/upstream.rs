@@ -268,9 +268,10 @@ async fn query_tcp(
 ) -> io::Result<Vec<u8>> {
     write_message(&mut stream, message).await?;
     let response = read_message(&mut stream).await?;
-    match question.matches_response(message, &response) {
-        true => Ok(response),
-        false => Err(io::Error::other("the response does not match the query")),
+    if question.matches_response(message, &response) {
+        Ok(response)
+    } else {
+        Err(io::Error::other("the response does not match the query"))
     }
 }
 

@@ -153,7 +153,8 @@ impl Loopback {
     }
 
     fn listen_at(&self, ip: IpAddr, listening: &mut JoinSet<()>) -> std::io::Result<PortPair> {
-        let (tcp, udp) = (tcp::listen(ip)?, udp::listen(ip)?);
+        let tcp = tcp::listen(ip)?;
+        let udp = udp::listen(ip)?;
         let pair = PortPair { tcp: tcp.local_addr()?.port(), udp: udp.local_addr()?.port() };
         listening.spawn(tcp::serve(tcp, self.forwards.clone(), self.running.clone()));
         listening.spawn(udp::serve(udp, self.forwards.clone(), self.running.clone()));

@@ -40,7 +40,8 @@ async fn proxy(mut near: TcpStream, forwards: SharedForwards) {
         else {
             continue;
         };
-        let (_, _) = (near.set_nodelay(true), far.set_nodelay(true));
+        let _ = near.set_nodelay(true);
+        let _ = far.set_nodelay(true);
         // Either side may disconnect; the other side is then closed.
         let _ = copy_bidirectional(&mut near, &mut far).await;
         return;

@@ -73,7 +73,8 @@ async fn begin(
 }
 
 async fn proxy(near: UdpSocket, far: Arc<UdpSocket>, is_open: impl Fn() -> bool) {
-    let (mut request, mut response) = (vec![0; MAX_DATAGRAM], vec![0; MAX_DATAGRAM]);
+    let mut request = vec![0; MAX_DATAGRAM];
+    let mut response = vec![0; MAX_DATAGRAM];
     loop {
         let passed = async {
             tokio::select! {

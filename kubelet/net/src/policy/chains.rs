@@ -67,7 +67,8 @@ impl Chains {
 
 impl Chain {
     fn of(way: Direction, name: &Name, policy: &Policy, known: &Known, sets: &mut Sets) -> Self {
-        let (mut rules, mut named) = (String::new(), Vec::new());
+        let mut rules = String::new();
+        let mut named = Vec::new();
         let mut set = |key: Key| {
             let number = sets.number(key, known);
             named.push(number);

@@ -106,18 +106,22 @@ fn base(place: &LocalNode) -> String {
     let families = place.families();
     for way in Direction::ALL {
         for family in families.iter().copied() {
-            let (map, addresses) = (map(way, family), family.addresses());
+            let map = map(way, family);
+            let addresses = family.addresses();
             line(format_args!("map {map} {{ type {addresses} : verdict; }}"));
         }
     }
     line(format_args!("chain open {{ accept; }}"));
     for way in Direction::ALL {
-        let (word, own, field) = (way.word(), way.own(), way.field());
+        let word = way.word();
+        let own = way.own();
+        let field = way.field();
         line(format_args!("chain {word} {{"));
         // Allow ICMP errors (packet too big, port unreachable) that relate to an evaluated connection.
         line(format_args!("meta l4proto {{ icmp, ipv6-icmp }} ct state related accept"));
         for family in families.iter().copied() {
-            let (map, ip) = (map(way, family), family.word());
+            let map = map(way, family);
+            let ip = family.word();
             line(format_args!("ct {own} {ip} saddr vmap @{map}"));
             line(format_args!("ct state invalid,untracked {ip} {field} vmap @{map}"));
         }
@@ -177,9 +181,10 @@ impl Kernel {
     /// Removes the table if it exists.
     pub async fn remove(&mut self) -> Result<(), NetError> {
         self.applied = None;
-        match tables().await?.iter().any(|table| table == TABLE) {
-            true => nft(&format!("delete table {TABLE}\n")).await,
-            false => Ok(()),
+        if tables().await?.iter().any(|table| table == TABLE) {
+            nft(&format!("delete table {TABLE}\n")).await
+        } else {
+            Ok(())
         }
     }
 }

@@ -71,7 +71,8 @@ impl Policies {
     /// namespace and allows nothing, because ignoring it would fail open.
     pub fn deny_if_unknown(&mut self, name: Name, uid: String) {
         if self.known.policies.get(&name).is_none_or(|known| known.uid != uid) {
-            let (pods, nothing) = (LabelSelector::everything(), Some(Vec::new()));
+            let pods = LabelSelector::everything();
+            let nothing = Some(Vec::new());
             let policy = Policy { uid, pods, ingress: nothing.clone(), egress: nothing };
             self.set_policy(name, Some(policy));
         }
@@ -201,7 +202,8 @@ mod tests {
         policies.set_policies(BTreeMap::new(), |kept| *kept == name("known"));
         policies.deny_if_unknown(name("known"), "u1".into());
         policies.deny_if_unknown(name("new"), "u2".into());
-        let (pods, nothing) = (LabelSelector::everything(), Some(Vec::new()));
+        let pods = LabelSelector::everything();
+        let nothing = Some(Vec::new());
         let deny = Policy { uid: "u2".into(), pods, ingress: nothing.clone(), egress: nothing };
         assert_eq!(policies.known.policies, [(name("known"), last), (name("new"), deny)].into());
     }

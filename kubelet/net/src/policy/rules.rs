@@ -113,7 +113,8 @@ fn of_ports(
     for (protocol, port) in names {
         let set = name(Key::Port(protocol, port));
         all.extend(families.iter().map(|family| {
-            let (ip, set) = (family.word(), part(&set, *family));
+            let ip = family.word();
+            let set = part(&set, *family);
             let server = format!("ct reply {ip} saddr . ct reply proto-src @{set}");
             (Some(*family), format!("meta l4proto {} {server} ", protocol.name()))
         }));

@@ -59,7 +59,8 @@ impl Table {
             if before.is_none() {
                 let ports = if set.has_ports { " . inet_service" } else { "" };
                 for family in &self.families {
-                    let (name, addresses) = (part(name, *family), family.addresses());
+                    let name = part(name, *family);
+                    let addresses = family.addresses();
                     let _ = writeln!(out, "add set {table} {name} {{ type {addresses}{ports}; }}");
                 }
             }

@@ -254,7 +254,8 @@ impl Generator {
     }
 
     fn selector(&mut self) -> Value {
-        let (key, value) = (self.of(&["app", "tier"]), self.of(&["a", "b"]));
+        let key = self.of(&["app", "tier"]);
+        let value = self.of(&["a", "b"]);
         match self.below(4) {
             0 => json!({}),
             1 => {
@@ -290,7 +291,8 @@ impl Generator {
         let rules = 0..self.below(3);
         rules
             .map(|_| {
-                let (from, ports) = (0..self.below(3), 0..self.below(3));
+                let from = 0..self.below(3);
+                let ports = 0..self.below(3);
                 let from: Vec<Value> = from.map(|_| self.peer()).collect();
                 let ports: Vec<Value> = ports.map(|_| self.port()).collect();
                 json!({peers: from, "ports": ports})
@@ -345,7 +347,8 @@ fn change(chance: &mut Generator, world: &mut World, policies: &mut Policies) {
             let of_name = NAMESPACES.iter().position(|n| **n == namespace).unwrap() * 3;
             let last = of_name + name.1.parse::<usize>().unwrap();
             let ip = format!("10.42.{}.{last}", chance.below(2)).parse().unwrap();
-            let (labels, port) = (chance.labels(), chance.of(&["web", "other"]));
+            let labels = chance.labels();
+            let port = chance.of(&["web", "other"]);
             let ports = vec![(crate::Protocol::Tcp, port.to_owned(), 81)];
             let pod = Pod { uid: String::new(), labels: labels.clone(), ips: vec![ip], ports };
             policies.see_pod(name.clone(), Some(pod));
@@ -356,7 +359,8 @@ fn change(chance: &mut Generator, world: &mut World, policies: &mut Policies) {
 
 fn compare(seed: u64) {
     let mut chance = Generator(StdRng::seed_from_u64(seed));
-    let (mut world, mut policies) = (World::default(), Policies::new(place()));
+    let mut world = World::default();
+    let mut policies = Policies::new(place());
     for name in NAMESPACES {
         let labels = chance.labels();
         policies.set_namespace(name.into(), Some(labels.clone()));
@@ -368,8 +372,10 @@ fn compare(seed: u64) {
         let mut ends: Vec<IpAddr> = world.pods.values().map(|pod| pod.ip).collect();
         ends.push("192.0.2.1".parse().unwrap());
         for _ in 0..40 {
-            let (client, server) = (chance.of(&ends), chance.of(&ends));
-            let (port, (word, protocol)) = (chance.of(&PORTS), chance.of(&PROTOCOLS));
+            let client = chance.of(&ends);
+            let server = chance.of(&ends);
+            let port = chance.of(&PORTS);
+            let (word, protocol) = chance.of(&PROTOCOLS);
             let is_here = |ip: IpAddr| place().has(ip);
             let to = (word, port);
             let expected = (!is_here(client) || world.allows("Egress", client, server, server, to))
@@ -471,7 +477,8 @@ fn policy_allowing_kube_dns_allows_cluster_dns() {
     policies.see_pod(name("x", "p"), Some(pod("10.42.0.5", &[])));
     let table = policies.table();
     let can_reach = |server: &str, protocol, port| {
-        let (client, server) = ("10.42.0.5".parse().unwrap(), server.parse().unwrap());
+        let client = "10.42.0.5".parse().unwrap();
+        let server = server.parse().unwrap();
         passes(&table, &Connection { client, server, protocol, port })
     };
     assert!(can_reach("10.43.0.10", "udp", 53));

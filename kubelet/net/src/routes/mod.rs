@@ -195,9 +195,10 @@ impl Routes {
         let is_encrypted =
             |p: &&Peer| local.is_other(p) && local.transport(p) == Transport::Wireguard;
         let encrypted: Vec<&Peer> = peers.iter().filter(is_encrypted).collect();
-        self.wireguard = match local.mode == Mode::Wireguard || !encrypted.is_empty() {
-            true => Some(wireguard::sync(local, &encrypted).await),
-            false => None,
+        self.wireguard = if local.mode == Mode::Wireguard || !encrypted.is_empty() {
+            Some(wireguard::sync(local, &encrypted).await)
+        } else {
+            None
         };
         let hop =
             if matches!(self.wireguard, Some(Ok(_))) { Hop::Wireguard } else { Hop::Prohibited };

@@ -22,7 +22,8 @@ fn via(ip: &str) -> Hop {
 }
 
 fn peer(ip: &str, cidr: &str) -> Peer {
-    let (node_ips, pod_cidrs) = (ip.parse().unwrap(), cidr.parse().unwrap());
+    let node_ips = ip.parse().unwrap();
+    let pod_cidrs = cidr.parse().unwrap();
     Peer { node_ips, pod_cidrs, mode: Mode::Auto, wireguard: None }
 }
 

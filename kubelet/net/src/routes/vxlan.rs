@@ -28,15 +28,17 @@ impl Device {
             return Device::Missing;
         };
         let key = if local.node_ip.is_ipv4() { "local" } else { "local6" };
-        match output[0]["linkinfo"]["info_data"][key] == local.node_ip.to_string() {
-            true => Device::Ours,
-            false => Device::Outdated,
+        if output[0]["linkinfo"]["info_data"][key] == local.node_ip.to_string() {
+            Device::Ours
+        } else {
+            Device::Outdated
         }
     }
 
     /// The `ip` commands that bring the interface into the required state.
     pub fn script(self, local: &Local) -> String {
-        let (mtu, ip) = (local.mtu(Transport::Vxlan), local.node_ip);
+        let mtu = local.mtu(Transport::Vxlan);
+        let ip = local.node_ip;
         let add = format!(
             "link add {VXLAN} mtu {mtu} address {} type vxlan id {VNI} dstport {PORT} local {ip} nolearning\n",
             mac(ip)

@@ -40,7 +40,8 @@ pub(super) async fn sync(local: &Local, peers: &[&Peer]) -> Result<String, NetEr
 }
 
 async fn set_up(local: &Local) -> Result<(), NetError> {
-    let (mtu, own) = (local.mtu(Transport::Wireguard), local.pod_cidrs.map(own_address));
+    let mtu = local.mtu(Transport::Wireguard);
+    let own = local.pod_cidrs.map(own_address);
     match ip_json(&["addr", "show", "dev", WIREGUARD]).await {
         Ok(found) => {
             let is_up = entries(&found[0]["flags"]).any(|flag| flag == "UP");
@@ -140,7 +141,8 @@ impl State {
                 is_found && known.ranges == ranges.iter().collect()
             });
             if !is_right {
-                let (key, endpoint) = (&end.key, end.endpoint);
+                let key = &end.key;
+                let endpoint = end.endpoint;
                 changes.push(format!("peer {key} endpoint {endpoint} persistent-keepalive {KEEPALIVE_SECONDS} allowed-ips {ranges}"));
             }
         }

@@ -141,7 +141,9 @@ impl PortBuilder<'_> {
     }
 
     fn by_map(&self, places: &[EndpointAddr]) -> String {
-        let (protocol, ip, count) = (self.port.protocol.name(), self.family.word(), places.len());
+        let protocol = self.port.protocol.name();
+        let ip = self.family.word();
+        let count = places.len();
         let places =
             places.iter().enumerate().map(|(i, (ip, port))| format!("{i} : {ip} . {port}"));
         let places = places.collect::<Vec<_>>().join(", ");
@@ -159,7 +161,8 @@ impl PortBuilder<'_> {
         seconds: u32,
     ) -> String {
         let ip = self.family.word();
-        let (mut known, mut choices) = (String::new(), Vec::new());
+        let mut known = String::new();
+        let mut choices = Vec::new();
         for place @ (address, port) in places {
             // Names must not contain colons.
             let own = format!("{chain}/{address}/{port}").replace(':', "_");
@@ -189,7 +192,8 @@ impl PortBuilder<'_> {
         if !external_local {
             return everywhere;
         }
-        let (everywhere, ip) = (self.chain_for(rules, &everywhere), self.family.word());
+        let everywhere = self.chain_for(rules, &everywhere);
+        let ip = self.family.word();
         let inside =
             format!("{ip} saddr @pods goto {everywhere}\nfib saddr type local goto {everywhere}\n");
         let external = self.chain("external");
@@ -207,14 +211,15 @@ impl PortBuilder<'_> {
         // The kernel rejects overlapping ranges.
         let ranges = IpNet::aggregate(&ranges.collect());
         let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-        let text = match ranges.is_empty() {
-            true => "drop\n".into(),
-            false => format!(
+        let text = if ranges.is_empty() {
+            "drop\n".into()
+        } else {
+            format!(
                 "{} saddr != {{ {} }} drop\ngoto {}\n",
                 self.family.word(),
                 ranges.join(", "),
                 self.chain_for(rules, &to)
-            ),
+            )
         };
         rules.chains.insert(chain.clone(), text);
         Step::Goto(chain)

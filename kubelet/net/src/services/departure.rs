@@ -43,7 +43,8 @@ mod tests {
             let web = ("web", spec(json!({"clusterIP": "10.43.0.7"})), endpoints);
             services(&[web]).departure("shop", "10.42.0.5")
         };
-        let (ending, other) = (("local-ending", "10.42.0.5"), "10.42.1.5");
+        let ending = ("local-ending", "10.42.0.5");
+        let other = "10.42.1.5";
         assert_eq!(departure(&[("local", "10.42.0.5")]), Departure::Pending);
         assert_eq!(departure(&[ending, ("ready", other)]), Departure::Replaced);
         assert_eq!(departure(&[ending, ("ending", other)]), Departure::Unneeded);

@@ -28,8 +28,10 @@ pub const NAME: &str = "rkube-services";
 /// The static part of the table. Node ports are not served on loopback: see [`crate::loopback`].
 fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
     let family = service_cidr.family();
-    let (table, ip) = (family.table(NAME), family.word());
-    let (address, loopback) = (family.addresses(), family.loopback());
+    let table = family.table(NAME);
+    let ip = family.word();
+    let address = family.addresses();
+    let loopback = family.loopback();
     let but_dns = (dns.family() == family).then(|| format!("{ip} daddr != {dns} "));
     let dns =
         if dns.family() == family { dns::server::chains(dns, "services") } else { String::new() };
@@ -37,9 +39,10 @@ fn base(Ranges { services: service_cidr, pods, dns }: Ranges) -> String {
         "{ip} daddr {service_cidr} {}reject\n    {ip} daddr @further reject",
         but_dns.unwrap_or_default()
     );
-    let (port_type, port) = ("inet_proto . inet_service", "meta l4proto . th dport");
-    let (address_type, destination) =
-        (format!("{address} . {port_type}"), format!("{ip} daddr . {port}"));
+    let port_type = "inet_proto . inet_service";
+    let port = "meta l4proto . th dport";
+    let address_type = format!("{address} . {port_type}");
+    let destination = format!("{ip} daddr . {port}");
     let maps = slots::maps(ENDPOINT, &address_type, family)
         + &slots::maps(NODE_PORT_ENDPOINT, port_type, family);
     let by_address = slots::rules(ENDPOINT, &destination, family);
@@ -153,7 +156,8 @@ impl Proxy {
         services: &RwLock<Services>,
         here: &NodeInfo,
     ) -> Result<(), NetError> {
-        let (family, applied) = (self.family(), self.applied.take());
+        let family = self.family();
+        let applied = self.applied.take();
         if applied.is_none() {
             self.further.clear();
         }
@@ -162,7 +166,8 @@ impl Proxy {
         if wanted.iter().any(|(_, rules)| rules.has_balancer()) && !self.sees_listeners().await {
             wanted.iter_mut().for_each(|(_, rules)| rules.remove_balancer());
         }
-        let (table, mut script) = (family.table(NAME), String::new());
+        let table = family.table(NAME);
+        let mut script = String::new();
         let mut applied = applied.unwrap_or_else(|| {
             script = base(self.ranges);
             Table::default()
@@ -193,7 +198,8 @@ impl Proxy {
         here: &NodeInfo,
         all: bool,
     ) -> Vec<(Name, ServiceRules)> {
-        let (family, mut names) = (self.family(), std::mem::take(&mut self.changed));
+        let family = self.family();
+        let mut names = std::mem::take(&mut self.changed);
         if all || self.here != *here {
             names.extend(services.iter().map(|(name, _)| name.clone()));
             self.here.clone_from(here);
@@ -215,7 +221,8 @@ impl Proxy {
 
     async fn write_slots(&mut self, slots: &[SlotChange]) -> std::io::Result<()> {
         let writer = self.writer.take().map_or_else(ElementWriter::open, Ok)?;
-        let (family, changes) = (self.family(), slots.iter().map(SlotChange::element).collect());
+        let family = self.family();
+        let changes = slots.iter().map(SlotChange::element).collect();
         // The kernel waits for the transactions of other processes.
         let commit = tokio::task::spawn_blocking(move || writer.commit(family, NAME, changes));
         self.writer = Some(commit.await??);

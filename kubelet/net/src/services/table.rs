@@ -33,7 +33,8 @@ impl Table {
             keys.extend(old.chain(rules.actions.keys()).map(|(key, _)| *key));
         }
         let before = Vec::from_iter(keys.iter().map(|key| self.action(key).cloned()));
-        let (mut old, mut new) = (Ruleset::default(), Ruleset::default());
+        let mut old = Ruleset::default();
+        let mut new = Ruleset::default();
         for (name, rules) in changed {
             old.extend(self.remove(&name));
             new.extend(rules.own.clone());

@@ -84,8 +84,8 @@ mod tests {
 
     /// Services with an endpoint on the unreachable node 10.42.1.0/24.
     fn with_unreachable_node(is_lost: bool) -> Services {
-        let (proxied, headless) =
-            (spec(json!({"clusterIP": "10.43.0.7"})), spec(json!({"clusterIP": "None"})));
+        let proxied = spec(json!({"clusterIP": "10.43.0.7"}));
+        let headless = spec(json!({"clusterIP": "None"}));
         let peers = spec(json!({"clusterIP": "None", "publishNotReadyAddresses": true}));
         let both = [("ready", "10.42.1.5"), ("ready", "10.42.2.5")];
         let mut all = services(&[
@@ -109,7 +109,8 @@ mod tests {
         for (name, expected) in [("web", "10.42.2.5"), ("db", "10.42.1.6"), ("moving", "10.42.2.7")]
         {
             let name = ("shop".to_owned(), name.to_owned());
-            let (port, here) = (&all.get(&name).unwrap().ports[0], NodeInfo::default());
+            let port = &all.get(&name).unwrap().ports[0];
+            let here = NodeInfo::default();
             let selected = select_endpoints(&all, &name, port, Family::V4, &here, false);
             assert_eq!(selected, [(expected.parse().unwrap(), 8080)]);
         }

@@ -66,8 +66,9 @@ impl Secrets {
                 watched.is_for_tls = is_for_tls;
                 continue;
             }
-            let (client, update_tx, secret) =
-                (self.client.clone(), self.sender.clone(), name.clone());
+            let client = self.client.clone();
+            let update_tx = self.sender.clone();
+            let secret = name.clone();
             let watch = move || watch(client.clone(), secret.clone(), update_tx.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
             let watched = Watched {

@@ -91,7 +91,8 @@ pub async fn follow(
 ) -> Infallible {
     let ingresses = ListWatch::new(Api::all(client.clone()));
     let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
-    let (metrics, mut wanted) = (Metrics::default(), Wanted::default());
+    let metrics = Metrics::default();
+    let mut wanted = Wanted::default();
     loop {
         // Classes and settings are not watched while there is nothing to serve.
         (wanted.classes, wanted.address, wanted.acme_hosts) = (None, None, None);
@@ -142,7 +143,8 @@ async fn serve(
         ListWatch::new(maps).fields(&format!("metadata.name={name}"))
     });
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
-    let (begun, mut retry_delay) = (Instant::now(), CERTIFICATE_TIMEOUT);
+    let begun = Instant::now();
+    let mut retry_delay = CERTIFICATE_TIMEOUT;
     while !wanted.is_empty() {
         tokio::select! {
             () = watches.next(wanted) => {}
@@ -169,7 +171,8 @@ async fn serve(
             continue;
         }
         let is_ok = {
-            let (services, here) = (known.services.read(), known.here.borrow());
+            let services = known.services.read();
+            let here = known.here.borrow();
             runner.serve(
                 &table,
                 &secrets,
@@ -282,7 +285,8 @@ impl Wanted {
 
     /// The routing table; `None` until all its inputs are known.
     fn table(&mut self) -> Option<Arc<Table>> {
-        let (classes, is_entrance) = (self.classes.as_ref()?, self.accepts_external_traffic?);
+        let classes = self.classes.as_ref()?;
+        let is_entrance = self.accepts_external_traffic?;
         let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
         let make = || {
             let mut table = Table::new(self.ingresses.values().filter(ours));

@@ -85,11 +85,14 @@ impl ProxyRunner {
             trusted_proxies: args.ingress_trusted_proxies.clone(),
             proxy_protocol: args.ingress_proxy_protocol,
         };
-        let (closed, annotation) =
-            (String::new(), Annotation::new(client.clone(), node, CLOSED_PORTS));
+        let closed = String::new();
+        let annotation = Annotation::new(client.clone(), node, CLOSED_PORTS);
         let recorder = Recorder::alone(client, "ingress", node);
-        let (node, tasks) = (node.to_owned(), tasks.clone());
-        let (proxy, applied, notified) = (None, None, BTreeSet::new());
+        let node = node.to_owned();
+        let tasks = tasks.clone();
+        let proxy = None;
+        let applied = None;
+        let notified = BTreeSet::new();
         ProxyRunner {
             settings,
             node,
@@ -179,9 +182,10 @@ impl ProxyRunner {
         if !self.notified.iter().any(|(closed, _)| *closed == socket) {
             tracing::warn!("{cause}");
         }
-        let advice = match socket.is_secure {
-            false => "the node another port with --ingress-http-port",
-            true => "the node another port with --ingress-https-port",
+        let advice = if socket.is_secure {
+            "the node another port with --ingress-https-port"
+        } else {
+            "the node another port with --ingress-http-port"
         };
         let ingresses = users.ingresses.iter().map(|ingress| (reference(*ingress), advice));
         let gateways = users.gateways.iter().map(|g| (g.reference(), "the listener another port"));

@@ -154,8 +154,8 @@ impl NodeNetwork {
     pub async fn follow(&self, client: Client) -> Infallible {
         let mut state = State::default();
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
-        let (mut rules, mut route_notices) =
-            (Guard::of_families(self.ips.families(), nft::NAME), RouteNotices::open());
+        let mut rules = Guard::of_families(self.ips.families(), nft::NAME);
+        let mut route_notices = RouteNotices::open();
         let mut retry_delay = Duration::MAX;
         loop {
             let event = tokio::select! {
@@ -323,9 +323,10 @@ impl NodeNetwork {
             self.args.wireguard_endpoint.unwrap_or((self.ips.primary(), wireguard::PORT).into());
         let key = state.routes.wireguard.as_ref().and_then(|key| key.as_ref().ok());
         let end = key.map(|key| WireguardEnd { key: key.clone(), endpoint });
-        match state.peers.get(&self.name).is_some_and(|me| me.wireguard == end) {
-            true => Ok(()),
-            false => node_status::announce_wireguard(client, &self.name, end.as_ref()).await,
+        if state.peers.get(&self.name).is_some_and(|me| me.wireguard == end) {
+            Ok(())
+        } else {
+            node_status::announce_wireguard(client, &self.name, end.as_ref()).await
         }
     }
 
@@ -381,9 +382,10 @@ impl NodeNetwork {
 fn summary(error: &anyhow::Error) -> String {
     match error.downcast_ref() {
         Some(rkube_net::NetError::Failed { tool, message, .. }) => {
-            let remedy = match *tool == "nft" && command::is_nft_too_old(message) {
-                true => command::NFT_REMEDY,
-                false => "check that the modules of the running kernel are installed",
+            let remedy = if *tool == "nft" && command::is_nft_too_old(message) {
+                command::NFT_REMEDY
+            } else {
+                "check that the modules of the running kernel are installed"
             };
             format!("{tool} failed: {}; {remedy}", message.lines().next().unwrap_or_default())
         }

@@ -68,10 +68,7 @@ pub async fn announce(
         (Mode::Auto, Some(FALLBACK)) => FALLBACK,
         (chosen, _) => chosen.word(),
     };
-    match announced == Some(wanted) {
-        true => Ok(()),
-        false => set_mode(client, node, wanted).await,
-    }
+    if announced == Some(wanted) { Ok(()) } else { set_mode(client, node, wanted).await }
 }
 
 /// Publishes that this node is reachable only over VXLAN.

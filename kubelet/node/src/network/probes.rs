@@ -68,7 +68,8 @@ impl Silence {
 
 /// The addresses to avoid, and the names to report.
 fn judge(neighbors: &Neighbors, silence: impl Fn(&Neighbor) -> Silence) -> (Unreachable, String) {
-    let (mut unreachable, mut names) = (Unreachable::default(), Vec::new());
+    let mut unreachable = Unreachable::default();
+    let mut names = Vec::new();
     for (name, neighbor) in neighbors {
         let silence = silence(neighbor);
         // The control plane's verdict applies unless this node has evidence of its own.
@@ -110,7 +111,9 @@ async fn report(
     wanted: &watch::Sender<String>,
     stored: &watch::Sender<String>,
 ) -> Infallible {
-    let (mut wanted, mut stored, mut failures) = (wanted.subscribe(), stored.subscribe(), 0);
+    let mut wanted = wanted.subscribe();
+    let mut stored = stored.subscribe();
+    let mut failures = 0;
     annotation.observe(&stored.borrow_and_update());
     loop {
         let value = wanted.borrow_and_update().clone();
@@ -129,7 +132,8 @@ async fn probe(
     names: watch::Sender<String>,
 ) -> Infallible {
     let mut probed = BTreeMap::<[IpAddr; 2], (Echo, Silence)>::new();
-    let (mut known, mut has_warned) = (neighbors.borrow_and_update().clone(), false);
+    let mut known = neighbors.borrow_and_update().clone();
+    let mut has_warned = false;
     loop {
         let paths = || known.values().filter_map(|neighbor| neighbor.path);
         probed.retain(|path, _| paths().any(|wanted| wanted == *path));
@@ -183,7 +187,9 @@ mod tests {
 
     /// Probes for `total`, and returns when the node is first avoided and first reported.
     fn simulate(total: Duration, mut replies: impl FnMut(Duration) -> bool) -> [Option<u128>; 2] {
-        let (mut now, mut silence, mut first) = (Duration::ZERO, Silence::default(), [None; 2]);
+        let mut now = Duration::ZERO;
+        let mut silence = Silence::default();
+        let mut first = [None; 2];
         while now < total {
             let interval = silence.next_interval();
             silence.record(replies(now), interval);
@@ -205,7 +211,8 @@ mod tests {
 
     #[test]
     fn packet_loss_and_a_firewall_raise_no_alarm() {
-        let (day, mut random) = (Duration::from_secs(86_400), StdRng::seed_from_u64(1));
+        let day = Duration::from_secs(86_400);
+        let mut random = StdRng::seed_from_u64(1);
         // 5 % are lost in each direction.
         assert_eq!(simulate(day, |_| random.random_bool(0.95 * 0.95)), [None, None]);
         assert_eq!(simulate(day, |_| false), [None, None]);

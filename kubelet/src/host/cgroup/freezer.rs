@@ -15,9 +15,10 @@ impl Cgroups {
     /// `None` if the cgroup does not exist in a hierarchy that can freeze it.
     pub fn freezer(&self, cgroup: &str) -> Option<Freezer> {
         let is_v1 = !self.v1.is_empty();
-        let control = match is_v1 {
-            true => self.v1_dir("freezer", cgroup)?.join("freezer.state"),
-            false => below(self.v2.as_ref()?, cgroup).join("cgroup.freeze"),
+        let control = if is_v1 {
+            self.v1_dir("freezer", cgroup)?.join("freezer.state")
+        } else {
+            below(self.v2.as_ref()?, cgroup).join("cgroup.freeze")
         };
         control.exists().then_some(Freezer { control, is_v1 })
     }

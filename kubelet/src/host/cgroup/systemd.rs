@@ -57,7 +57,8 @@ fn call<'a>(
     signature: &'a str,
     arguments: impl IntoIterator<Item = &'a str>,
 ) -> io::Result<()> {
-    let (service, object) = ("org.freedesktop.systemd1", "/org/freedesktop/systemd1");
+    let service = "org.freedesktop.systemd1";
+    let object = "/org/freedesktop/systemd1";
     let call = ["call", service, object, "org.freedesktop.systemd1.Manager", method, signature];
     tools::run("busctl", call.into_iter().chain(arguments)).map(drop).map_err(io::Error::other)
 }

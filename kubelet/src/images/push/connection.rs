@@ -37,9 +37,10 @@ pub fn tls_config(host: &Host) -> Result<Arc<ClientConfig>> {
         let own = Verifier::from_pem(&read(file)?).with_context(|| file.display().to_string())?;
         trusted.extend_from_slice(own.trusted());
     }
-    let builder = match host.skip_verify {
-        true => tls::client(Arc::new(Insecure)),
-        false => tls::client(Verifier::new(trusted)?),
+    let builder = if host.skip_verify {
+        tls::client(Arc::new(Insecure))
+    } else {
+        tls::client(Verifier::new(trusted)?)
     };
     Ok(Arc::new(match &host.client {
         Some((chain, key)) => {

@@ -77,9 +77,10 @@ fn select(text: &str, dir: &Path, registry: &str, capability: &str) -> Result<Ho
     // `--registry-mirror` also names a registry itself, for plain HTTP, and the registry of `rkube up`.
     let is_registry =
         host_name(server) == host_name(&default) || registry.ends_with(".rkube.local");
-    match is_capable(document.as_table()) || is_registry {
-        true => Ok(configured),
-        false => Ok(Host { url: default, ..Host::default() }),
+    if is_capable(document.as_table()) || is_registry {
+        Ok(configured)
+    } else {
+        Ok(Host { url: default, ..Host::default() })
     }
 }
 

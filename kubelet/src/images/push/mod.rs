@@ -73,9 +73,10 @@ async fn push_layers(
 }
 
 async fn push_blob(store: &Store, registry: &mut Registry, blob: &Descriptor) -> Result<()> {
-    match registry.has_blob(&blob.digest).await? {
-        true => Ok(()),
-        false => registry.put_blob(blob, &|| store.read_blob(blob)).await,
+    if registry.has_blob(&blob.digest).await? {
+        Ok(())
+    } else {
+        registry.put_blob(blob, &|| store.read_blob(blob)).await
     }
 }
 

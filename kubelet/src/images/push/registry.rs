@@ -54,8 +54,8 @@ pub struct Registry {
 impl Registry {
     pub fn new(host: Host, repository: &str, credentials: AuthConfig) -> Result<Self> {
         let tls = connection::tls_config(&host)?;
-        let (scope, repository) =
-            (format!("repository:{repository}:pull,push"), repository.to_owned());
+        let scope = format!("repository:{repository}:pull,push");
+        let repository = repository.to_owned();
         Ok(Self { host, tls, repository, scope, credentials, authorization: None })
     }
 
@@ -107,9 +107,10 @@ impl Registry {
         self.scope = format!("repository:{}:pull", self.repository);
         let response =
             self.retried(Method::GET, self.url(&format!("blobs/{digest}"))?, None).await?;
-        match response.status().is_success() {
-            true => Ok(response.into_body()),
-            false => Err(rejection(response).await.into()),
+        if response.status().is_success() {
+            Ok(response.into_body())
+        } else {
+            Err(rejection(response).await.into())
         }
     }
 
@@ -171,7 +172,8 @@ impl Registry {
         mut url: Uri,
         body: Option<&Body<'_>>,
     ) -> Attempt<Response<Content>> {
-        let (registry, mut is_challenged) = (parse(&self.host.url)?, false);
+        let registry = parse(&self.host.url)?;
+        let mut is_challenged = false;
         for _ in 0..=MAX_REDIRECTS {
             let is_registry = origin(&url) == origin(&registry);
             let mut request = Request::builder().method(&method).uri(&url);
@@ -245,7 +247,8 @@ impl Registry {
             let form = Bytes::from(format!(
                 "{query}&grant_type=refresh_token&client_id=rkube&refresh_token={token}"
             ));
-            let (size, content) = (form.len() as u64, || once(form.clone()));
+            let size = form.len() as u64;
+            let content = || once(form.clone());
             let body =
                 Body { media_type: "application/x-www-form-urlencoded", size, content: &content };
             self.send(Request::post(realm), Some(&body)).await?
@@ -278,13 +281,16 @@ fn bearer_parameters(header: &str) -> Option<BTreeMap<String, String>> {
         is_quoted ^= c == '"';
         c == ',' && !is_quoted
     });
-    let (mut scheme, mut parameters) = ("", BTreeMap::new());
+    let mut scheme = "";
+    let mut parameters = BTreeMap::new();
     for item in items {
         let (names, value) = item.split_once('=').unwrap_or((item, ""));
         let mut words = names.split_whitespace().rev();
         let name = if item.contains('=') { words.next() } else { None };
         scheme = words.next().unwrap_or(scheme);
-        if let Some(name) = name.filter(|_| scheme.eq_ignore_ascii_case("bearer")) {
+        if let Some(name) = name
+            && scheme.eq_ignore_ascii_case("bearer")
+        {
             parameters.insert(name.to_ascii_lowercase(), value.trim().trim_matches('"').to_owned());
         }
     }
@@ -321,7 +327,8 @@ async fn success(response: Response<Content>) -> Attempt<Response<Bytes>> {
 
 /// The error for a response with an error status, with the registry's message.
 async fn rejection(response: Response<Content>) -> Failure {
-    let (status, retry_after) = (response.status(), retry_after(&response));
+    let status = response.status();
+    let retry_after = retry_after(&response);
     let response = connection::read(response).await.unwrap_or_default();
     let body: serde_json::Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let detail =
@@ -476,8 +483,8 @@ mod tests {
         ];
         for (responses, expected) in cases {
             let (address, server) = scripted(responses).await;
-            let (mut registry, blob) =
-                (registry(format!("http://{address}/v2")), Descriptor::default());
+            let mut registry = registry(format!("http://{address}/v2"));
+            let blob = Descriptor::default();
             let error = registry.put_blob(&blob, &|| stream::empty().boxed()).await.err();
             let error = error.map(|error| error.0).unwrap_or_default();
             assert_eq!(error.trim_start_matches("the registry responded with "), expected);

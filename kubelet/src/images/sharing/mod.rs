@@ -79,7 +79,8 @@ impl Sharing {
         socket: PathBuf,
         node: String,
     ) -> Self {
-        let (catalog, downloads) = (Follower::new(client.clone()), Semaphore::new(MAX_DOWNLOADS));
+        let catalog = Follower::new(client.clone());
+        let downloads = Semaphore::new(MAX_DOWNLOADS);
         Self {
             catalog,
             client,

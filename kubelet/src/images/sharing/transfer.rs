@@ -45,10 +45,8 @@ impl Sharing {
             let others = &self.ready_nodes().await - holders;
             is_complete = self.download_from_any(&store, target, others, &mut failures).await;
         }
-        let result = match is_complete {
-            true => self.offer(target).await,
-            false => Err(unavailable(failures)),
-        };
+        let result =
+            if is_complete { self.offer(target).await } else { Err(unavailable(failures)) };
         self.store.delete_lease(&lease, false).await?;
         result
     }
@@ -162,7 +160,8 @@ impl Source<'_> {
                 .label_blob(&document.digest, oci::gc_labels(manifest.blobs()))
                 .await?);
         }
-        let (index, host): (Index, _) = (store.parse(document).await?, Platform::host());
+        let index: Index = store.parse(document).await?;
+        let host = Platform::host();
         let mut error = Error(format!("the image has no manifest for {}", host.architecture));
         for entry in Vec::from_iter(index.candidates(&host)) {
             match Box::pin(self.copy_image(store, entry)).await {

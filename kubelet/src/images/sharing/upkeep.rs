@@ -78,7 +78,8 @@ pub async fn watch(context: Arc<Context>) {
 /// Follows the catalog until dropped. A cluster that has never shared an image causes no calls.
 pub async fn run(context: Arc<Context>) {
     let follower = &context.images.sharing.catalog;
-    let (mut changes, mut previous) = (follower.changes(), Arc::<Catalog>::default());
+    let mut changes = follower.changes();
+    let mut previous = Arc::<Catalog>::default();
     let mut is_in_use = false;
     loop {
         is_in_use |= changes.borrow_and_update().as_ref().is_some_and(|c| !c.images.is_empty());
@@ -137,7 +138,8 @@ async fn execute(context: &Context, catalog: &Catalog, action: &Action) -> Resul
 
 /// Deletes the names that contain a digest, and the image if it has no others. A tag keeps it as a loaded image.
 async fn release(context: &Context, digest: &str) -> Result<()> {
-    let (sharing, runtime) = (&context.images.sharing, &context.runtime);
+    let sharing = &context.images.sharing;
+    let runtime = &context.runtime;
     let _guard = sharing.locks.acquire(digest).await;
     let has_digest = |name: &String| digest_of(name) == Some(digest);
     if let Some(image) = runtime.image_status(&copy_name(digest)).await? {
@@ -191,7 +193,8 @@ mod tests {
 
     #[test]
     fn tag_follows_the_catalog_or_is_deleted() {
-        let (catalog, stale) = (catalog("other"), record("app", "old"));
+        let catalog = catalog("other");
+        let stale = record("app", "old");
         let moved = Action::Tag("app".into(), copy("new").target);
         assert_eq!(actions(&catalog, &[stale.clone(), copy("old"), copy("new")]), [moved]);
         assert_eq!(
@@ -211,11 +214,14 @@ mod tests {
 
     #[test]
     fn copy_is_released_only_after_the_catalog_dropped_it_or_never_listed_it() {
-        let (listed, empty, records) = (catalog("other"), Catalog::default(), [copy("old")]);
+        let listed = catalog("other");
+        let empty = Catalog::default();
+        let records = [copy("old")];
         let plan = |catalog, previous, now| {
             plan(&View { node: "n", catalog, previous, records: &records }, now)
         };
-        let (released, later) = ([Action::Release("old".into())], NOW + 2 * UNPUBLISHED_LIFETIME);
+        let released = [Action::Release("old".into())];
+        let later = NOW + 2 * UNPUBLISHED_LIFETIME;
         assert_eq!(plan(&listed, &listed, later), []);
         assert_eq!(plan(&empty, &listed, NOW), released);
         assert_eq!(plan(&empty, &empty, NOW), []);

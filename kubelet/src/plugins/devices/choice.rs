@@ -59,7 +59,8 @@ impl Pool {
     /// # Errors
     /// Too few devices are free.
     pub fn new(free: BTreeSet<String>, wants: &[DeviceRequest]) -> Result<Self> {
-        let (mut kept, mut most) = (0, 0);
+        let mut kept = 0;
+        let mut most = 0;
         for want in wants {
             let at_once = want.count.saturating_add(kept);
             most = most.max(at_once);
@@ -67,12 +68,10 @@ impl Pool {
                 kept = at_once;
             }
         }
-        match most <= free.len() {
-            true => Ok(Self { free, reusable: BTreeSet::new() }),
-            false => Err(anyhow!(
-                "not enough devices, requested: {most}, healthy and free: {}",
-                free.len()
-            )),
+        if most <= free.len() {
+            Ok(Self { free, reusable: BTreeSet::new() })
+        } else {
+            Err(anyhow!("not enough devices, requested: {most}, healthy and free: {}", free.len()))
         }
     }
 

@@ -94,7 +94,8 @@ impl Devices {
     /// # Errors
     /// The reason why the pod must wait.
     pub async fn assign(&self, pod: &Pod) -> Result<()> {
-        let (uid, mut wanted) = (pod.uid().unwrap_or_default(), choice::device_requests(pod));
+        let uid = pod.uid().unwrap_or_default();
+        let mut wanted = choice::device_requests(pod);
         wanted.retain(|resource, _| self.ledger.lock().lacks(&uid, resource));
         if wanted.is_empty() {
             return Ok(());

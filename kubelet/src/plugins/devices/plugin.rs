@@ -50,7 +50,8 @@ impl Plugin {
     /// Runs ListAndWatch and reconnects when it ends. `changed` is signalled for every list and every disconnect.
     pub fn follow(socket: &Path, changed: watch::Sender<()>) -> Self {
         let offer = Arc::new(Mutex::new(None));
-        let (last, path) = (offer.clone(), socket.to_owned());
+        let last = offer.clone();
+        let path = socket.to_owned();
         let listening = async move {
             let mut failures = 0u32;
             loop {

@@ -40,7 +40,8 @@ struct Registrar {
 
 impl Registrar {
     async fn listen(&self) -> io::Result<Infallible> {
-        let (listener, mut connections) = (self.bind().await?, JoinSet::new());
+        let listener = self.bind().await?;
+        let mut connections = JoinSet::new();
         loop {
             connections.spawn(self.clone().handle_connection(listener.accept().await?.0));
             while connections.try_join_next().is_some() {}
@@ -83,12 +84,13 @@ impl Registration for Registrar {
         let RegisterRequest { version, endpoint, resource_name } = request.into_inner();
         let name = Path::new(endpoint.trim_start_matches('/'));
         let escapes_dir = name.components().any(|part| part == Component::ParentDir);
-        let outcome = match escapes_dir || name.file_name().is_none() {
-            true => Err(anyhow::anyhow!(
+        let outcome = if escapes_dir || name.file_name().is_none() {
+            Err(anyhow::anyhow!(
                 "endpoint {endpoint:?} is not a socket path inside {}",
                 self.dir.display()
-            )),
-            false => self.devices.register(&resource_name, &[version], &self.dir.join(name)),
+            ))
+        } else {
+            self.devices.register(&resource_name, &[version], &self.dir.join(name))
         };
         outcome.map(|()| Response::new(Empty {})).map_err(|error| {
             let error = format!("{error:#}");

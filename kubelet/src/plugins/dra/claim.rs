@@ -91,7 +91,8 @@ pub fn names(pod: &Pod) -> Result<Vec<(&PodResourceClaim, &str)>> {
 /// # Errors
 /// A claim is not among those that the pod has prepared.
 pub fn cdi_devices(pod: &Pod, container: &Container, held: &[Claim]) -> Result<Vec<String>> {
-    let (names, mut all) = (names(pod)?, Vec::new());
+    let names = names(pod)?;
+    let mut all = Vec::new();
     for used in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         if entries(pod.spec.as_ref()).all(|entry| entry.name != used.name) {
             bail!("{:?} is not among the pod's resourceClaims", used.name);

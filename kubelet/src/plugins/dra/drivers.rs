@@ -47,8 +47,8 @@ impl Drivers {
         if info.name.is_empty() {
             bail!("the plugin has no name");
         }
-        let (channel, offered) =
-            (rkube_cri::channel(endpoint.to_owned()), &info.supported_versions);
+        let channel = rkube_cri::channel(endpoint.to_owned());
+        let offered = &info.supported_versions;
         let service = match SERVICES.map(|known| offered.iter().any(|name| name == known)) {
             [true, _] => Service::V1(V1::new(channel)),
             [_, true] => Service::V1beta1(V1beta1::new(channel)),

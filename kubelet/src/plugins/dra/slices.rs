@@ -55,7 +55,8 @@ mod tests {
             let list = br#"{"kind": "ResourceSliceList", "metadata": {}, "items": []}"#;
             async { Ok::<_, Infallible>(Response::new(Body::from(list.to_vec()))) }
         });
-        let (drivers, supported_versions) = (Drivers::default(), vec!["v1.DRAPlugin".into()]);
+        let drivers = Drivers::default();
+        let supported_versions = vec!["v1.DRAPlugin".into()];
         let grace = Duration::from_millis(20);
         tokio::spawn(withdraw(Client::new(api, ""), "n1".into(), drivers.watch(), grace));
         let info = PluginInfo { name: "d".into(), supported_versions, ..PluginInfo::default() };

@@ -227,7 +227,8 @@ impl Job {
 
     /// Returns None if the pod began to terminate while the start was queued.
     async fn try_sandbox(&self, attempt: u32) -> Result<Option<Sandbox>> {
-        let (context, uid) = (&self.context, self.uid());
+        let context = &self.context;
+        let uid = self.uid();
         let mut handler = context.objects.runtime_handler(&self.pod).await?;
         // The default may be crun, which reports user namespaces but fails to create a sandbox with one.
         let is_managed = context.config.managed_runtime_cni_dir.is_some();
@@ -244,9 +245,10 @@ impl Job {
         let create = self.create_sandbox(attempt, &handler);
         let created = context.starts.sandboxes.run(&self.terminating, create).await;
         let Some(id) = created.transpose()? else { return Ok(None) };
-        let sandbox = match context.own(&id, &uid) {
-            true => self.wait_for_sandbox_exit(&id).await,
-            false => self.inspect_sandbox(&id).await,
+        let sandbox = if context.own(&id, &uid) {
+            self.wait_for_sandbox_exit(&id).await
+        } else {
+            self.inspect_sandbox(&id).await
         };
         let sandbox = sandbox.with_context(|| format!("sandbox {id} is gone"))?;
         self.write_hosts(&sandbox).context("failed to write hosts file")?;
@@ -259,7 +261,8 @@ impl Job {
 
     /// Creates the pod's cgroup and its sandbox, and returns the id of the sandbox.
     pub(crate) async fn create_sandbox(&self, attempt: u32, handler: &str) -> Result<String> {
-        let (context, uid) = (&self.context, self.uid());
+        let context = &self.context;
+        let uid = self.uid();
         let limits = resources::pod_limits(&self.pod);
         self.change_cgroup(move |cgroups, pod| {
             time_cgroup("create", || cgroups.create(pod, &limits))
@@ -289,7 +292,8 @@ impl Job {
         &self,
         change: impl FnOnce(&Cgroups, &str) -> std::io::Result<()> + Send + 'static,
     ) -> std::io::Result<()> {
-        let (context, cgroup) = (self.context.clone(), self.context.config.cgroup_of(&self.uid()));
+        let context = self.context.clone();
+        let cgroup = self.context.config.cgroup_of(&self.uid());
         tokio::task::spawn_blocking(move || change(&context.cgroups, &cgroup)).await?
     }
 
@@ -387,7 +391,8 @@ impl Job {
             return Err(fail("CreateContainerError", anyhow!("the pod has no sandbox")));
         };
         self.serve_dns(sandbox).await.map_err(|error| fail("CreateContainerError", error))?;
-        let (dir, uid) = (context.config.pod_dir(&self.uid()), self.uid());
+        let dir = context.config.pod_dir(&self.uid());
+        let uid = self.uid();
         let volumes = mounted::images(&self.pod, spec);
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
         let images = images.map_err(|error| fail("CreateContainerError", error))?;
@@ -617,7 +622,8 @@ impl Job {
         hook: bool,
         message: &str,
     ) -> Outcome {
-        let (spec, has_time) = (self.spec_of(name), hook && !left(deadline).is_zero());
+        let spec = self.spec_of(name);
+        let has_time = hook && !left(deadline).is_zero();
         if hook {
             self.container_event(&spec, EventType::Normal, "Killing", message);
         }
@@ -718,7 +724,8 @@ impl Job {
     }
 
     pub fn log_of(&self, container: &str, attempt: u32) -> PathBuf {
-        let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
+        let namespace = self.pod.namespace().unwrap_or_default();
+        let name = self.pod.name_any();
         let logs = self.context.config.log_dir(&namespace, &name, &self.uid());
         logs.join(log_path(container, attempt))
     }
@@ -771,7 +778,8 @@ impl Job {
     }
 
     async fn clean(&self) -> Result<()> {
-        let (namespace, name) = (self.pod.namespace().unwrap_or_default(), self.pod.name_any());
+        let namespace = self.pod.namespace().unwrap_or_default();
+        let name = self.pod.name_any();
         clean(self.context.clone(), self.uid(), Some((namespace, name))).await
     }
 }

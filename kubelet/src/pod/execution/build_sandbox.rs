@@ -27,7 +27,8 @@ const NAME: &str = "rkube-build";
 /// # Errors
 /// An extra host is malformed.
 pub fn template(hosts: &[ExtraHost]) -> Result<Pod> {
-    let (mut aliases, mut gateways) = (Vec::new(), Vec::new());
+    let mut aliases = Vec::new();
+    let mut gateways = Vec::new();
     for ExtraHost { name, address } in hosts {
         let is_name = !name.is_empty() && name.chars().all(|c| c.is_ascii_graphic() && c != '#');
         match address.parse::<IpAddr>() {
@@ -73,7 +74,9 @@ pub async fn start(context: &Arc<Context>, mut pod: Pod, host_network: bool) -> 
 }
 
 async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
-    let (context, pod, container) = (&job.context, &job.pod, Container::default());
+    let context = &job.context;
+    let pod = &job.pod;
+    let container = Container::default();
     let create = job.create_sandbox(0, "");
     let id =
         context.starts.sandboxes.run(&job.terminating, create).await.context("cancelled")??;

@@ -54,7 +54,8 @@ fn record_path(context: &Context, uid: &str, container: &str) -> PathBuf {
 /// # Errors
 /// The record cannot be written.
 pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Result<()> {
-    let (path, id) = (record_path(context, uid, container), id.to_owned());
+    let path = record_path(context, uid, container);
+    let id = id.to_owned();
     if read_versioned(&path, VERSION)?.is_some_and(|holder: Holder| holder.id == id) {
         return Ok(());
     }
@@ -81,7 +82,8 @@ impl Job {
     /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that are its own.
     pub(crate) async fn prepare_restart(&self, spec: &Container) {
         let (Some(holder), Some(pod)) = (self.holder(&spec.name), &self.pod.spec) else { return };
-        let (config, attempt) = (&self.context.config, holder.attempt);
+        let config = &self.context.config;
+        let attempt = holder.attempt;
         let is_own = |volume: &&Volume| {
             let mounts =
                 |c: &&Container| c.volume_mounts.iter().flatten().any(|m| m.name == volume.name);
@@ -91,10 +93,11 @@ impl Job {
                 .is_some_and(|source| source.medium.as_deref() == Some("Memory"))
                 && pod.containers.iter().filter(mounts).map(|c| &c.name).eq([&spec.name])
         };
-        let (pod_dir, own) =
-            (config.pod_dir(&self.uid()), pod.volumes.iter().flatten().filter(is_own));
+        let pod_dir = config.pod_dir(&self.uid());
+        let own = pod.volumes.iter().flatten().filter(is_own);
         let own = Vec::from_iter(own.map(|volume| source_path(&pod_dir, volume)));
-        let (log, max_bytes) = (self.log_of(&spec.name, attempt), config.container_log_max_size);
+        let log = self.log_of(&spec.name, attempt);
+        let max_bytes = config.container_log_max_size;
         let prepare = move || {
             for entry in own.iter().flat_map(fs::read_dir).flatten().flatten() {
                 fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()))?;

@@ -40,7 +40,8 @@ pub async fn run(
         }
         (None, None) => return Ok(()),
     };
-    let (began, mut delays) = (Instant::now(), PollDelays::default());
+    let began = Instant::now();
+    let mut delays = PollDelays::default();
     loop {
         let left = limit.saturating_sub(began.elapsed());
         match run_check(prober, &check, container_id, left).await {

@@ -21,7 +21,8 @@ impl Job {
         image: &str,
         config: &mut ContainerConfig,
     ) -> Result<()> {
-        let (context, uid) = (&self.context, self.uid());
+        let context = &self.context;
+        let uid = self.uid();
         let options = docker::container_options(&self.pod.metadata, &spec.name)?;
         let invalid = || format!("the annotation {CONTAINER_OPTIONS} cannot be applied");
         config.devices.extend(devices(&self.pod, &options).with_context(invalid)?);
@@ -35,14 +36,14 @@ impl Job {
             verify_non_root(&self.pod, spec, &found)?;
             with_image_user(security, &found);
         }
-        let accounts = match needs_accounts(&options) {
-            true => {
-                let (runtime, dir) = (context.runtime.as_ref(), context.config.pod_dir(&uid));
-                with_files(runtime, &dir, &uid, &spec.name, image, accounts::read)
-                    .await
-                    .with_context(invalid)?
-            }
-            false => Accounts::default(),
+        let accounts = if needs_accounts(&options) {
+            let runtime = context.runtime.as_ref();
+            let dir = context.config.pod_dir(&uid);
+            with_files(runtime, &dir, &uid, &spec.name, image, accounts::read)
+                .await
+                .with_context(invalid)?
+        } else {
+            Accounts::default()
         };
         set_user(security, &options, &accounts, non_root).with_context(invalid)
     }
@@ -51,7 +52,8 @@ impl Job {
     pub(crate) fn rlimits(&self, spec: &Container) -> Vec<(String, u64, u64)> {
         let options = docker::container_options(&self.pod.metadata, &spec.name).unwrap_or_default();
         let lowered = |(name, limit): (String, docker::Ulimit)| {
-            let ((soft, hard), most) = (limit.values(), max_limit(&name).unwrap_or(u64::MAX));
+            let (soft, hard) = limit.values();
+            let most = max_limit(&name).unwrap_or(u64::MAX);
             if hard > most {
                 let message = format!(
                     "The ulimit {name} of {} is {most}, the most that the node allows",
@@ -75,8 +77,8 @@ fn max_limit(name: &str) -> Option<u64> {
         return read("/proc/sys/fs/nr_open").filter(|_| name == "nofile")?.trim().parse().ok();
     }
     // After the heading, each line has a label of 26 characters, the soft limit and the hard limit.
-    let (limits, row) =
-        (read("/proc/self/limits")?, docker::ULIMITS.iter().position(|n| *n == name)?);
+    let limits = read("/proc/self/limits")?;
+    let row = docker::ULIMITS.iter().position(|n| *n == name)?;
     limits.lines().nth(row + 1)?.get(26..)?.split_whitespace().nth(1)?.parse().ok()
 }
 
@@ -125,9 +127,10 @@ fn devices(pod: &Pod, options: &ContainerOptions) -> Result<Vec<Device>> {
     let device = |device: &docker::Device| {
         let docker::Device { host_path, container_path, permissions } = device.clone();
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        match volumes.filter_map(|volume| volume.host_path.as_ref()).any(|v| v.path == host_path) {
-            true => Ok(Device { host_path, container_path, permissions }),
-            false => Err(anyhow!("device {host_path:?} is not a hostPath volume of the pod")),
+        if volumes.filter_map(|volume| volume.host_path.as_ref()).any(|v| v.path == host_path) {
+            Ok(Device { host_path, container_path, permissions })
+        } else {
+            Err(anyhow!("device {host_path:?} is not a hostPath volume of the pod"))
         }
     };
     options.devices.iter().map(device).collect()

@@ -116,7 +116,8 @@ fn marker(pod: &Pod, volume: &Volume) -> Option<PathBuf> {
         mounts.any(|mount| mount.name == volume.name && mount.read_only != Some(true))
             || container.volume_devices.iter().flatten().any(|device| device.name == volume.name)
     });
-    let (namespace, first) = (pod.namespace()?, &pod.spec.as_ref()?.containers.first()?.name);
+    let namespace = pod.namespace()?;
+    let first = &pod.spec.as_ref()?.containers.first()?.name;
     let digest = Sha256::digest(format!("{namespace}/{first}/{source}"));
     is_writable.then(|| Path::new(DIRECTORY).join(rkube_api::hex(&digest[..16])))
 }

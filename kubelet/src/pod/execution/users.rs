@@ -13,7 +13,8 @@ impl Job {
         if !is_requested(&self.pod) {
             return Ok(());
         }
-        let (context, uid) = (self.context.clone(), self.uid());
+        let context = self.context.clone();
+        let uid = self.uid();
         let allocated = tokio::task::spawn_blocking(move || context.user_namespaces.allocate(&uid));
         allocated.await?.context(REJECTION)
     }

@@ -55,7 +55,8 @@ pub fn admit(pod: &Pod, others: &[Arc<Pod>], node: NodeCapacity) -> Result<(), R
     let wanted = pod_requests(pod);
     let taken: Vec<Amount> = others.iter().map(|other| pod_requests(other)).collect();
     let used = |part: fn(&Amount) -> Option<i64>| taken.iter().filter_map(part).sum::<i64>();
-    let (cpu, memory) = (|a: &Amount| a.cpu_milli, |a: &Amount| a.memory);
+    let cpu = |a: &Amount| a.cpu_milli;
+    let memory = |a: &Amount| a.memory;
     for (name, requested, used, capacity) in [
         ("pods", 1, others.len() as i64, node.pods as i64),
         ("cpu", cpu(&wanted).unwrap_or(0), used(cpu), cpu(&node.capacity).unwrap_or(i64::MAX)),
@@ -75,12 +76,13 @@ pub fn admit(pod: &Pod, others: &[Arc<Pod>], node: NodeCapacity) -> Result<(), R
     }
     let ports = |pod: &Pod| pod.spec.as_ref().map(HostPort::of).unwrap_or_default();
     let taken: Vec<HostPort> = others.iter().flat_map(|other| ports(other)).collect();
-    match ports(pod).iter().any(|port| taken.iter().any(|other| port.collides(other))) {
-        true => Err(Rejection {
+    if ports(pod).iter().any(|port| taken.iter().any(|other| port.collides(other))) {
+        Err(Rejection {
             reason: "NodePorts".into(),
             message: "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports".into(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -79,7 +79,8 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
         ("cpu", wanted.cpu_milli, capacity.cpu_milli, taken.cpu_milli),
     ];
     for (name, request, capacity, _) in resources {
-        let (requested, capacity) = (request.unwrap_or(0), capacity.unwrap_or(0));
+        let requested = request.unwrap_or(0);
+        let capacity = capacity.unwrap_or(0);
         if requested > capacity {
             let message = format!(
                 "Node didn't have enough capacity: {name}, requested: {requested}, capacity: {capacity}"
@@ -88,8 +89,9 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
         }
     }
     for (name, requested, capacity, used) in resources {
-        let (request, capacity, used) =
-            (requested.unwrap_or(0), capacity.unwrap_or(0), used.unwrap_or(0));
+        let request = requested.unwrap_or(0);
+        let capacity = capacity.unwrap_or(0);
+        let used = used.unwrap_or(0);
         if request > 0 && request + used > capacity {
             let message = format!(
                 "Node didn't have enough resource: {name}, requested: {request}, used: {used}, capacity: {capacity}"
@@ -105,11 +107,12 @@ pub fn admit(wanted: Amount, capacity: Amount, taken: Amount) -> Result<(), Pend
 /// # Errors
 /// `subject` uses more than the limit.
 pub fn fits_memory(subject: &str, working_set: u64, limit: i64) -> Result<()> {
-    match i128::from(working_set) <= i128::from(limit) {
-        true => Ok(()),
-        false => Err(anyhow!(
+    if i128::from(working_set) <= i128::from(limit) {
+        Ok(())
+    } else {
+        Err(anyhow!(
             "cannot decrease memory limits: attempting to set {subject} memory limit ({limit}) below current usage ({working_set})"
-        )),
+        ))
     }
 }
 
@@ -151,7 +154,8 @@ mod tests {
 
     #[test]
     fn resize_is_infeasible_above_capacity_and_deferred_above_free_resources() {
-        let (pod, size) = (pod("2", json!({})), 1 << 30);
+        let pod = pod("2", json!({}));
+        let size = 1 << 30;
         assert_eq!(admit(pod_requests(&pod), amount(2000, size), amount(0, 0)), Ok(()));
         let pending = admit(pod_requests(&pod), amount(1000, size), amount(0, 0)).unwrap_err();
         assert_eq!(pending.reason, "Infeasible");

@@ -38,7 +38,8 @@ pub fn restarts_after(pod: &Pod, role: Role, ended: &cri::Container) -> bool {
     if matching_rule(pod, ended).is_some() {
         return true;
     }
-    let (spec, code) = (find(pod, &ended.name).map(|(spec, _)| spec), ended.exit_code);
+    let spec = find(pod, &ended.name).map(|(spec, _)| spec);
+    let code = ended.exit_code;
     match (role, policy(pod, spec)) {
         (Role::Sidecar, _) => true,
         (Role::Ephemeral, _) => false,

@@ -34,7 +34,8 @@ mod tests {
     #[test]
     fn only_regular_files_inside_the_image_are_read() {
         let root = tempfile::tempdir().unwrap();
-        let (passwd, group) = (root.path().join("etc/passwd"), root.path().join("etc/group"));
+        let passwd = root.path().join("etc/passwd");
+        let group = root.path().join("etc/group");
         fs::create_dir(root.path().join("etc")).unwrap();
         fs::write(root.path().join("users"), "inside:x:7:7").unwrap();
         std::os::unix::fs::symlink("/users", passwd).unwrap();

@@ -228,7 +228,9 @@ pub fn resource_value(
             .map(|(found, _)| found)
             .with_context(|| format!("container {name} not found"))?,
     };
-    let (own, request, (_, of_pod)) = (limits(container), requests(container), pod_level(pod));
+    let own = limits(container);
+    let request = requests(container);
+    let (_, of_pod) = pod_level(pod);
     let cpu_limit = own.cpu_milli.or(of_pod.cpu_milli).unwrap_or(place.node_cpu_milli);
     let memory_limit = own.memory.or(of_pod.memory).unwrap_or(place.node_memory);
     let divisor = divisor.filter(|d| *d != "0" && !d.is_empty()).unwrap_or("1");

@@ -103,7 +103,9 @@ mod tests {
         std::os::unix::fs::symlink(dir.path().join("outside"), volume.join("link")).unwrap();
         nix::unistd::mkfifo(&volume.join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         let get = |path: &str, key: &str, optional| {
-            let (key, path, optional) = (key.into(), path.into(), Some(optional));
+            let key = key.into();
+            let path = path.into();
+            let optional = Some(optional);
             value(dir.path(), &FileKeySelector { key, path, volume_name: "v".into(), optional })
         };
         assert_eq!(get("env", "A", false).unwrap(), Some("1".into()));

@@ -123,7 +123,8 @@ pub fn linux_resources(
     container: &Container,
     node_memory: i64,
 ) -> LinuxContainerResources {
-    let (limits, (_, whole)) = (limits(container), pod_level(pod));
+    let limits = limits(container);
+    let (_, whole) = pod_level(pod);
     let cpu_limit = limits.cpu_milli.or(whole.cpu_milli);
     LinuxContainerResources {
         cpu_period: CFS_PERIOD_MICROS,
@@ -208,7 +209,8 @@ fn limited(pod: &Pod) -> Amount {
 
 /// The pod's total requests, including overhead.
 pub fn pod_requests(pod: &Pod) -> Amount {
-    let (containers, overhead) = (requested(pod), overhead(pod));
+    let containers = requested(pod);
+    let overhead = overhead(pod);
     Amount {
         cpu_milli: containers.cpu_milli.map(|cpu| cpu + overhead.cpu_milli.unwrap_or(0)),
         memory: containers.memory.map(|memory| memory + overhead.memory.unwrap_or(0)),
@@ -217,7 +219,8 @@ pub fn pod_requests(pod: &Pod) -> Amount {
 
 /// Computes the limits of the pod-level cgroup.
 pub fn pod_limits(pod: &Pod) -> PodLimits {
-    let (containers, overhead) = (limited(pod), overhead(pod));
+    let containers = limited(pod);
+    let overhead = overhead(pod);
     let cpu = containers.cpu_milli.map(|cpu| cpu + overhead.cpu_milli.unwrap_or(0));
     PodLimits {
         shares: shares(pod_requests(pod).cpu_milli.unwrap_or(0)),

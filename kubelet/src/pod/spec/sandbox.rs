@@ -33,7 +33,8 @@ pub fn sandbox_config(
 ) -> Result<PodSandboxConfig> {
     let spec = pod.spec.clone().unwrap_or_default();
     let uid = pod.uid().unwrap_or_default();
-    let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+    let namespace = pod.namespace().unwrap_or_default();
+    let name = pod.name_any();
     let mut labels = pod.labels().clone();
     labels.extend(pod_labels(pod));
     labels.insert(CLUSTER.to_owned(), config.cluster_id.clone());
@@ -183,9 +184,10 @@ pub fn embedded_dns(
     let namespace = pod.namespace().unwrap_or_default();
     let own = addresses(with_dns_config(DnsConfig::default(), spec));
     let has_own_upstreams = !own.is_empty();
-    let upstreams = match has_own_upstreams {
-        true => own,
-        false => addresses(dns(spec, &namespace, config, &host_resolv_conf())),
+    let upstreams = if has_own_upstreams {
+        own
+    } else {
+        addresses(dns(spec, &namespace, config, &host_resolv_conf()))
     };
     let client =
         aliases::Client { namespace, labels: pod.labels().clone(), networks, ips: Vec::new() };
@@ -370,7 +372,8 @@ mod tests {
 
     #[test]
     fn a_pod_with_docker_networks_queries_only_its_embedded_server() {
-        let (config, host) = (KubeletConfig::default(), "nameserver 192.0.2.9\nsearch corp\n");
+        let config = KubeletConfig::default();
+        let host = "nameserver 192.0.2.9\nsearch corp\n";
         let dns = |spec| {
             let pod = annotated(docker::NETWORKS, "{}", spec);
             let dns = sandbox_config(&pod, 0, &config, host).unwrap().dns_config.unwrap();

@@ -161,9 +161,8 @@ pub fn of_container(
     let own = container.security_context.clone().unwrap_or_default();
     let privileged = own.privileged == Some(true);
     let unmasked = privileged || own.proc_mount.as_deref() == Some("Unmasked");
-    let paths = |list: &[&str]| match unmasked {
-        true => Vec::new(),
-        false => list.iter().map(|path| (*path).to_owned()).collect(),
+    let paths = |list: &[&str]| {
+        if unmasked { Vec::new() } else { list.iter().map(|path| (*path).to_owned()).collect() }
     };
     let capabilities = own.capabilities.clone().unwrap_or_default();
     LinuxContainerSecurityContext {
@@ -193,9 +192,10 @@ pub fn of_container(
         no_new_privs: own.allow_privilege_escalation == Some(false) && !privileged,
         masked_paths: paths(&MASKED_PATHS),
         readonly_paths: paths(&READONLY_PATHS),
-        seccomp: Some(match privileged {
-            true => profile(ProfileType::Unconfined, ""),
-            false => seccomp([own.seccomp_profile.as_ref(), of_pod.seccomp_profile.as_ref()], node),
+        seccomp: Some(if privileged {
+            profile(ProfileType::Unconfined, "")
+        } else {
+            seccomp([own.seccomp_profile.as_ref(), of_pod.seccomp_profile.as_ref()], node)
         }),
         ..LinuxContainerSecurityContext::default()
     }

@@ -73,8 +73,8 @@ impl Bound {
     /// The volume's type is unsupported, or its data is missing.
     pub async fn source(&self, sources: &Sources<'_>) -> Result<Source> {
         let spec = self.volume.spec.as_ref().context("the volume has no spec")?;
-        let (name, is_block) =
-            (self.volume.name_any(), spec.volume_mode.as_deref() == Some("Block"));
+        let name = self.volume.name_any();
+        let is_block = spec.volume_mode.as_deref() == Some("Block");
         if claims::is_built_in(&self.volume) {
             let annotation = |key| claims::annotation(&self.volume.metadata, key);
             if !annotation(claims::SWITCHING).is_empty() {
@@ -97,7 +97,9 @@ impl Bound {
             let path = in_background(move || local_volumes.open(&name)).await?;
             return Ok(Source::Provisioned(path));
         }
-        if let Some(nfs) = spec.nfs.as_ref().filter(|_| !is_block) {
+        if let Some(nfs) = spec.nfs.as_ref()
+            && !is_block
+        {
             let options = spec.mount_options.as_deref().unwrap_or_default();
             return Ok(Source::Export(Export::of(nfs, options)));
         }

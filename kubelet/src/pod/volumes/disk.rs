@@ -143,7 +143,8 @@ mod tests {
         let place = |name: &str| dir.path().join(name);
         let disk = Loop::new(&place("image"));
         let both = [place("one"), place("other")];
-        let (first, second) = (disk.disk("ext4"), disk.disk("ext4"));
+        let first = disk.disk("ext4");
+        let second = disk.disk("ext4");
         let mounted = tokio::join!(first.mount(&both[0]), second.mount(&both[1]));
         mounted.0.and(mounted.1).unwrap();
         fs::write(both[0].join("kept"), "1").unwrap();

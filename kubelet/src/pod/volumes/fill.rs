@@ -59,7 +59,8 @@ pub fn fill(
         Err(error) => return Err(error),
     };
     let staging = volume.create_dir(STAGING, (0, 0), 0o700)?;
-    let (mut mirror, mut left_out) = (Mirror::new(staging.try_clone()?), 0);
+    let mut mirror = Mirror::new(staging.try_clone()?);
+    let mut left_out = 0;
     let is_left_out = |mode: u32| matches!(mode & S_IFMT, S_IFBLK | S_IFCHR | S_IFSOCK);
     let copied = Walker::default().pass(&source, &mut |mut change, content| {
         match &mut change {

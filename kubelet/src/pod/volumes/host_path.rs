@@ -61,7 +61,8 @@ mod tests {
     #[test]
     fn host_path_type_is_enforced() {
         let dir = tempfile::tempdir().unwrap();
-        let (made, file) = (dir.path().join("a/b"), dir.path().join("f"));
+        let made = dir.path().join("a/b");
+        let file = dir.path().join("f");
         assert!(prepare(&made, "Directory").is_err());
         assert!(prepare(&made, "DirectoryOrCreate").is_ok() && made.is_dir());
         assert!(prepare(&file, "FileOrCreate").is_ok() && file.is_file());

@@ -67,7 +67,8 @@ async fn mount_one(
     volume: &str,
     image: &str,
 ) -> Result<ImageRecord> {
-    let (home, target) = (home(pod_dir, volume), files_path(pod_dir, volume));
+    let home = home(pod_dir, volume);
+    let target = files_path(pod_dir, volume);
     if is_mounted_for_pod(pod_dir, volume)? {
         return read(&home).with_context(|| format!("{} is missing or unreadable", home.display()));
     }
@@ -121,7 +122,8 @@ pub async fn with_files<T: Send + 'static>(
 ) -> Result<T> {
     // The name of a volume has no dot.
     let volume = format!("{container}.image");
-    let (home, root) = (home(pod_dir, &volume), files_path(pod_dir, &volume));
+    let home = home(pod_dir, &volume);
+    let root = files_path(pod_dir, &volume);
     if home.exists() {
         // An interrupted call may have mounted another image.
         release_one(runtime, pod_dir, uid, &volume).await?;

@@ -117,9 +117,10 @@ impl Sources<'_> {
         match (self.csi_request(volume, bound.as_ref()), &bound) {
             (Some(wanted), _) => {
                 let Published { path, takes_group } = self.csi.publish(&wanted).await?;
-                Ok(Some(match wanted.volume.is_block {
-                    true => Source::Device(path),
-                    false => Source::Files { path, takes_group },
+                Ok(Some(if wanted.volume.is_block {
+                    Source::Device(path)
+                } else {
+                    Source::Files { path, takes_group }
                 }))
             }
             (None, Some(bound)) => bound.source(self).await.map(Some),

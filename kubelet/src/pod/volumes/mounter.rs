@@ -20,9 +20,10 @@ pub async fn run<S: AsRef<OsStr>>(
     limit: Duration,
 ) -> Result<()> {
     let output = output(tool, package, arguments, dir, limit).await?;
-    match output.status.success() {
-        true => Ok(()),
-        false => bail!(rkube_process::child::failure(&output).replace('\n', " ")),
+    if output.status.success() {
+        Ok(())
+    } else {
+        bail!(rkube_process::child::failure(&output).replace('\n', " "))
     }
 }
 
@@ -56,7 +57,8 @@ mod tests {
 
     #[tokio::test]
     async fn missing_hanging_and_failing_tools_are_reported() {
-        let (soon, late) = (Duration::from_millis(10), Duration::from_secs(60));
+        let soon = Duration::from_millis(10);
+        let late = Duration::from_secs(60);
         let run = async |tool: &str, arguments: &[&str], limit| {
             run(tool, "some-package", arguments, Path::new("/"), limit).await.error_text()
         };

@@ -102,7 +102,8 @@ mod tests {
     #[tokio::test]
     #[ignore = "needs an NFS server: make vm"]
     async fn unreachable_server_does_not_block_checks_or_pod_removal() {
-        let (dir, pod) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let pod = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("files")).unwrap();
         let serve = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vm/nfs.sh");
         sh(&format!("{serve} {}", dir.path().display()));

@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn group_is_applied_recursively_without_following_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, outside) = (dir.path().join("v"), dir.path().join("outside"));
+        let volume = dir.path().join("v");
+        let outside = dir.path().join("outside");
         fs::create_dir_all(volume.join("a/b")).unwrap();
         fs::write(volume.join("a/b/file"), "").unwrap();
         fs::write(&outside, "").unwrap();

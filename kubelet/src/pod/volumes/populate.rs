@@ -39,7 +39,8 @@ pub async fn run(
         let warning = warning
             .with_context(|| format!("failed to fill the volume at {path} from the image"))?;
         if let Some(warning) = warning {
-            let (name, message) = (container.name.as_str(), format!("Volume at {path}: {warning}"));
+            let name = container.name.as_str();
+            let message = format!("Volume at {path}: {warning}");
             context.recorder.pod(pod, Some(name), EventType::Warning, "NotPopulated", message);
         }
     }
@@ -75,7 +76,8 @@ async fn populate(
     let empty = in_background(move || Ok(inspect()?)).await?;
     let Some((target, guard)) = empty else { return Ok(None) };
 
-    let (source, privileges) = (PathBuf::from(&mount.mount_path), privileges(container));
+    let source = PathBuf::from(&mount.mount_path);
+    let privileges = privileges(container);
     let group =
         spec.security_context.as_ref().and_then(|context| context.fs_group?.try_into().ok());
     let copy = move |image: &Path| {

@@ -72,7 +72,8 @@ mod tests {
     #[test]
     fn mounted_and_linked_contents_are_not_removed() {
         with_own_mounts(|dir| {
-            let (pod, data) = (dir.join("pod"), dir.join("data"));
+            let pod = dir.join("pod");
+            let data = dir.join("data");
             fs::create_dir_all(pod.join("volumes/a/deep")).unwrap();
             fs::write(pod.join("volumes/a/deep/file"), "").unwrap();
             fs::create_dir_all(pod.join("volumes/claim")).unwrap();

@@ -57,7 +57,8 @@ pub fn is_mounted_for_pod(pod_dir: &Path, volume: &str) -> io::Result<bool> {
 impl Source {
     /// Mounts the volume for a pod and applies its `fsGroup`.
     pub async fn mount_for_pod(self, sources: &Sources<'_>, volume: &str) -> Result<()> {
-        let (files, device) = (files_path(sources.dir, volume), device_path(sources.dir, volume));
+        let files = files_path(sources.dir, volume);
+        let device = device_path(sources.dir, volume);
         match self {
             Self::Files { path, takes_group } => {
                 bind_files(path, sources.group().filter(|_| takes_group), files).await

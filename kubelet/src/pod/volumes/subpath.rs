@@ -120,7 +120,8 @@ fn resolve(volume: &Path, sub_path: &str) -> io::Result<Resolved> {
         return Err(outside(wanted));
     }
     let root = volume.canonicalize()?;
-    let (mut there, mut missing) = (root.join(wanted), Vec::new());
+    let mut there = root.join(wanted);
+    let mut missing = Vec::new();
     let resolved = loop {
         match there.canonicalize() {
             Ok(path) => break path,
@@ -224,7 +225,8 @@ mod tests {
     #[test]
     fn each_start_mounts_the_current_target_of_the_sub_path() {
         with_own_mounts(|dir| {
-            let (volume, target) = (dir.join("a volume"), dir.join("sub paths/c/0"));
+            let volume = dir.join("a volume");
+            let target = dir.join("sub paths/c/0");
             fs::create_dir(&volume).unwrap();
             let write = |files: &[(&str, &str)]| {
                 let file = |data: &str| PayloadFile { data: data.into(), mode: 0o644, owner: None };

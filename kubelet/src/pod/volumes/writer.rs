@@ -63,9 +63,10 @@ fn check(path: &str) -> io::Result<()> {
     let mut parts = Path::new(path).components().peekable();
     let hidden = path.starts_with("..");
     let plain = parts.peek().is_some() && parts.all(|part| matches!(part, Component::Normal(_)));
-    match plain && !hidden {
-        true => Ok(()),
-        false => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid path {path:?}"))),
+    if plain && !hidden {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid path {path:?}")))
     }
 }
 
@@ -108,11 +109,10 @@ fn collect(dir: &Path, prefix: &str, into: &mut BTreeSet<String>) -> io::Result<
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let path = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        match entry.file_type()?.is_dir() {
-            true => collect(&entry.path(), &format!("{path}/"), into)?,
-            false => {
-                into.insert(path);
-            }
+        if entry.file_type()?.is_dir() {
+            collect(&entry.path(), &format!("{path}/"), into)?
+        } else {
+            into.insert(path);
         }
     }
     Ok(())

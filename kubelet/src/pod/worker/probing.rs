@@ -53,9 +53,13 @@ impl Worker {
         let host = pod.spec.as_ref().and_then(|s| s.host_network) == Some(true);
         let sandbox_ip = self.state.sandbox.as_ref().and_then(|s| s.ips.first());
         let ip = if host { self.node.ips.first() } else { sandbox_ip }.cloned().unwrap_or_default();
-        let (context, events) = (self.context.clone(), self.own_events.clone());
-        let (uid, container, id) = (self.state.uid(), name.to_owned(), id.to_owned());
-        let (pod, mut refusals) = (self.state.pod.clone(), probes::Count::default());
+        let context = self.context.clone();
+        let events = self.own_events.clone();
+        let uid = self.state.uid();
+        let container = name.to_owned();
+        let id = id.to_owned();
+        let pod = self.state.pod.clone();
+        let mut refusals = probes::Count::default();
         tokio::spawn(async move {
             let Some(probe) = kind.of(&spec) else { return };
             let timing = Timing::from(probe);
@@ -75,7 +79,8 @@ impl Worker {
                 let is_extra = tokio::time::timeout(retry.unwrap_or(Duration::MAX), ticks.tick())
                     .await
                     .is_err();
-                let (start, result) = (Instant::now(), run().await);
+                let start = Instant::now();
+                let result = run().await;
                 let is_refused = matches!(result, Err(Failure::Refused(_)));
                 retry = early.filter(|delay| is_refused && *delay < timing.period);
                 early = retry.map(|delay| delay * 2);
@@ -86,7 +91,8 @@ impl Worker {
                 if kind != Kind::Readiness && refusals.add(!is_refused, probe) == Some(false) {
                     context.sample_sockets(&pod, &id).await;
                 }
-                let (container, id) = (container.clone(), id.clone());
+                let container = container.clone();
+                let id = id.clone();
                 if events.send(PodEvent::Probe { container, id, kind, result }).await.is_err() {
                     return;
                 }

@@ -51,8 +51,8 @@ impl Csi {
         driver: &str,
         handle: &str,
     ) -> Result<BTreeMap<String, String>> {
-        let (name, unique) =
-            (attachment_name(driver, handle, &self.node), unique_name(driver, handle));
+        let name = attachment_name(driver, handle, &self.node);
+        let unique = unique_name(driver, handle);
         let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut reported = self.reported_in_use.subscribe();
         let is_reported =

@@ -92,9 +92,10 @@ fn expansion_reason(
     known: i64,
 ) -> Option<ExpansionReason> {
     let is_shared = volume.access_modes.iter().any(|mode| mode == "ReadWriteMany");
-    match awaits_node_expansion(claim) {
-        true => Some(ExpansionReason::Claim),
-        false => (is_shared && (1..volume.bytes).contains(&known)).then_some(ExpansionReason::Node),
+    if awaits_node_expansion(claim) {
+        Some(ExpansionReason::Claim)
+    } else {
+        (is_shared && (1..volume.bytes).contains(&known)).then_some(ExpansionReason::Node)
     }
 }
 
@@ -219,7 +220,8 @@ mod tests {
         let failed = json!({"type": "NodeResizeError", "status": "True",
             "lastTransitionTime": "1970-01-01T00:00:00Z",
             "message": "failed to expand pvc with NodeExpandVolume: rpc error: code = Internal desc = no"});
-        let (ongoing, infeasible) = (json!("NodeResizeInProgress"), json!("NodeResizeInfeasible"));
+        let ongoing = json!("NodeResizeInProgress");
+        let infeasible = json!("NodeResizeInfeasible");
         let first = after(Code::Internal, "2Gi", json!([resizing]));
         assert_eq!(first, (ongoing.clone(), json!([resizing, failed])));
         assert_eq!(after(Code::Internal, "2Gi", json!([failed])), (ongoing, Value::Null));

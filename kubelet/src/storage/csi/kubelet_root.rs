@@ -47,23 +47,21 @@ impl KubeletRoot {
 
     /// The path at which a volume is staged for all pods of the node.
     pub fn staging(&self, volume: &Volume) -> PathBuf {
-        match volume.is_block {
-            true => self.plugin().join("volumeDevices/staging").join(&volume.name),
-            false => {
-                let dir = self.plugin().join(&volume.driver).join(hash(&[&volume.handle]));
-                dir.join("globalmount")
-            }
+        if volume.is_block {
+            self.plugin().join("volumeDevices/staging").join(&volume.name)
+        } else {
+            let dir = self.plugin().join(&volume.driver).join(hash(&[&volume.handle]));
+            dir.join("globalmount")
         }
     }
 
     /// The path at which a volume is published to one pod.
     pub fn target(&self, volume: &Volume, uid: &str) -> PathBuf {
-        match volume.is_block {
-            true => self.plugin().join("volumeDevices/publish").join(&volume.name).join(uid),
-            false => {
-                let volumes = self.0.join("pods").join(uid).join("volumes/kubernetes.io~csi");
-                volumes.join(&volume.name).join("mount")
-            }
+        if volume.is_block {
+            self.plugin().join("volumeDevices/publish").join(&volume.name).join(uid)
+        } else {
+            let volumes = self.0.join("pods").join(uid).join("volumes/kubernetes.io~csi");
+            volumes.join(&volume.name).join("mount")
         }
     }
 
@@ -154,7 +152,8 @@ mod tests {
     #[test]
     fn sharing_the_root_preserves_other_kubelets_files_and_mounts() {
         with_own_mounts(|dir| {
-            let (root, notes) = (dir.join("kubelet"), dir.join("notes"));
+            let root = dir.join("kubelet");
+            let notes = dir.join("notes");
             fs::create_dir_all(root.join("pods/of-another")).unwrap();
             let dirs = KubeletRoot::new(&root);
             for _ in 0..2 {

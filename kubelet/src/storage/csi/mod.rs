@@ -117,7 +117,8 @@ impl Csi {
             let root = self.root.registry();
             tracing::warn!(%error, dir = %root.display(), "failed to prepare the CSI directories; CSI drivers cannot run on this node");
         }
-        let (node, unused) = (self.clone(), self.clone());
+        let node = self.clone();
+        let unused = self.clone();
         [
             tasks.spawn("csi-node", move || node.clone().maintain_csi_node()),
             tasks.spawn("csi-unstage", move || unused.clone().unstage_unused()),

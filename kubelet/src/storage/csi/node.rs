@@ -248,7 +248,8 @@ mod tests {
     #[test]
     fn changed_entry_is_removed_and_added_again() {
         let entry = |name: &str, id: &str| info(name, id, "", 0).entry;
-        let (a, b) = (entry("a", "1"), entry("b", "1"));
+        let a = entry("a", "1");
+        let b = entry("b", "1");
         let both = [a.clone(), b.clone()];
         assert_eq!(steps(&both, "b", Some(&b)), Vec::<Vec<_>>::new());
         assert_eq!(steps(&both[..1], "b", Some(&b)), [both.to_vec()]);

@@ -29,11 +29,13 @@ pub async fn install(
     info: &PluginInfo,
 ) -> Result<(), Failure> {
     check(info).map_err(Failure::rejected)?;
-    let (driver, node) =
-        Driver::connect(endpoint).await.map_err(|error| match error.is_unanswered() {
-            true => Failure::Retryable(format!("{}: {error}", endpoint.display())),
-            false => Failure::Rejected(error.to_string()),
-        })?;
+    let (driver, node) = Driver::connect(endpoint).await.map_err(|error| {
+        if error.is_unanswered() {
+            Failure::Retryable(format!("{}: {error}", endpoint.display()))
+        } else {
+            Failure::Rejected(error.to_string())
+        }
+    })?;
     let node = Info::of(&info.name, &node).map_err(Failure::rejected)?;
     csi.announce(node).await.map_err(|error| match error {
         NodeError::Rejected(why) => Failure::Rejected(why),
@@ -50,12 +52,13 @@ fn check(info: &PluginInfo) -> Result<()> {
     }
     let is_first =
         |version: &String| version.trim_start_matches('v').split('.').next() == Some("1");
-    match info.supported_versions.iter().any(is_first) {
-        true => Ok(()),
-        false => Err(anyhow!(
+    if info.supported_versions.iter().any(is_first) {
+        Ok(())
+    } else {
+        Err(anyhow!(
             "unsupported CSI versions {:?}; only 1.x is supported",
             info.supported_versions
-        )),
+        ))
     }
 }
 

@@ -102,13 +102,14 @@ impl Volume {
         let mode = if self.is_inline { "Ephemeral" } else { "Persistent" };
         let usual = ["Persistent".to_owned()];
         let modes = driver_spec.volume_lifecycle_modes.as_deref().filter(|modes| !modes.is_empty());
-        match modes.unwrap_or(&usual).iter().any(|known| known == mode) {
-            true => Ok(()),
-            false => Err(anyhow!(
+        if modes.unwrap_or(&usual).iter().any(|known| known == mode) {
+            Ok(())
+        } else {
+            Err(anyhow!(
                 "volume mode {mode:?} not supported by driver {} (only supports {:?})",
                 self.driver,
                 modes.unwrap_or(&usual)
-            )),
+            ))
         }
     }
 
@@ -133,13 +134,14 @@ impl Volume {
 
     /// The CSI capability with which the volume is used. `group` is an `fsGroup` for the driver to apply.
     pub fn capability(&self, capabilities: &Capabilities, group: Option<u32>) -> VolumeCapability {
-        let access_type = match self.is_block {
-            true => AccessType::Block(BlockVolume {}),
-            false => AccessType::Mount(MountVolume {
+        let access_type = if self.is_block {
+            AccessType::Block(BlockVolume {})
+        } else {
+            AccessType::Mount(MountVolume {
                 fs_type: self.fs_type.clone(),
                 mount_flags: self.mount_options.clone(),
                 volume_mount_group: group.map(|id| id.to_string()).unwrap_or_default(),
-            }),
+            })
         };
         let mode = match (self.access_modes.first().map(String::as_str), capabilities.multi_writer)
         {
@@ -192,9 +194,10 @@ mod tests {
 
     fn json_merge(target: &mut Value, more: &Value) {
         for (key, value) in more.as_object().unwrap() {
-            match value.is_object() {
-                true => json_merge(&mut target[key], value),
-                false => target[key] = value.clone(),
+            if value.is_object() {
+                json_merge(&mut target[key], value)
+            } else {
+                target[key] = value.clone();
             }
         }
     }

@@ -57,7 +57,8 @@ impl Csi {
         let context =
             if attaches { self.await_attachment(wanted).await? } else { StringMap::new() };
 
-        let (id, uid) = (volume.id(), wanted.pod.uid().unwrap_or_default());
+        let id = volume.id();
+        let uid = wanted.pod.uid().unwrap_or_default();
         let target = self.root.target(volume, &uid);
         let is_staged = driver.capabilities.stage && !volume.is_inline;
         let staging = is_staged.then(|| self.root.staging(volume));
@@ -127,7 +128,8 @@ impl Csi {
 
     /// Reports a volume as in use on this node and waits until it is attached.
     async fn await_attachment(&self, wanted: &PublishRequest<'_>) -> Result<StringMap> {
-        let (volume, uid) = (&wanted.volume, wanted.pod.uid().unwrap_or_default());
+        let volume = &wanted.volume;
+        let uid = wanted.pod.uid().unwrap_or_default();
         let guard = self.locks.acquire(&volume.id()).await;
         self.checkpoint(volume, |record| {
             record.is_attached = true;
@@ -153,7 +155,8 @@ impl Csi {
 
     /// Records an event if the driver reports an abnormal volume condition.
     async fn check(&self, wanted: &PublishRequest<'_>) {
-        let (id, uid) = (wanted.volume.id(), wanted.pod.uid().unwrap_or_default());
+        let id = wanted.volume.id();
+        let uid = wanted.pod.uid().unwrap_or_default();
         let usage = self.usage_of(&id, &uid).await;
         if let Some(trouble) = usage.and_then(|(_, usage)| usage.abnormal.flatten()) {
             let message = format!("Volume {}: {trouble}", wanted.name);

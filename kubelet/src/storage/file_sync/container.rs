@@ -36,7 +36,8 @@ impl Files {
     pub fn of_process(pid: u32, id: &str) -> io::Result<Self> {
         let process = Handle::open(Path::new(&format!("/proc/{pid}")))?;
         let root = Handle::open(&process.join("root"))?;
-        let (theirs, own) = (root.metadata()?, fs::metadata("/")?);
+        let theirs = root.metadata()?;
+        let own = fs::metadata("/")?;
         if !fs::read_to_string(process.join("cgroup"))?.contains(id)
             || (theirs.dev(), theirs.ino()) == (own.dev(), own.ino())
         {

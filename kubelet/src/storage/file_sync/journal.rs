@@ -42,7 +42,8 @@ fn line(path: &str, record: Option<&Record>) -> io::Result<Vec<u8>> {
 
 /// Reads the manifest, and compacts the journal if most of it is obsolete.
 pub fn read(dir: &Path) -> io::Result<Manifest> {
-    let (path, mut manifest) = (dir.join(FILE), Manifest::new());
+    let path = dir.join(FILE);
+    let mut manifest = Manifest::new();
     let Some(opened) = if_exists(File::open(&path))? else { return Ok(manifest) };
     let mut lines = BufReader::new(opened).split(b'\n');
     if lines.next().transpose()?.as_deref() != Some(HEADER) {

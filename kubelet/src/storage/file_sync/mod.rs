@@ -138,7 +138,8 @@ fn digest_of(entry: &Entry, content: Content<'_>) -> io::Result<Option<String>> 
 }
 
 fn digest(mut reader: impl Read) -> io::Result<String> {
-    let (mut hasher, mut buffer) = (Sha256::new(), [0; 32 << 10]);
+    let mut hasher = Sha256::new();
+    let mut buffer = [0; 32 << 10];
     while let count @ 1.. = reader.read(&mut buffer)? {
         hasher.update(&buffer[..count]);
     }

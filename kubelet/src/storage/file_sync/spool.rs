@@ -48,7 +48,8 @@ pub fn receive<T>(
     }
     let mut end = 0;
     let changes = batch.changes.iter().map(|change| {
-        let (offset, size) = (end, change.size());
+        let offset = end;
+        let size = change.size();
         end += size;
         match &spool {
             Some(file) => (change, Content::Spooled { file, offset, size }),

@@ -48,7 +48,8 @@ impl Fixture {
     }
 
     fn send(&self, batch: &Batch, bytes: &str) -> io::Result<Vec<Outcome>> {
-        let (root, state) = (Handle::open(&self.dir("root"))?, self.dir("state"));
+        let root = Handle::open(&self.dir("root"))?;
+        let state = self.dir("state");
         receive(&state, batch, bytes.as_bytes(), |changes| volume::apply(&root, &state, changes))
     }
 

@@ -76,7 +76,8 @@ fn apply_one(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(skipped(change)),
         parent => parent?,
     };
-    let (slot, previous) = (Slot::inspect(parent, name)?, change.previous.as_ref());
+    let slot = Slot::inspect(parent, name)?;
+    let previous = change.previous.as_ref();
     let is_replaceable = is_replaceable(&slot.state, previous);
     let Some(entry) = &change.entry else {
         if is_replaceable {

@@ -324,7 +324,8 @@ fn time_of(id: &str) -> Option<Timestamp> {
 impl Drop for Reading {
     fn drop(&mut self) {
         if let Err(error) = delete(&self.0) {
-            let (error, path) = (format!("{error:#}"), self.0.display());
+            let error = format!("{error:#}");
+            let path = self.0.display();
             tracing::warn!(error, %path, "failed to delete snapshot, will retry at the next start");
         }
     }

@@ -26,10 +26,7 @@ impl Backend for Device {
     }
 
     fn open(&self, home: &Path) -> Result<()> {
-        match file(home).is_file() {
-            true => Ok(()),
-            false => Err(super::lost(&file(home))),
-        }
+        if file(home).is_file() { Ok(()) } else { Err(super::lost(&file(home))) }
     }
 
     fn grow(&self, home: &Path, bytes: u64) -> Result<()> {

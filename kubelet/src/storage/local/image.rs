@@ -70,7 +70,8 @@ impl Backend for Image {
     }
 
     fn grow(&self, home: &Path, bytes: u64) -> Result<()> {
-        let (image, bytes) = (file(home), size_for(bytes));
+        let image = file(home);
+        let bytes = size_for(bytes);
         let longer = File::options().write(true).open(&image).and_then(|disk| {
             if disk.metadata()?.len() < bytes {
                 disk.set_len(bytes)?;
@@ -143,7 +144,8 @@ fn mount(home: &Path) -> Result<()> {
 
 /// Mounts a volume's image, unless it is mounted.
 pub fn open(home: &Path, file_system: &str, options: &str) -> Result<()> {
-    let (image, target) = (file(home), home.join("mount"));
+    let image = file(home);
+    let target = home.join("mount");
     if is_mount(&target).unwrap_or(false) {
         return Ok(());
     }

@@ -442,13 +442,14 @@ impl Volumes {
             return Ok(device::file(&home));
         }
         let data = data(&home);
-        match data.is_dir() {
-            true => Ok(data),
-            false => Err(anyhow!(
+        if data.is_dir() {
+            Ok(data)
+        } else {
+            Err(anyhow!(
                 "the data of volume {name} is lost: {} no longer exists; restore it from a backup, or \
                  delete and recreate the claim",
                 data.display()
-            )),
+            ))
         }
     }
 }
@@ -494,15 +495,17 @@ fn check_name(name: &str) -> Result<(), VolumeError> {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_part = |part: &str| {
         let bytes = part.as_bytes();
-        let (first, last) = (bytes.first(), bytes.last());
+        let first = bytes.first();
+        let last = bytes.last();
         first.is_some_and(|byte| is_inner(*byte))
             && last.is_some_and(|byte| is_inner(*byte))
             && bytes.iter().all(|byte| is_inner(*byte) || *byte == b'-')
     };
-    match name.len() <= 253 && name.split('.').all(is_part) {
-        true => Ok(()),
-        false => Err(VolumeError::Invalid(format!(
+    if name.len() <= 253 && name.split('.').all(is_part) {
+        Ok(())
+    } else {
+        Err(VolumeError::Invalid(format!(
             "invalid volume name {name:?}: use only lowercase letters, digits, '-' and '.'"
-        ))),
+        )))
     }
 }

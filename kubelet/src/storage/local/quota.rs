@@ -82,7 +82,8 @@ fn chattr_args(project: u32, home: &Path) -> Vec<OsString> {
 
 /// `setquota` arguments for a hard block limit, without inode or soft limits; 0 means unlimited.
 fn setquota_args(project: u32, bytes: u64, disk: &str) -> Vec<OsString> {
-    let (project, kib) = (project.to_string(), bytes.div_ceil(1024).to_string());
+    let project = project.to_string();
+    let kib = bytes.div_ceil(1024).to_string();
     ["-P", &project, "0", &kib, "0", "0", disk].map(OsString::from).into()
 }
 
@@ -97,7 +98,9 @@ fn with_quotas(mounts: &str, device: &str) -> Option<String> {
     mounts.lines().find_map(|line| {
         let (place, disk) = line.split_once(" - ")?;
         let mut disk = disk.split(' ');
-        let (kind, source, options) = (disk.next()?, disk.next()?, disk.next()?);
+        let kind = disk.next()?;
+        let source = disk.next()?;
+        let options = disk.next()?;
         let has_quotas = options.split(',').any(|option| matches!(option, "prjquota" | "pquota"));
         let is_it = place.split(' ').nth(2) == Some(device) && matches!(kind, "ext4" | "xfs");
         (is_it && has_quotas).then(|| source.to_owned())

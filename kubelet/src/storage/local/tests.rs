@@ -176,14 +176,13 @@ fn volume_expands_online() {
         let mut open = File::create(volume.path.join("open")).unwrap();
         let grown = volumes.put("pvc-1", 64 * MIB);
         open.write_all(b"1").unwrap();
-        match may_resize_mounted() {
-            true => fill(&volume.path.join("b"), 32 * MIB).unwrap(),
-            false => {
-                let error = grown.unwrap_err().to_string();
-                assert!(error.contains("can be expanded only when it is not in use"), "{error}");
-                drop(open);
-                assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
-            }
+        if may_resize_mounted() {
+            fill(&volume.path.join("b"), 32 * MIB).unwrap();
+        } else {
+            let error = grown.unwrap_err().to_string();
+            assert!(error.contains("can be expanded only when it is not in use"), "{error}");
+            drop(open);
+            assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
         }
         assert_eq!(fs::read_to_string(volume.path.join("open")).unwrap(), "1");
     });
@@ -254,7 +253,8 @@ fn lost_data_is_an_error_instead_of_an_empty_directory() {
 #[test]
 fn plain_directory_volume_is_expanded_and_reports_lost_data() {
     with_own_mounts(|config| {
-        let (volumes, home) = (Volumes::new(config), config.data_dir.join("volumes/pvc-1"));
+        let volumes = Volumes::new(config);
+        let home = config.data_dir.join("volumes/pvc-1");
         fs::create_dir_all(&home).unwrap();
         assert!(volumes.directory.create(&home, MIB).is_ok());
         Record::new(MIB, BackendKind::Directory).write(&home).unwrap();
@@ -323,7 +323,8 @@ fn volume_in_use_is_detected_and_not_removed() {
 #[test]
 fn sweep_removes_interrupted_creations_and_removals() {
     with_own_mounts(|config| {
-        let (volumes, dir) = (Volumes::new(config), config.data_dir.join("volumes"));
+        let volumes = Volumes::new(config);
+        let dir = config.data_dir.join("volumes");
         let half = dir.join(CREATING_DIR).join("pvc-1");
         fs::create_dir_all(&half).unwrap();
         assert!(volumes.image.create(&half, 16 * MIB).is_ok());
@@ -435,7 +436,8 @@ fn block_device_stays_attached_while_in_use_and_expands_online() {
 #[test]
 fn replaced_data_stays_for_a_day_and_abandoned_data_is_removed() {
     with_own_mounts(|config| {
-        let (volumes, now) = (Volumes::new(config), jiff::Timestamp::now());
+        let volumes = Volumes::new(config);
+        let now = jiff::Timestamp::now();
         let file = volumes.put("pvc-1", 8 * MIB).unwrap().path.join("file");
         fs::write(&file, "old").unwrap();
         let new = volumes.prepare("pvc-1", Some(8 * MIB), false).unwrap();

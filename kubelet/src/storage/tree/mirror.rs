@@ -83,9 +83,10 @@ impl Mirror {
     }
 
     fn open(&self, path: &OsStr) -> io::Result<Handle> {
-        match path.is_empty() {
-            true => self.root.try_clone(),
-            false => self.locate(path).and_then(|(parent, name)| parent.child(name)),
+        if path.is_empty() {
+            self.root.try_clone()
+        } else {
+            self.locate(path).and_then(|(parent, name)| parent.child(name))
         }
     }
 }

@@ -22,13 +22,15 @@ fn encode(walker: &mut Walker, root: &Handle) -> (Pass, Vec<u8>) {
 fn later_passes_send_only_changes_and_keep_the_mirror_exact() {
     // The temporary directory may be a tmpfs, where nothing counts as unchanged.
     let dir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
-    let (source, copy) = (dir.path().join("source"), dir.path().join("copy"));
+    let source = dir.path().join("source");
+    let copy = dir.path().join("copy");
     shell(dir.path(), "mkdir -p copy source/one source/two source/gone/deep; cd source
         head -c 1000000 /dev/urandom >large; echo 1 >one/f; echo 2 >two/f; ln one/f z; ln -s /etc link
         truncate -s 1G sparse; echo end >>sparse; mkfifo fifo; touch \"$(printf 'a\\377')\"
         chown 7:8 . two/f; chmod 4750 two/f");
     xattr::set(source.join("two"), "user.note", b"1").unwrap();
-    let (root, mut walker) = (Handle::open(&source).unwrap(), Walker::default());
+    let root = Handle::open(&source).unwrap();
+    let mut walker = Walker::default();
     let mut mirror = Mirror::new(Handle::open(&copy).unwrap());
     let mut update = || {
         let (pass, stream) = encode(&mut walker, &root);

@@ -72,11 +72,10 @@ impl Walk<'_, '_> {
     /// Returns whether the entry or anything below it has changed.
     fn visit(&mut self, entry: &Handle, path: &Path) -> io::Result<bool> {
         let metadata = entry.metadata()?;
-        let first = match metadata.is_file() && metadata.nlink() > 1 {
-            true => {
-                self.linked.entry((metadata.dev(), metadata.ino())).or_insert(path.into()).clone()
-            }
-            false => path.into(),
+        let first = if metadata.is_file() && metadata.nlink() > 1 {
+            self.linked.entry((metadata.dev(), metadata.ino())).or_insert(path.into()).clone()
+        } else {
+            path.into()
         };
         let mut has_changed = self.record(path, &first, &metadata);
         if first != path {
@@ -148,7 +147,8 @@ impl Walk<'_, '_> {
         if !metadata.is_file() {
             return Ok(());
         }
-        let (file, mut end) = (File::open(entry.path())?, 0);
+        let file = File::open(entry.path())?;
+        let mut end = 0;
         // The end of a growing file is left to the next pass.
         let seek = |from: u64, whence| match lseek(&file, from.cast_signed(), whence) {
             Err(Errno::ENXIO) => Ok(metadata.len()),

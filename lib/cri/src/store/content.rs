@@ -59,9 +59,12 @@ impl Store {
 
     /// Streams the content of a blob.
     pub fn read_blob(&self, blob: &Descriptor) -> BoxStream<'static, io::Result<Bytes>> {
-        let (store, digest, size) = (self.clone(), blob.digest.clone(), blob.size);
+        let store = self.clone();
+        let digest = blob.digest.clone();
+        let size = blob.size;
         let read = move |offset: u64| {
-            let (store, digest) = (store.clone(), digest.clone());
+            let store = store.clone();
+            let digest = digest.clone();
             async move {
                 store.read_range(&digest, offset, (size - offset).min(CHUNK_BYTES as u64)).await
             }
@@ -91,11 +94,10 @@ impl Store {
             while let Some(part) = parts.message().await? {
                 content.extend_from_slice(&part.data);
             }
-            match content.len() as u64 == size {
-                true => Ok(content.freeze()),
-                false => {
-                    Err(tonic::Status::data_loss("the blob differs from its descriptor in size"))
-                }
+            if content.len() as u64 == size {
+                Ok(content.freeze())
+            } else {
+                Err(tonic::Status::data_loss("the blob differs from its descriptor in size"))
             }
         };
         call("ReadBlob", digest, read).await
@@ -152,8 +154,10 @@ impl Store {
         let failed = |message: String| CriError::new("WriteBlob", &subject, Code::Other, message);
         let limit = if subject.is_empty() { u64::MAX } else { blob.size };
         let mut writer = Writer::open(self, name, &subject).await?;
-        let (mut content, mut offset) = (pin!(content), 0);
-        let (mut pending, mut has_ended) = (BytesMut::new(), false);
+        let mut content = pin!(content);
+        let mut offset = 0;
+        let mut pending = BytesMut::new();
+        let mut has_ended = false;
         while !has_ended {
             match content.try_next().await.map_err(|e| failed(e.to_string()))? {
                 Some(part) => pending.extend_from_slice(&part),

@@ -119,7 +119,8 @@ impl Store {
 
     /// The entry of an index that was pulled for this machine.
     async fn entry_for_host(&self, target: &Descriptor) -> Result<Descriptor> {
-        let (index, host): (Index, _) = (self.parse(target).await?, Platform::host());
+        let index: Index = self.parse(target).await?;
+        let host = Platform::host();
         for entry in Vec::from_iter(index.candidates(&host)) {
             if self.blob(&entry.digest).await?.is_some() {
                 return Ok(Descriptor { platform: None, ..entry.clone() });

@@ -52,7 +52,8 @@ impl Store {
 
     /// Creates a lease that expires, so that an interrupted operation leaves nothing behind. Returns its ID.
     pub async fn create_temporary_lease(&self, lifetime: Duration) -> Result<String> {
-        let (id, expiry) = (unique_name(), jiff::Timestamp::now() + lifetime);
+        let id = unique_name();
+        let expiry = jiff::Timestamp::now() + lifetime;
         self.create_lease(&id, Map::from([(EXPIRY_LABEL.to_owned(), expiry.to_string())])).await?;
         Ok(id)
     }
@@ -77,14 +78,14 @@ impl Store {
 
     /// Adds a resource to a lease. containerd does not check that the resource exists.
     pub async fn add_to_lease(&self, id: &str, resource: &Resource) -> Result<()> {
-        let (request, mut client) =
-            (self.unary(resource.in_lease(id)), LeasesClient::new(self.channel()));
+        let request = self.unary(resource.in_lease(id));
+        let mut client = LeasesClient::new(self.channel());
         call("AddResource", id, client.add_resource(request)).await.map(drop)
     }
 
     pub async fn remove_from_lease(&self, id: &str, resource: &Resource) -> Result<()> {
-        let (request, mut client) =
-            (self.unary(resource.in_lease(id)), LeasesClient::new(self.channel()));
+        let request = self.unary(resource.in_lease(id));
+        let mut client = LeasesClient::new(self.channel());
         call("DeleteResource", id, client.delete_resource(request)).await.map(drop)
     }
 

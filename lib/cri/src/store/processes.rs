@@ -41,7 +41,9 @@ impl Store {
         let spec = &mut spec["process"];
         (spec["args"], spec["terminal"]) = (json!(command), json!(tty));
         spec["user"] = json!({"uid": uid, "gid": gid, "additionalGids": groups});
-        if let Some(variables) = spec["env"].as_array_mut().filter(|_| tty) {
+        if let Some(variables) = spec["env"].as_array_mut()
+            && tty
+        {
             variables.insert(0, "TERM=xterm".into());
         }
         let spec =
@@ -51,7 +53,8 @@ impl Store {
         let process =
             Process { store: self.clone(), container_id: id.into(), exec_id: name.into() };
         let wire::ProcessRequest { container_id, exec_id } = process.request();
-        let (terminal, spec) = (tty, Some(spec));
+        let terminal = tty;
+        let spec = Some(spec);
         let exec = wire::ExecProcessRequest {
             container_id,
             stdin,

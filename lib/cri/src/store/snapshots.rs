@@ -39,16 +39,16 @@ impl Store {
 
     /// Removes a snapshot if it exists.
     pub async fn remove_snapshot(&self, snapshotter: &str, key: &str) -> Result<()> {
-        let (snapshotter, mut client) =
-            (snapshotter.to_owned(), SnapshotsClient::new(self.channel()));
+        let snapshotter = snapshotter.to_owned();
+        let mut client = SnapshotsClient::new(self.channel());
         let request = self.unary(wire::RemoveSnapshotRequest { snapshotter, key: key.to_owned() });
         optional(call("Remove", key, client.remove(request)).await).map(drop)
     }
 
     /// The disk usage of a snapshot in bytes, without that of its parents.
     pub async fn snapshot_size(&self, snapshotter: &str, key: &str) -> Result<u64> {
-        let (snapshotter, mut client) =
-            (snapshotter.to_owned(), SnapshotsClient::new(self.channel()));
+        let snapshotter = snapshotter.to_owned();
+        let mut client = SnapshotsClient::new(self.channel());
         let request = self.unary(wire::UsageRequest { snapshotter, key: key.to_owned() });
         Ok(call("Usage", key, client.usage(request)).await?.into_inner().size as u64)
     }

@@ -46,10 +46,13 @@ fn covers(entry: &str, host: &str, ip: Option<IpAddr>, port: u16) -> bool {
         return ip.is_some_and(|ip| range.contains(&ip));
     }
     let name = match entry.rsplit_once(':') {
-        Some((name, only)) if entry.parse::<IpAddr>().is_err() => match only.parse() == Ok(port) {
-            true => name.trim_matches(['[', ']']),
-            false => return false,
-        },
+        Some((name, only)) if entry.parse::<IpAddr>().is_err() => {
+            if only.parse() == Ok(port) {
+                name.trim_matches(['[', ']'])
+            } else {
+                return false;
+            }
+        }
         _ => entry,
     };
     if ip.is_some() {

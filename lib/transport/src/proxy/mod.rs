@@ -123,7 +123,8 @@ impl Proxy {
     }
 
     async fn connect(&self, url: &Uri) -> Result<Stream, BoxError> {
-        let (host, port) = (url.host().unwrap_or_default(), host_and_port(url).1);
+        let host = url.host().unwrap_or_default();
+        let port = host_and_port(url).1;
         let target = format!("{host}:{port}");
         if self.is_socks() {
             let mut socks = SocksV5::new(self.url.clone(), tcp());
@@ -138,10 +139,7 @@ impl Proxy {
             let name = host_and_port(&self.url).0.to_owned().try_into()?;
             stream = Stream::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?);
         }
-        match self.forwards(url) {
-            true => Ok(stream.forwarded()),
-            false => self.tunnel(stream, &target).await,
-        }
+        if self.forwards(url) { Ok(stream.forwarded()) } else { self.tunnel(stream, &target).await }
     }
 
     async fn tunnel(&self, stream: Stream, target: &str) -> Result<Stream, BoxError> {

@@ -138,8 +138,8 @@ fn validity_names_and_signatures_of_servers_are_checked() {
     }
     for bundle in ["ca", "client-only"] {
         let result = verify_server(&der("client-only"), bundle, "hook.test", in_year(2050));
-        let (required, presented) =
-            (ExtendedKeyPurpose::ServerAuth, vec![ExtendedKeyPurpose::ClientAuth]);
+        let required = ExtendedKeyPurpose::ServerAuth;
+        let presented = vec![ExtendedKeyPurpose::ClientAuth];
         assert_eq!(result, Err(CertificateError::InvalidPurposeContext { required, presented }));
     }
 }

@@ -78,9 +78,10 @@ impl Storage {
     /// Delivers the object's current state to the watch.
     fn show(&self, name: &str) {
         let object = self.live.lock()[name].clone();
-        match object["spec"]["capacity"].is_object() {
-            true => self.volumes.apply(serde_json::from_value(object).unwrap()),
-            false => self.claims.apply(serde_json::from_value(object).unwrap()),
+        if object["spec"]["capacity"].is_object() {
+            self.volumes.apply(serde_json::from_value(object).unwrap())
+        } else {
+            self.claims.apply(serde_json::from_value(object).unwrap())
         }
     }
 

@@ -24,7 +24,9 @@ impl Claims {
         if method == Method::PATCH {
             let patch: Value = serde_json::from_slice(body).unwrap();
             assert_eq!(patch["status"].is_object(), name != path);
-            if let Some(&code) = self.failing.get(name).filter(|_| name != path) {
+            if let Some(&code) = self.failing.get(name)
+                && name != path
+            {
                 self.failed = patch;
                 return Some((code, status(&format!("code {code}"), code)));
             }

@@ -60,7 +60,8 @@ impl Sidecar {
             return Ok(());
         }
         let attachments: Api<VolumeAttachment> = Api::all(self.client.clone());
-        let (name, params) = (attachment.name_any(), PatchParams::default());
+        let name = attachment.name_any();
+        let params = PatchParams::default();
         let status = match self.try_attach(attachment).await {
             Ok(context) => {
                 json!({"attached": true, "attachmentMetadata": context, "attachError": null})
@@ -86,10 +87,11 @@ impl Sidecar {
         if !self.attaches {
             return Ok(BTreeMap::new());
         }
-        let (volumes, nodes): (Api<PersistentVolume>, Api<CSINode>) =
-            (Api::all(self.client.clone()), Api::all(self.client.clone()));
+        let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
+        let nodes: Api<CSINode> = Api::all(self.client.clone());
         let name = attachment.spec.source.persistent_volume_name.clone().unwrap_or_default();
-        let (volume, finalizer) = (volumes.get(&name).await?, self.attacher_finalizer());
+        let volume = volumes.get(&name).await?;
+        let finalizer = self.attacher_finalizer();
         if volume.metadata.deletion_timestamp.is_some() {
             return Err(format!("PersistentVolume {name:?} is marked for deletion").into());
         }
@@ -143,7 +145,8 @@ impl Sidecar {
             node_id,
             secrets: self.secret(source.controller_publish_secret_ref.as_ref()).await?,
         };
-        let (name, params) = (attachment.name_any(), PatchParams::default());
+        let name = attachment.name_any();
+        let params = PatchParams::default();
         if let Err(status) = self.controller.clone().controller_unpublish_volume(request).await {
             let error =
                 json!({"message": status.to_string(), "time": Timestamp::now().to_string()});

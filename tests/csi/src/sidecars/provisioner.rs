@@ -225,8 +225,8 @@ impl Sidecar {
             return Ok(None);
         }
         let chosen = annotation(&claim.metadata, SELECTED_NODE);
-        let (nodes, csi_nodes): (Api<Node>, Api<CSINode>) =
-            (Api::all(self.client.clone()), Api::all(self.client.clone()));
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        let csi_nodes: Api<CSINode> = Api::all(self.client.clone());
         let mut requisite = Vec::new();
         for csi_node in csi_nodes.list(&ListParams::default()).await? {
             let name = csi_node.name_any();

@@ -49,7 +49,8 @@ impl Sidecar {
         };
         let claims: Api<PersistentVolumeClaim> =
             Api::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
-        let (name, params) = (claim.name_any(), PatchParams::default());
+        let name = claim.name_any();
+        let params = PatchParams::default();
         let patch = Patch::Merge(progress("Resizing", "ControllerResizeInProgress", wanted));
         claims.patch_status(&name, &params, &patch).await?;
         let note = format!("External resizer is resizing volume {}", volume.name_any());

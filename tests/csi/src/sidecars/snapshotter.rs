@@ -41,8 +41,8 @@ fn watch(api: Api<DynamicObject>) -> futures::stream::BoxStream<'static, ()> {
 
 pub(super) async fn run(sidecar: &Sidecar) {
     let client = &sidecar.client;
-    let (snapshots, contents) =
-        (api(client, "VolumeSnapshot", None), api(client, "VolumeSnapshotContent", None));
+    let snapshots = api(client, "VolumeSnapshot", None);
+    let contents = api(client, "VolumeSnapshotContent", None);
     let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
     let all = vec![watch(snapshots.clone()), watch(contents.clone()), changes(claims)];
     let any = ListParams::default();
@@ -93,7 +93,8 @@ impl Sidecar {
         let snapshots = api(&self.client, "VolumeSnapshot", Some(&namespace));
         let contents = api(&self.client, "VolumeSnapshotContent", None);
         let name = format!("snapcontent-{}", snapshot.uid().unwrap_or_default());
-        let (content, params) = (contents.get_opt(&name).await?, PatchParams::default());
+        let content = contents.get_opt(&name).await?;
+        let params = PatchParams::default();
         if snapshot.metadata.deletion_timestamp.is_some() {
             if let Some(content) = content {
                 if content.metadata.deletion_timestamp.is_none() {
@@ -164,8 +165,10 @@ impl Sidecar {
     /// Reconciles a content as csi-snapshotter does.
     async fn content_of(&self, content: &DynamicObject) -> Result<(), Failure> {
         let contents = api(&self.client, "VolumeSnapshotContent", None);
-        let (name, params) = (content.name_any(), PatchParams::default());
-        let (spec, status) = (&content.data["spec"], &content.data["status"]);
+        let name = content.name_any();
+        let params = PatchParams::default();
+        let spec = &content.data["spec"];
+        let status = &content.data["status"];
         let class = api(&self.client, "VolumeSnapshotClass", None);
         let class = class.get_opt(text(&spec["volumeSnapshotClassName"])).await?;
         let parameters: BTreeMap<String, String> = class

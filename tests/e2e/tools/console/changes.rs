@@ -43,7 +43,8 @@ pub fn edit_and_undo(cluster: &Cluster) {
     rkubectl(cluster, NS, "rollout status deployment/web --timeout=60s");
     browser.goto(&console.url(&format!("/apps/{NS}/deployment/web")));
     browser.main().find("link", "Edit").click();
-    let (field, plan) = (browser.find("textbox", "YAML"), browser.find("region", "Review"));
+    let field = browser.find("textbox", "YAML");
+    let plan = browser.find("region", "Review");
     let original = field.wait("the object", |text| text.contains("web:1"));
 
     // Only the server knows that this value is invalid.

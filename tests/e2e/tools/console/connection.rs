@@ -18,7 +18,8 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let streams = Arc::new(Mutex::new(Some(Vec::new())));
-        let (shared, target) = (Arc::downgrade(&streams), target.to_owned());
+        let shared = Arc::downgrade(&streams);
+        let target = target.to_owned();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Some(streams) = shared.upgrade() else { return };

@@ -44,7 +44,8 @@ fn get(console: &Console, path: &str, host: &str, headers: &str) -> String {
 }
 
 fn read_head(mut stream: &TcpStream) -> String {
-    let (mut head, mut byte) = (String::new(), [0]);
+    let mut head = String::new();
+    let mut byte = [0];
     while !head.ends_with("\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
         head.push(byte[0].into());
     }
@@ -96,7 +97,8 @@ fn serve_foreign_page() -> String {
 pub fn foreign_page(cluster: &Cluster) {
     let console = start(cluster, &[]);
     let browser = console.log_in();
-    let (address, token) = (console.address(), browser.eval("localStorage.getItem('token')"));
+    let address = console.address();
+    let token = browser.eval("localStorage.getItem('token')");
     let is_accepted = format!(
         "new Promise(resolve => {{
             const socket = new WebSocket('ws://{address}/socket');

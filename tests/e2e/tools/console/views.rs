@@ -35,7 +35,8 @@ fn inspect(browser: &Browser, expected: &str) -> Vec<String> {
     for width in [400, 1280] {
         browser.resize(width, 800);
         browser.wait_until(&format!("innerWidth == {width}"));
-        let (overflow, unnamed) = (browser.eval(OVERFLOW), browser.unnamed_controls());
+        let overflow = browser.eval(OVERFLOW);
+        let unnamed = browser.unnamed_controls();
         if overflow != 0 || !unnamed.is_empty() {
             defects.push(format!(
                 "{url} at {width} px: {overflow} px too wide; without a name: {unnamed:?}"
@@ -79,8 +80,8 @@ fn populate(cluster: &Cluster) {
     cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string());
     rkubectl(cluster, NS, "expose deployment/web --port=8080");
     rkubectl(cluster, NS, "create ingress web --rule=views.console.test/*=web:8080");
-    let (author, cause) =
-        (markup("author"), format!("kubernetes.io/change-cause={}", markup("cause")));
+    let author = markup("author");
+    let cause = format!("kubernetes.io/change-cause={}", markup("cause"));
     let flags = ["-n", NS, "--as", &author, "--as-group=system:masters"];
     cluster.rkubectl(&[&flags[..], &["annotate", "deployment/web", &cause]].concat()).ok();
     cluster.rkubectl(&["-n", NS, "label", "deployment/web", &format!("note={MARKUP}")]).fails();

@@ -115,7 +115,8 @@ impl<'a> Backend<'a> {
     }
 
     fn missing(&self, cluster: &Cluster<'a>) -> Finding {
-        let (requests, wanted) = (&self.requests, self.service);
+        let requests = &self.requests;
+        let wanted = self.service;
         let change = self.meant(cluster).map(|near| {
             self.change(
                 format!("route to the nearest existing Service, {near}"),
@@ -159,7 +160,8 @@ impl<'a> Backend<'a> {
             Some(name) => format!("{} ({name})", port["port"]),
             None => port["port"].to_string(),
         }));
-        let (service, wanted) = (shown(service), plain(self.port));
+        let service = shown(service);
+        let wanted = plain(self.port);
         let cause =
             format!("{} routes to port {wanted}, which {service} does not have", self.requests);
         Finding::error("BackendPortNotFound", self.owner, cause)
@@ -171,7 +173,8 @@ impl<'a> Backend<'a> {
 
 /// Counts the ready endpoints and all endpoints of a Service port. Like the proxy, it uses only the primary IP family.
 fn endpoints(cluster: &Cluster<'_>, service: &Value, port: &str) -> Option<(usize, usize)> {
-    let (mut ready, mut all) = (BTreeSet::new(), BTreeSet::new());
+    let mut ready = BTreeSet::new();
+    let mut all = BTreeSet::new();
     let mut slices = selection::slices(cluster, service)?;
     slices.retain(|slice| {
         slice["addressType"] == service["spec"]["ipFamilies"][0]

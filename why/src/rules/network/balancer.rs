@@ -27,7 +27,8 @@ pub fn diagnose(cluster: &Cluster<'_>, service: &Value, pods_have_faults: bool) 
     if service["spec"]["type"] != "LoadBalancer" {
         return diagnosis;
     }
-    let (addresses, events) = (addresses(service), cluster.events(service));
+    let addresses = addresses(service);
+    let events = cluster.events(service);
     let served = condition(service, CONDITION);
     if !addresses.is_empty() {
         let ports = list(&service["spec"]["ports"]).iter();
@@ -103,9 +104,11 @@ fn remedy(service: &Value, reason: &str, advice: &str) -> Remedy {
 
 /// The ports that a local process is using, according to each node's latest event.
 fn taken_ports(service: &Value, newest_first: &[&Value]) -> Vec<Finding> {
-    let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut findings = Vec::new();
     for event in newest_first {
-        let (reason, message) = (text(&event["reason"]), text(&event["message"]));
+        let reason = text(&event["reason"]);
+        let message = text(&event["message"]);
         // Both messages begin with `port 80/TCP of node-1`.
         let subject = Vec::from_iter(message.split(' ').take(4)).join(" ");
         let is_latest = [PORT_TAKEN, PORT_SERVED].contains(&reason) && seen.insert(subject.clone());

@@ -30,7 +30,8 @@ fn secrets(object: &Value) -> impl Iterator<Item = (&str, &str, &[Value])> {
 }
 
 pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis) {
-    let (automatic, now) = (acme::automatic(object), cluster.now());
+    let automatic = acme::automatic(object);
+    let now = cluster.now();
     for (name, status) in &automatic {
         diagnosis.details.extend((!name.is_empty()).then(|| describe(name, status)));
         diagnosis.in_progress |= status.expires.is_none() && status.problem.is_none();
@@ -61,8 +62,9 @@ pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis)
                 let finding = match check(secret, hosts, now) {
                     Err(why) => Finding::error("CertificateInvalid", object, cause(&why)),
                     Ok(leaf) => {
-                        let (issuer, expiry, left) =
-                            (&leaf.issuer, leaf.not_after, leaf.not_after.duration_since(now));
+                        let issuer = &leaf.issuer;
+                        let expiry = leaf.not_after;
+                        let left = leaf.not_after.duration_since(now);
                         if !automatic.contains_key(name) {
                             diagnosis.details.push(format!("secret/{name}: issued by {issuer}, expires at {expiry}, not renewed by rkube"));
                         }
@@ -74,8 +76,8 @@ pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis)
                             .evidence(format!("time left: {}", duration_text(left)))
                     }
                 };
-                let (create, apply) =
-                    (command(within, CREATE, &[name]), command(within, "apply -f -", &[]));
+                let create = command(within, CREATE, &[name]);
+                let apply = command(within, "apply -f -", &[]);
                 let replace = format!("{create} --dry-run=client -o json | {apply}");
                 let action = "store a valid certificate for the hosts".into();
                 finding.remedy(Remedy { action, commands: vec![replace] })

@@ -35,8 +35,8 @@ struct Reference<'a> {
 impl<'a> Reference<'a> {
     fn parse(pod: &'a Value, container: &'a Value, variable: &'a Value) -> Option<Self> {
         let parts = ADDRESS.captures(variable["value"].as_str()?)?;
-        let (host, port) =
-            (parts.get(2)?, parts.get(3).and_then(|port| port.as_str().parse().ok()));
+        let host = parts.get(2)?;
+        let port = parts.get(3).and_then(|port| port.as_str().parse().ok());
         let key = text(&variable["name"]).to_uppercase();
         let is_host = parts.get(1).is_some()
             || port.is_some()
@@ -77,7 +77,8 @@ pub fn wrong_ports<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
         let is_headless = selection::is_headless(service);
         let mut ports = Vec::new();
         for own in list(&service["spec"]["ports"]) {
-            let (outer, inner) = (own["port"].as_i64()?, Port::behind(own, server)?.number);
+            let outer = own["port"].as_i64()?;
+            let inner = Port::behind(own, server)?.number;
             ports.push(if is_headless { (inner, outer) } else { (outer, inner) });
         }
         let is_right = ports.iter().any(|(right, _)| *right == used);
@@ -89,7 +90,8 @@ pub fn wrong_ports<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Vec<Finding> {
             reference.text(),
             shown(service)
         );
-        let (workload, variable) = (Workload::of(cluster, pod), text(&reference.variable["name"]));
+        let workload = Workload::of(cluster, pod);
+        let variable = text(&reference.variable["name"]);
         // A patch would print the value, which can contain a password.
         let remedy = workload.edit(format!("use port {right} in {variable}"));
         Some(Finding::error("ServicePortMismatch", &workload, cause).part(variable).remedy(remedy))
@@ -126,7 +128,8 @@ fn blocked<'a>(
     let ports = ports.filter(|own| reference.port.is_none_or(|port| own["port"] == port));
     let ports = Vec::from_iter(ports.filter_map(|own| Some((own, Port::behind(own, server)?))));
     let Some(&(service_port, port)) = ports.first() else { return Vec::new() };
-    let (workload, mut findings) = (Workload::of(cluster, client), Vec::new());
+    let workload = Workload::of(cluster, client);
+    let mut findings = Vec::new();
     let ends = [
         (Direction::Egress, client, server, &service["spec"]["selector"]),
         (Direction::Ingress, server, client, of_pods(workload.object)),
@@ -151,7 +154,9 @@ fn blocked<'a>(
             allowed["namespaceSelector"] =
                 json!({"matchLabels": {NAMESPACE_NAME: namespace(other)}});
         }
-        let (way, source, target) = (direction.rules_field(), &workload.reference, shown(service));
+        let way = direction.rules_field();
+        let source = &workload.reference;
+        let target = shown(service);
         let cause = format!(
             "no {way} rule allows connections from {source} to {target} (port {})",
             port.number
@@ -160,9 +165,10 @@ fn blocked<'a>(
             .part(format!("{way} from {source} to {target}"))
             .evidence(format!("{} names that Service", reference.text()));
         // A selector without labels would allow all pods.
-        let remedy = match labels.is_object() {
-            true => denied.allow(format!("add an {way} rule for this connection"), Some(allowed)),
-            false => Remedy::new(format!("label pod/{}, and allow that label", name(other))),
+        let remedy = if labels.is_object() {
+            denied.allow(format!("add an {way} rule for this connection"), Some(allowed))
+        } else {
+            Remedy::new(format!("label pod/{}, and allow that label", name(other)))
         };
         findings.extend(denied.explain(cluster, finding.remedy(remedy)));
     }

@@ -53,7 +53,8 @@ fn meant_for<'a>(cluster: &Cluster<'a>, service: &'a Value, workload: &Value) ->
 
 /// The faults of the Ingresses and routes that forward to a Service, or are meant to.
 fn routes_to<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Vec<Finding> {
-    let (within, mut findings) = (namespace(service), Vec::new());
+    let within = namespace(service);
+    let mut findings = Vec::new();
     for router in routers(cluster, within) {
         let mut backends = backends(router);
         backends.retain(|to| {
@@ -74,7 +75,8 @@ fn routes_to<'a>(cluster: &Cluster<'a>, service: &'a Value) -> Vec<Finding> {
 
 /// Reports a StatefulSet whose pods have no DNS names of their own.
 fn governing_service(cluster: &Cluster<'_>, set: &Value) -> Option<Finding> {
-    let (wanted, within) = (text(&set["spec"]["serviceName"]), namespace(set));
+    let wanted = text(&set["spec"]["serviceName"]);
+    let within = namespace(set);
     if set["kind"] != "StatefulSet"
         || wanted.is_empty()
         || !cluster.get(kinds::SERVICE, within, wanted).is_absent()

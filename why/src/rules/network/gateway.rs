@@ -73,8 +73,8 @@ pub fn is_route(object: &Value) -> bool {
 }
 
 pub fn diagnose_route<'a>(cluster: &Cluster<'a>, route: &'a Value) -> Diagnosis {
-    let (parents, statuses) =
-        (list(&route["spec"]["parentRefs"]), list(&route["status"]["parents"]));
+    let parents = list(&route["spec"]["parentRefs"]);
+    let statuses = list(&route["status"]["parents"]);
     let conditions = statuses.iter().flat_map(|parent| list(&parent["conditions"]));
     let accepted = conditions.filter(|c| c["type"] == "Accepted" && c["status"] == "True").count();
     let mut diagnosis =

@@ -36,9 +36,10 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
 /// Examines everything but the backends.
 pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
     let addresses = addresses(object);
-    let mut diagnosis = Diagnosis::new(match addresses.is_empty() {
-        true => "no address yet".to_owned(),
-        false => format!("reachable at {}", addresses.join(", ")),
+    let mut diagnosis = Diagnosis::new(if addresses.is_empty() {
+        "no address yet".to_owned()
+    } else {
+        format!("reachable at {}", addresses.join(", "))
     });
     let Ok(ingress) = Ingress::deserialize(object) else { return diagnosis };
     certificates::examine(cluster, object, &mut diagnosis);
@@ -159,7 +160,8 @@ fn unserved_paths(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> V
         }
     }
     for conflict in lost(neighbors).remove(&name_of(ingress)).unwrap_or_default() {
-        let (path, (within, winner)) = (format!("{}{}", conflict.host, conflict.path), conflict.to);
+        let path = format!("{}{}", conflict.host, conflict.path);
+        let (within, winner) = conflict.to;
         let cause = format!("{path} goes to ingress {within}/{winner}, which is older");
         let finding = Finding::error("IngressConflict", object, cause).part(path);
         findings.push(
@@ -183,7 +185,8 @@ fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
         reason => addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port()),
     };
     let finding = |event: &Value| {
-        let (reason, message) = (text(&event["reason"]), text(&event["message"]));
+        let reason = text(&event["reason"]);
+        let message = text(&event["message"]);
         // rkube's messages end with the remedy.
         let (state, remedy) = match message.rsplit_once("; ") {
             Some((state, advice)) => (state, Remedy::new(advice)),

@@ -14,8 +14,10 @@ use std::collections::BTreeSet;
 
 /// Examines the Secrets that the annotations for access control name.
 pub fn credentials(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress) -> Vec<Finding> {
-    let (options, mut findings) = (Annotations::of(ingress).options, Vec::new());
-    let (basic, within) = (&options.access.basic, namespace(object));
+    let options = Annotations::of(ingress).options;
+    let mut findings = Vec::new();
+    let basic = &options.access.basic;
+    let within = namespace(object);
     for name in BTreeSet::from_iter(options.secrets()) {
         let mut report = |effect: &str, why: &str, action: &str| {
             let cause = format!("{effect}, because secret/{name} {why}");

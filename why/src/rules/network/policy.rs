@@ -166,7 +166,8 @@ impl<'a> Denied<'a, '_> {
 
     /// Reports a rule that names the Service's port instead of the pod's.
     fn wrong_port(&self, cluster: &Cluster<'a>) -> Option<Finding> {
-        let (outer, inner) = (self.service_port["port"].as_i64()?, self.port.number);
+        let outer = self.service_port["port"].as_i64()?;
+        let inner = self.port.number;
         let (policy, index) =
             self.isolation.allowing(cluster, self.peer, Port { number: outer, ..self.port })?;
         let field = self.isolation.direction.rules_field();
@@ -213,7 +214,8 @@ pub(super) fn of_service<'a>(
                 Some(json!({"podSelector": {}})),
             ),
         };
-        let (target, number) = (shown(service), port.number);
+        let target = shown(service);
+        let number = port.number;
         let cause = format!(
             "it blocks all connections to {target}, because no ingress rule allows port {number}"
         );
@@ -260,7 +262,8 @@ fn typos<'a>(cluster: &Cluster<'a>, policy: &'a Value) -> Vec<Finding> {
     }
     let mut places = vec!["podSelector".to_owned()];
     for direction in DIRECTIONS {
-        let (rules, peers) = (direction.rules_field(), direction.peers_field());
+        let rules = direction.rules_field();
+        let peers = direction.peers_field();
         for (i, rule) in direction.rules(policy).iter().enumerate() {
             for (j, peer) in list(&rule[peers]).iter().enumerate() {
                 let is_local = peer["namespaceSelector"].is_null();

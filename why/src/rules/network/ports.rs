@@ -162,7 +162,8 @@ fn listening(sample: &Sample<'_>) -> Option<String> {
 
 fn no_such_name(service: &Value, index: usize, sample: &Sample<'_>) -> Finding {
     let port = &service["spec"]["ports"][index];
-    let (wanted, protocol_name) = (text(&port["targetPort"]), protocol(port));
+    let wanted = text(&port["targetPort"]);
+    let protocol_name = protocol(port);
     let own = Vec::from_iter(declared(sample.pod).filter(|own| protocol(own) == protocol_name));
     let namesake = declared(sample.pod).find(|own| own["name"] == wanted);
     let target = nearest(wanted, own.iter().map(|own| text(&own["name"])))

@@ -48,7 +48,8 @@ pub fn samples<'a>(cluster: &Cluster<'a>, pods: &[&'a Value], max: usize) -> Vec
     pods.sort_by_cached_key(|&pod| {
         Reverse((is_ready(pod), text(&pod["metadata"]["creationTimestamp"])))
     });
-    let (mut owners, mut workloads) = (BTreeSet::new(), BTreeSet::new());
+    let mut owners = BTreeSet::new();
+    let mut workloads = BTreeSet::new();
     pods.retain(|&pod| controller(pod).is_none_or(|owner| owners.insert(text(&owner["uid"]))));
     // Two ReplicaSets of a Deployment count as one workload.
     pods.truncate(2 * max);

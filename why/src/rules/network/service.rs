@@ -125,7 +125,8 @@ pub(super) fn selector_mismatch<'a>(
 }
 
 fn suggest(finding: Finding, selector: &Value, meant: &Value) -> Finding {
-    let (target, labels) = (finding.object.clone(), labels_text(selector));
+    let target = finding.object.clone();
+    let labels = labels_text(selector);
     let patch = json!([{"op": "replace", "path": "/spec/selector", "value": selector}]);
     finding
         .evidence(format!("the nearest labels are {labels}, of {}", shown(meant)))

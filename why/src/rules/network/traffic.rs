@@ -65,7 +65,8 @@ impl<'p> Port<'p> {
 
     /// The port of a pod to which a Service port forwards.
     pub fn behind(port: &'p Value, pod: &'p Value) -> Option<Self> {
-        let (protocol_name, number) = (protocol(port), target(port, pod)?);
+        let protocol_name = protocol(port);
+        let number = target(port, pod)?;
         let own = declared(pod)
             .find(|own| own["containerPort"] == number && protocol(own) == protocol_name);
         Some(Port {
@@ -124,8 +125,8 @@ impl<'a> Isolation<'a> {
     ) -> Option<(&'a Value, usize)> {
         self.policies.iter().find_map(|&policy| {
             let index = self.direction.rules(policy).iter().position(|rule| {
-                let (ports, peers) =
-                    (list(&rule["ports"]), list(&rule[self.direction.peers_field()]));
+                let ports = list(&rule["ports"]);
+                let peers = list(&rule[self.direction.peers_field()]);
                 (ports.is_empty() || ports.iter().any(|allowed| port.is_in(allowed)))
                     && (peers.is_empty()
                         || peers.iter().any(|allowed| peer.is_in(cluster, policy, allowed)))
@@ -139,7 +140,8 @@ impl<'a> Isolation<'a> {
         self.policies.iter().map(|policy| {
             let rules =
                 self.direction.rules(policy).iter().map(|rule| rule_text(rule, self.direction));
-            let (name, way) = (rkube_api::object::name(policy), self.direction.rules_field());
+            let name = rkube_api::object::name(policy);
+            let way = self.direction.rules_field();
             match Vec::from_iter(rules).join("; ").as_str() {
                 "" => format!("NetworkPolicy {name} allows no {way}"),
                 rules => format!("NetworkPolicy {name} allows {way} only {rules}"),

@@ -91,7 +91,8 @@ fn target(denial: &Denial) -> String {
 
 /// Whether RBAC allows a request now. `None` if a binding or role that might allow it is hidden.
 fn is_allowed(case: &Case, account: &str, denial: &Denial) -> Option<bool> {
-    let (cluster, home) = (case.cluster, case.namespace());
+    let cluster = case.cluster;
+    let home = case.namespace();
     let groups = [
         "system:authenticated".into(),
         "system:serviceaccounts".into(),
@@ -141,7 +142,8 @@ fn grants(cluster: &Cluster<'_>, binding: &Value, denial: &Denial) -> Option<boo
 /// The evidence and the remedy for a binding that would allow a request, but names the account in a namespace that does
 /// not have it.
 fn misplaced_subject(case: &Case, account: &str, denial: &Denial) -> Option<(String, Remedy)> {
-    let (cluster, home) = (case.cluster, case.namespace());
+    let cluster = case.cluster;
+    let home = case.namespace();
     bindings(cluster, denial).into_iter().flatten().flatten().find_map(|binding| {
         let mut subjects = list(&binding["subjects"]).iter().enumerate();
         let (index, subject) = subjects.find(|(_, s)| s["kind"] == "ServiceAccount" && s["name"] == account)?;
@@ -181,10 +183,12 @@ fn allows(rule: &Value, denial: &Denial) -> bool {
 
 /// The finding for denials that differ only in verb and name.
 fn finding(case: &Case, account: &str, denials: &[Denial]) -> Finding {
-    let (first, home) = (&denials[0], case.namespace());
+    let first = &denials[0];
+    let home = case.namespace();
     let verbs =
         Vec::from_iter(BTreeSet::from_iter(denials.iter().map(|denial| denial.verb.as_str())));
-    let (target, scope) = (target(first), first.namespace.as_str());
+    let target = target(first);
+    let scope = first.namespace.as_str();
     let (role_kind, place) = match scope {
         "" => ("clusterrole", "at the cluster scope".into()),
         scope => ("role", format!("in namespace {scope}")),

@@ -141,9 +141,10 @@ impl<'a> Container<'a> {
         };
         // The container may have restarted or exited since its status was written.
         read(self.is_running()).or_else(|| {
-            match case.cluster.is_loading() || self.restarts() == 0 {
-                true => None,
-                false => read(!self.is_running()),
+            if case.cluster.is_loading() || self.restarts() == 0 {
+                None
+            } else {
+                read(!self.is_running())
             }
         })
     }

@@ -37,8 +37,8 @@ pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {
             diagnosis.in_progress = true;
             diagnosis.details.push(text(&pull["message"]).into());
         }
-        if let Some(wait) =
-            case.event(&["WaitingForPredecessor"]).filter(|_| diagnosis.findings.is_empty())
+        if let Some(wait) = case.event(&["WaitingForPredecessor"])
+            && diagnosis.findings.is_empty()
         {
             diagnosis.in_progress = true;
             diagnosis.details.push(text(&wait["message"]).into());
@@ -82,8 +82,10 @@ fn diagnose<'a>(
     }
     if container.restarts() > 0 && !container.last_exit().is_null() {
         diagnosis.in_progress |= !crash::is_serving(case, container);
-        let (exit, restarts) = (container.last_exit(), counted(container.restarts(), "time"));
-        let (age, code) = (duration_text(case.cluster.age(&exit["finishedAt"])), &exit["exitCode"]);
+        let exit = container.last_exit();
+        let restarts = counted(container.restarts(), "time");
+        let age = duration_text(case.cluster.age(&exit["finishedAt"]));
+        let code = &exit["exitCode"];
         diagnosis.details.push(format!(
             "{container} restarted {restarts}, last {age} ago after exit code {code}"
         ));
@@ -128,7 +130,8 @@ fn setup_failure(case: &Case) -> Option<Finding> {
         .events
         .iter()
         .find(|e| e["type"] == "Warning" && e["reason"] != "FailedScheduling" || is_progress(e))?;
-    let (message, workload) = (text(&event["message"]), &case.workload);
+    let message = text(&event["message"]);
+    let workload = &case.workload;
     if let Some(finding) = rejected_field(case, message) {
         return Some(finding);
     }
@@ -152,7 +155,8 @@ fn setup_failure(case: &Case) -> Option<Finding> {
     let volume = volumes
         .find(|v| message.contains(&format!("volume {}", v["name"])))
         .unwrap_or(&Value::Null);
-    let (name, host_path) = (text(&volume["name"]), &volume["hostPath"]);
+    let name = text(&volume["name"]);
+    let host_path = &volume["hostPath"];
     let what = if name.is_empty() { "a volume".into() } else { format!("volume {name}") };
     let cause = format!("{what} cannot be mounted on node {node}");
     let finding = Finding::error("MountFailed", workload, cause).part(name).evidence(message);
@@ -199,7 +203,9 @@ fn lost_data(case: &Case, claim: &str, finding: Finding) -> Finding {
 /// Explains the message with which a node rejects a field of the pod's spec.
 fn rejected_field(case: &Case, message: &str) -> Option<Finding> {
     let parts = pattern!(r"(spec\.\S+) cannot be applied: (.*)").captures(message)?;
-    let (field, why, workload) = (&parts[1], &parts[2], &case.workload);
+    let field = &parts[1];
+    let why = &parts[2];
+    let workload = &case.workload;
     let cause = format!("node {} cannot apply {field}", text(&case.pod["spec"]["nodeName"]));
     let finding = Finding::error("PodRejected", workload, cause).evidence(why);
     if field != "spec.hostUsers" {
@@ -213,7 +219,8 @@ fn rejected_field(case: &Case, message: &str) -> Option<Finding> {
 
 /// Explains an error with which the kubelet or the runtime failed to start a container.
 pub fn start_failure(case: &Case, container: Container, message: &str) -> Option<Finding> {
-    let (workload, name) = (&case.workload, container.name());
+    let workload = &case.workload;
+    let name = container.name();
     if is_about_reference(message) {
         return None;
     }
@@ -276,9 +283,10 @@ pub fn start_failure(case: &Case, container: Container, message: &str) -> Option
 }
 
 fn not_found(case: &Case, container: Container, program: &str) -> Finding {
-    let (workload, image) = (&case.workload, text(&container.spec["image"]));
-    if let Some(volume) =
-        mounted_volume(case.pod, container, program).filter(|_| !program.contains(' '))
+    let workload = &case.workload;
+    let image = text(&container.spec["image"]);
+    if let Some(volume) = mounted_volume(case.pod, container, program)
+        && !program.contains(' ')
     {
         let cause = format!(
             "the command {program:?} of {container} does not exist in volume {}, which hides the image's files there",
@@ -347,9 +355,10 @@ fn bad_mount(case: &Case, container: Container, message: &str) -> Finding {
     if let Some(finding) = unknown_sub_path(case, container).or_else(as_directory) {
         return finding;
     }
-    let action = match is_on_file {
-        true => "mount a single file with subPath, and a directory without it",
-        false => "correct the container's volumeMounts",
+    let action = if is_on_file {
+        "mount a single file with subPath, and a directory without it"
+    } else {
+        "correct the container's volumeMounts"
     };
     let cause = format!("a volume cannot be mounted in {container}");
     Finding::error("MountFailed", workload, cause).remedy(workload.edit(action))
@@ -380,7 +389,8 @@ pub fn missing_sub_path(case: &Case, container: Container) -> Option<Finding> {
         list(&container.spec["volumeMounts"]).iter().filter(|mount| mount["subPath"].is_null());
     whole.find_map(|mount| {
         let path = text(&mount["mountPath"]);
-        let ((object, files), file) = (files_at(case, container, path)?, path.rsplit('/').next()?);
+        let (object, files) = files_at(case, container, path)?;
+        let file = path.rsplit('/').next()?;
         let source = crate::object::shown(object);
         let cause =
             format!("{container} mounts all of {source} at {path}, which is therefore a directory");
@@ -396,7 +406,8 @@ pub fn missing_sub_path(case: &Case, container: Container) -> Option<Finding> {
 /// Finds a `subPath` that names no key of its ConfigMap or Secret. The kubelet mounts an empty directory for it.
 pub fn unknown_sub_path(case: &Case, container: Container) -> Option<Finding> {
     list(&container.spec["volumeMounts"]).iter().find_map(|mount| {
-        let (wanted, path) = (mount["subPath"].as_str()?, text(&mount["mountPath"]));
+        let wanted = mount["subPath"].as_str()?;
+        let path = text(&mount["mountPath"]);
         let (object, files) = files_at(case, container, path)?;
         if wanted.is_empty()
             || files.iter().any(|file| std::path::Path::new(file).starts_with(wanted))
@@ -411,7 +422,8 @@ pub fn unknown_sub_path(case: &Case, container: Container) -> Option<Finding> {
             }
             None => case.workload.edit("set subPath to one of the files"),
         };
-        let (source, hint) = (crate::object::shown(object), references::suggestion(similar));
+        let source = crate::object::shown(object);
+        let hint = references::suggestion(similar);
         let cause =
             format!("{container} mounts subPath {wanted}, which {source} does not have{hint}");
         let finding = Finding::error("SubPathNotFound", &case.workload, cause);

@@ -76,9 +76,10 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         let node = text(&case.pod["spec"]["nodeName"]);
         let cause = format!("{container} ended when node {node} was shut down or restarted");
         let again = Remedy::new("start it again");
-        let again = match case.workload.is_compose() {
-            true => again.run(case.namespace(), "compose up -d", &[]),
-            false => case.workload.restart(again),
+        let again = if case.workload.is_compose() {
+            again.run(case.namespace(), "compose up -d", &[])
+        } else {
+            case.workload.restart(again)
         };
         Finding::error("EndedByShutdown", &case.workload, cause).remedy(again)
     } else if let Some(is_startup) = probe::likely_killer(container) {
@@ -127,7 +128,8 @@ fn mebibytes(bytes: i64) -> String {
 }
 
 fn out_of_memory<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
-    let (workload, own) = (&case.workload, container.limit("memory"));
+    let workload = &case.workload;
+    let own = container.limit("memory");
     let report = case.cluster.pod_diagnostics(case.pod);
     let kill: OomKill =
         report.and_then(|mut r| r.oom_kills.remove(container.name())).unwrap_or_default();
@@ -155,9 +157,10 @@ fn out_of_memory<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         let action =
             format!("raise the limit to {raised}, or further if the application needs more");
         let patch = json!({"resources": {"limits": {"memory": raised}}});
-        let (whose, remedy) = match is_shared {
-            true => ("the pod's", workload.patch_spec(action, patch)),
-            false => ("its", workload.patch_container(action, container.name(), patch)),
+        let (whose, remedy) = if is_shared {
+            ("the pod's", workload.patch_spec(action, patch))
+        } else {
+            ("its", workload.patch_container(action, container.name(), patch))
         };
         (format!("{container} was OOMKilled at {whose} memory limit of {}", plain(limit)), remedy)
     };
@@ -169,8 +172,10 @@ fn out_of_memory<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
 
 /// Explains a termination by its exit code and the end of the log.
 fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
-    let (workload, exit) = (&case.workload, container.last_exit());
-    let (code, log) = (number(&exit["exitCode"]), container.exit_log(case));
+    let workload = &case.workload;
+    let exit = container.last_exit();
+    let code = number(&exit["exitCode"]);
+    let log = container.exit_log(case);
     let mut last_lines = log.unwrap_or_default().lines().rev().take(DECISIVE_LINES);
     let recognize = |line| Some(known_error(case, container, line, code)?.quoting(path_in(line)));
     let known = || last_lines.find_map(recognize);
@@ -242,7 +247,8 @@ fn known_error<'a>(
     line: &str,
     code: i64,
 ) -> Option<Finding> {
-    let (workload, lower) = (&case.workload, line.to_lowercase());
+    let workload = &case.workload;
+    let lower = line.to_lowercase();
     let path = path_in(line);
     if lower.contains("exec format error") {
         Some(wrong_format(case, container))
@@ -312,9 +318,10 @@ fn volume_full(case: &Case, container: Container, path: &str) -> Option<Finding>
     let claim = case.cluster.get(kinds::CLAIM, case.namespace(), wanted).found()?;
     let size = &claim["status"]["capacity"]["storage"];
     let (state, remedy) =
-        match claim["spec"]["storageClassName"] == rkube_api::extensions::docker::DIRECTORY_CLASS {
-            true => ("the disk of its node is full".into(), Remedy::new("free space on that node")),
-            false => (format!("the volume is full at {}", plain(size)), expand(claim)),
+        if claim["spec"]["storageClassName"] == rkube_api::extensions::docker::DIRECTORY_CLASS {
+            ("the disk of its node is full".into(), Remedy::new("free space on that node"))
+        } else {
+            (format!("the volume is full at {}", plain(size)), expand(claim))
         };
     let cause = format!("{container} of {} fails, because {state}", case.workload.reference);
     Some(Finding::error("VolumeFull", claim, cause).remedy(remedy))
@@ -341,8 +348,8 @@ fn scratch_full(case: &Case, container: Container, path: &str) -> Option<Finding
             )
         }
         None if path.starts_with("/dev/shm/") => {
-            let (action, source) =
-                ("mount 256Mi of memory there", json!({"medium": "Memory", "sizeLimit": "256Mi"}));
+            let action = "mount 256Mi of memory there";
+            let source = json!({"medium": "Memory", "sizeLimit": "256Mi"});
             (
                 "/dev/shm is full at 64Mi".into(),
                 workload.mount_empty_dir(action, container.name(), "shm", "/dev/shm", source),
@@ -411,7 +418,8 @@ fn service_link(case: &Case, container: Container, ip: &str) -> Option<Finding> 
 }
 
 pub fn wrong_format(case: &Case, container: Container) -> Finding {
-    let (cluster, image) = (case.cluster, text(&container.spec["image"]));
+    let cluster = case.cluster;
+    let image = text(&container.spec["image"]);
     let node = cluster
         .quietly(|| cluster.get(kinds::NODE, "", text(&case.pod["spec"]["nodeName"])))
         .found();
@@ -426,7 +434,8 @@ pub fn wrong_format(case: &Case, container: Container) -> Finding {
 }
 
 fn read_only(case: &Case, container: Container, path: &str) -> Finding {
-    let (workload, name) = (&case.workload, container.name());
+    let workload = &case.workload;
+    let name = container.name();
     let target = if path.is_empty() { "a file" } else { path };
     let finding = |place: &str| {
         let cause = format!("{container} cannot write {target}, because {place} is read-only");
@@ -464,7 +473,8 @@ fn read_only(case: &Case, container: Container, path: &str) -> Finding {
 }
 
 fn denied<'a>(case: &Case<'_, 'a>, container: Container<'a>, path: &str, is_bind: bool) -> Finding {
-    let (workload, user) = (&case.workload, user(case, container));
+    let workload = &case.workload;
+    let user = user(case, container);
     let who = user_text(user);
     let has_group = !case.pod["spec"]["securityContext"]["fsGroup"].is_null();
     let volume =

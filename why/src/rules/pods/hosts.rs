@@ -83,7 +83,8 @@ pub fn unknown(case: &Case) -> Vec<Finding> {
 
 /// Reports a failed lookup of an existing Service by a pod that does not ask the cluster's DNS.
 fn without_cluster_dns(case: &Case, container: Container, host: &str) -> Option<Finding> {
-    let ((service, within), spec) = (service_of(host, case.namespace())?, &case.pod["spec"]);
+    let (service, within) = service_of(host, case.namespace())?;
+    let spec = &case.pod["spec"];
     case.cluster.quietly(|| case.cluster.get(kinds::SERVICE, within, service)).found()?;
     let (reason, policy) = match (text(&spec["dnsPolicy"]), spec["hostNetwork"] == true) {
         ("None", _) if !list(&spec["dnsConfig"]["searches"]).is_empty() => return None,
@@ -136,7 +137,8 @@ fn settings<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Vec<Setting<'a
     };
     let mut settings = Vec::new();
     for entry in list(&container.spec["env"]) {
-        let (variable, reference) = (text(&entry["name"]), &entry["valueFrom"]["configMapKeyRef"]);
+        let variable = text(&entry["name"]);
+        let reference = &entry["valueFrom"]["configMapKeyRef"];
         let source = config_map(reference).map(|map| (map, text(&reference["key"])));
         let value = text(source.map_or(&entry["value"], |(map, key)| &map["data"][key]));
         settings.push(Setting { variable, value, source });
@@ -243,7 +245,8 @@ fn finding(
     setting: Option<&Setting>,
     line: Option<Log>,
 ) -> Option<Finding> {
-    let (cluster, workload) = (case.cluster, &case.workload);
+    let cluster = case.cluster;
+    let workload = &case.workload;
     let (service, within) = service_of(host, case.namespace())?;
     let is_confirmed = line.is_some();
     let mut better = (!within.is_empty()).then(|| similar(case, host, service, within)).flatten();
@@ -260,7 +263,8 @@ fn finding(
         return None;
     }
     let replace = better.as_deref().zip(word(host)).and_then(|(better, word)| {
-        let (action, replacement) = (format!("use {better}"), format!("${{1}}{better}${{2}}"));
+        let action = format!("use {better}");
+        let replacement = format!("${{1}}{better}${{2}}");
         if let Some(Setting { value, source: Some((map, key)), .. }) = setting {
             let patch = json!({"data": {*key: word.replace_all(value, &replacement)}});
             let remedy = Remedy::new(format!("{action}, and restart the pods")).patch(*map, &patch);

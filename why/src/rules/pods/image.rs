@@ -18,7 +18,8 @@ use serde_json::json;
 const PULL_SECRET_TYPES: [&str; 2] = ["kubernetes.io/dockerconfigjson", "kubernetes.io/dockercfg"];
 
 pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
-    let (workload, image) = (&case.workload, text(&container.spec["image"]));
+    let workload = &case.workload;
+    let image = text(&container.spec["image"]);
     let event =
         container.event(case, "Failed", "Failed to pull image").map(|e| text(&e["message"]));
     // Older kubelets leave the error out of the message of a back-off.
@@ -39,7 +40,8 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let switch = best.map(|best| workload.set_image(format!("use {best}"), container.name(), best));
     let correct =
         || workload.set_image("correct the name, or push the image", container.name(), "IMAGE");
-    let (hint, host) = (suggestion(best), registry(image));
+    let hint = suggestion(best);
+    let host = registry(image);
     let finding = match container.waiting_reason() {
         "InvalidImageName" => {
             let cause = format!("the image name {image:?} of {container} is invalid{hint}");
@@ -99,8 +101,10 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
 
 /// A registry responds in the same way to a private repository and to one that does not exist.
 fn denied(case: &Case, image: &str, hint: &str, switch: Option<Remedy>) -> Finding {
-    let (cluster, workload, within, host) =
-        (case.cluster, &case.workload, case.namespace(), registry(image));
+    let cluster = case.cluster;
+    let workload = &case.workload;
+    let within = case.namespace();
+    let host = registry(image);
     let create = |action: String, secret: &str| {
         let template = "create secret docker-registry {} --docker-server={} \
             --docker-username=USER --docker-password=PASSWORD";
@@ -156,7 +160,8 @@ fn denied(case: &Case, image: &str, hint: &str, switch: Option<Remedy>) -> Findi
 /// Existing images that the container's image may mean, nearest first: from the registry, or else among the images that
 /// the user can see in the cluster.
 fn similar_images(case: &Case, container: Container, ask_registry: bool) -> Vec<String> {
-    let (cluster, image) = (case.cluster, text(&container.spec["image"]));
+    let cluster = case.cluster;
+    let image = text(&container.spec["image"]);
     let report = ask_registry.then(|| cluster.pod_diagnostics(case.pod)).flatten();
     let listed = report.and_then(|mut report| report.similar_images.remove(container.name()));
     if listed.as_ref().is_some_and(|listed| !listed.is_empty()) || cluster.is_loading() {

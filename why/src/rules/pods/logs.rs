@@ -25,7 +25,8 @@ pub(crate) use pattern;
 
 /// The last lines of a log, without blank and repeated ones. `None` if there are none.
 pub fn excerpt(pod: &str, container: &str, log: &str) -> Option<Log> {
-    let (color, mut lines) = (pattern!(r"\x1b\[[0-9;]*m"), Vec::new());
+    let color = pattern!(r"\x1b\[[0-9;]*m");
+    let mut lines = Vec::new();
     for line in log.lines().rev().map(|line| color.replace_all(line, "").trim_end().to_owned()) {
         if lines.len() < EXCERPT_LINES && !line.is_empty() && !lines.contains(&line) {
             lines.push(line);

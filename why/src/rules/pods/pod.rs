@@ -219,7 +219,8 @@ fn closed_gate(case: &Case) -> Option<Finding> {
 
 /// Handles an unready pod in which no rule found a fault.
 fn unrecognized(case: &Case, diagnosis: &mut Diagnosis) {
-    let (pod, status) = (case.pod, &case.pod["status"]);
+    let pod = case.pod;
+    let status = &case.pod["status"];
     let unready = case.cluster.age(&condition(pod, "Ready")["lastTransitionTime"]);
     let unready = if unready.is_zero() { case.age() } else { unready };
     let warnings = status::recent_warnings(case.cluster, pod);
@@ -262,7 +263,8 @@ fn nfs_server(case: &Case) -> Option<String> {
 }
 
 fn terminating(case: &Case) -> Option<Finding> {
-    let (cluster, pod) = (case.cluster, case.pod);
+    let cluster = case.cluster;
+    let pod = case.pod;
     // The timestamp is the end of the grace period.
     let overdue = cluster.age(&pod["metadata"]["deletionTimestamp"]);
     if let Some(finding) = status::stuck_deletion(cluster, pod) {
@@ -297,9 +299,11 @@ fn terminating(case: &Case) -> Option<Finding> {
 
 /// Explains a pod that its kubelet has evicted, rejected or stopped.
 fn stopped_by_node(case: &Case) -> Option<Finding> {
-    let (status, workload) = (&case.pod["status"], &case.workload);
+    let status = &case.pod["status"];
+    let workload = &case.workload;
     let reason = status["reason"].as_str().filter(|_| status["phase"] == "Failed")?;
-    let (message, node) = (text(&status["message"]), text(&case.pod["spec"]["nodeName"]));
+    let message = text(&status["message"]);
+    let node = text(&case.pod["spec"]["nodeName"]);
     let finding = match reason {
         "Evicted" => evicted(case, message),
         "DeadlineExceeded" => {
@@ -323,7 +327,8 @@ fn stopped_by_node(case: &Case) -> Option<Finding> {
 }
 
 fn evicted(case: &Case, message: &str) -> Finding {
-    let (workload, spec) = (&case.workload, &case.pod["spec"]);
+    let workload = &case.workload;
+    let spec = &case.pod["spec"];
     let volume =
         list(&spec["volumes"]).iter().find(|v| message.contains(&format!("volume {}", v["name"])));
     let limited = Container::all(case.pod).filter(|c| !c.limit("ephemeral-storage").is_null());
@@ -334,7 +339,9 @@ fn evicted(case: &Case, message: &str) -> Finding {
             "the pod was evicted because it wrote more to volume {name} than its sizeLimit"
         );
         (cause, crash::raise_size_limit(workload, volume))
-    } else if let Some(container) = container.filter(|_| message.contains("exceed")) {
+    } else if let Some(container) = container
+        && message.contains("exceed")
+    {
         let limit = crash::scaled(container.limit("ephemeral-storage"), 4);
         let patch = json!({"resources": {"limits": {"ephemeral-storage": limit}}});
         let action =

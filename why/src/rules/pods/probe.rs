@@ -149,7 +149,8 @@ impl<'c, 'a> Probe<'c, 'a> {
 
     /// The message of the last failure, or `""`. Events are rate-limited, so they are only the fallback.
     fn failure(&self) -> &str {
-        let (case, container) = (self.case, self.container);
+        let case = self.case;
+        let container = self.container;
         let find = || {
             // The message starts with `Readiness probe`, for example.
             let start = format!("{} probe ", capitalized(self.kind()));
@@ -211,7 +212,9 @@ impl<'c, 'a> Probe<'c, 'a> {
         if self.host().is_some() || self.port().is_null() {
             return None;
         }
-        let (cluster, pod, container) = (self.case.cluster, self.case.pod, self.container);
+        let cluster = self.case.cluster;
+        let pod = self.case.pod;
+        let container = self.container;
         // A container that has just been restarted may not listen yet.
         let at_kill = || sockets::listeners_at_kill(cluster, pod, container.name());
         let at_kill = (self.field != "readinessProbe").then(at_kill).flatten();
@@ -255,7 +258,8 @@ impl<'c, 'a> Probe<'c, 'a> {
 
     /// Recognizes a probe that can never succeed.
     fn mistake(&self) -> Option<Finding> {
-        let (workload, container) = (&self.case.workload, self.container);
+        let workload = &self.case.workload;
+        let container = self.container;
         if let Some(finding) = self.wrong_address() {
             return Some(finding);
         }
@@ -337,11 +341,14 @@ impl<'c, 'a> Probe<'c, 'a> {
     }
 
     fn wrong_address(&self) -> Option<Finding> {
-        let (workload, container, port) = (&self.case.workload, self.container, self.port_number());
+        let workload = &self.case.workload;
+        let container = self.container;
+        let port = self.port_number();
         if self.port().is_null() {
             return None;
         }
-        let (listeners, declared) = (self.listeners().unwrap_or_default(), self.declared_ports());
+        let listeners = self.listeners().unwrap_or_default();
+        let declared = self.declared_ports();
         let on_port = Vec::from_iter(listeners.iter().filter(|a| Some(a.port()) == port));
         if let Some(address) = on_port.first() {
             let is_local = on_port.iter().all(|address| address.ip().is_loopback());
@@ -404,7 +411,8 @@ impl<'c, 'a> Probe<'c, 'a> {
 
     /// The finding for a probe that looks right and fails.
     fn failing(&self) -> Finding {
-        let (case, container) = (self.case, self.container);
+        let case = self.case;
+        let container = self.container;
         let timeout = self.spec["timeoutSeconds"].as_i64().unwrap_or(1);
         let log = container.excerpt(case, container.log(case));
         if self.is_timeout() {

@@ -14,11 +14,13 @@ use serde_json::json;
 /// Reports what a waiting pod refers to in vain. `messages` are those of its kubelet, which reveal what the user may
 /// not read.
 pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
-    let (cluster, within) = (case.cluster, case.namespace());
+    let cluster = case.cluster;
+    let within = case.namespace();
     let reported = |phrase: String| messages.iter().any(|message| message.contains(&phrase));
     let mut findings = Vec::new();
     for reference in of_pod(&case.pod["spec"]).iter().filter(|reference| !reference.is_optional) {
-        let (kind, name) = (Kind::from(reference.target), reference.name);
+        let kind = Kind::from(reference.target);
+        let name = reference.name;
         let lower = kind.name.to_lowercase();
         let keys = reference.keys.iter().map(|(key, _)| *key);
         match cluster.get(kind, within, name) {
@@ -54,8 +56,11 @@ pub fn missing(case: &Case, messages: &[&str]) -> Vec<Finding> {
 }
 
 fn missing_object(case: &Case, reference: &Reference) -> Finding {
-    let (kind, wanted, user) = (Kind::from(reference.target), reference.name, reference.holder);
-    let (within, target) = (case.namespace(), ObjectRef::new(kind, case.namespace(), wanted));
+    let kind = Kind::from(reference.target);
+    let wanted = reference.name;
+    let user = reference.holder;
+    let within = case.namespace();
+    let target = ObjectRef::new(kind, case.namespace(), wanted);
     let similar = case.cluster.nearest(kind, within, wanted);
     let rename = similar.and_then(|similar| {
         let template = of_pod(case.workload.pod_spec()).into_iter();

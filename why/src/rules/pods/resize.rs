@@ -7,8 +7,8 @@ use rkube_api::object::{condition, list, name, namespace, text};
 use serde_json::Value;
 
 pub fn of_pod(pod: &Value) -> Vec<Finding> {
-    let (pending, started) =
-        (condition(pod, "PodResizePending"), condition(pod, "PodResizeInProgress"));
+    let pending = condition(pod, "PodResizePending");
+    let started = condition(pod, "PodResizeInProgress");
     let node = text(&pod["spec"]["nodeName"]);
     let (reported, why, other) = match text(&pending["reason"]) {
         "Infeasible" => {
@@ -37,7 +37,9 @@ pub fn of_pod(pod: &Value) -> Vec<Finding> {
             for (resource, has) in own["resources"][field].as_object().into_iter().flatten() {
                 let wanted = &container["resources"][field][resource];
                 if milli(wanted) != milli(has) {
-                    let (name, from, to) = (text(&own["name"]), plain(has), plain(wanted));
+                    let name = text(&own["name"]);
+                    let from = plain(has);
+                    let to = plain(wanted);
                     changes.push(format!(
                         "container {name} has {field}.{resource}={from}, and is to get {to}"
                     ));

@@ -29,10 +29,12 @@ pub fn of_pod<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         diagnosis.findings.extend(claim.and_then(|claim| claim::of_pod(cluster, claim, pod)));
     }
     if diagnosis.findings.is_empty() {
-        let (workload, scheduled) = (Workload::of(cluster, pod), condition(pod, "PodScheduled"));
-        let findings = match scheduled["status"] == "False" {
-            true => rejected(cluster, pod, &workload, scheduled),
-            false => Vec::from_iter(ignored(cluster, pod, &workload)),
+        let workload = Workload::of(cluster, pod);
+        let scheduled = condition(pod, "PodScheduled");
+        let findings = if scheduled["status"] == "False" {
+            rejected(cluster, pod, &workload, scheduled)
+        } else {
+            Vec::from_iter(ignored(cluster, pod, &workload))
         };
         let since = time(&scheduled["lastTransitionTime"]);
         diagnosis

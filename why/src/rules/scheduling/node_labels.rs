@@ -58,11 +58,10 @@ impl Unmet<'_> {
                 &[&group.closest, &label],
             )
         });
-        let remove = match self.is_affinity {
-            true => workload.edit("change the node affinity"),
-            false => {
-                workload.patch_spec("remove the requirement", json!({"nodeSelector": {key: null}}))
-            }
+        let remove = if self.is_affinity {
+            workload.edit("change the node affinity")
+        } else {
+            workload.patch_spec("remove the requirement", json!({"nodeSelector": {key: null}}))
         };
         let source = if self.is_affinity { "node affinity" } else { "node selector" };
         let requirement = requirement_text(key, operator, values);

@@ -80,7 +80,8 @@ pub fn summary(obstacle: &Obstacle) -> String {
 
 impl<'a> Pending<'a, '_> {
     pub fn explain(&self, obstacle: &Obstacle) -> Vec<Finding> {
-        let (workload, node) = (self.workload, self.group.closest.as_str());
+        let workload = self.workload;
+        let node = self.group.closest.as_str();
         let finding = match obstacle {
             Obstacle::Cordoned => {
                 let cause = self.cause(&format!("{} cordoned", self.subject("is", "are")));
@@ -271,8 +272,9 @@ impl<'a> Pending<'a, '_> {
     }
 
     fn taint(&self, key: &str, value: &str, effect: &str) -> Vec<Finding> {
-        let (workload, node, taint) =
-            (self.workload, self.group.closest.as_str(), taint_text(key, value, effect));
+        let workload = self.workload;
+        let node = self.group.closest.as_str();
+        let taint = taint_text(key, value, effect);
         let cause = self.cause(&format!("{} the taint {taint}", self.subject("has", "have")));
         let finding = Finding::error("TaintNotTolerated", workload, cause).part(key);
         if is_condition_taint(key) {
@@ -334,7 +336,8 @@ impl<'a> Pending<'a, '_> {
     }
 
     fn shortage(&self, shortage: &Shortage) -> Finding {
-        let (workload, resource) = (self.workload, shortage.resource.as_str());
+        let workload = self.workload;
+        let resource = shortage.resource.as_str();
         let Shortage { requested, free, largest_allocatable, .. } = *shortage;
         let show = |value| match (resource, shown_amount(resource, value)) {
             ("cpu", amount) if value > 1000 && value % 1000 == 0 => format!("{amount} CPUs"),
@@ -359,18 +362,18 @@ impl<'a> Pending<'a, '_> {
                 .remedy(patch.map(|patch| workload.patch_spec("remove the request", patch)));
         }
         let replicas = Replicas::of(self.cluster, workload);
-        let fitting = match requested > largest_allocatable {
+        let exceeds_every_node = requested > largest_allocatable;
+        let fitting = if !exceeds_every_node {
+            replicas.share(free)
+        } else if resource == "cpu" && (50..=replicas.share(free)).contains(&(requested / 1000)) {
             // `cpu: 250` is usually meant to be `250m`.
-            true if resource == "cpu"
-                && (50..=replicas.share(free)).contains(&(requested / 1000)) =>
-            {
-                requested / 1000
-            }
+            requested / 1000
+        } else {
             // The other half is for the additional pods of a rollout.
-            true => replicas.share(free / 2).max(1),
-            false => replicas.share(free),
+            replicas.share(free / 2).max(1)
         };
-        let (from, to) = (to_milli(resource, requested), to_milli(resource, fitting));
+        let from = to_milli(resource, requested);
+        let to = to_milli(resource, fitting);
         let lower = reduce(workload, &[Reduction { field: "requests", resource, from, to }]);
         let most_free = format!("{} has the most free: {}", self.group.closest, show(free));
         let request = format!("it requests {}", show(requested));
@@ -410,7 +413,9 @@ impl<'a> Pending<'a, '_> {
         let mut constraints = list(&self.workload.pod_spec()["topologySpreadConstraints"]).to_vec();
         for constraint in constraints.iter_mut().filter(|own| own["topologyKey"] == topology_key) {
             constraint[field] = value.into();
-            if let Some(fields) = constraint.as_object_mut().filter(|_| value == "ScheduleAnyway") {
+            if let Some(fields) = constraint.as_object_mut()
+                && value == "ScheduleAnyway"
+            {
                 fields.remove("minDomains");
             }
         }
@@ -435,7 +440,8 @@ impl<'a> Pending<'a, '_> {
 
     fn volume_capacity(&self, claim: &str, requested: i64, free: Option<i64>) -> Finding {
         let object = crate::ObjectRef::new(kinds::CLAIM, namespace(self.pod), claim);
-        let (node, requested) = (&self.group.closest, shown_amount("storage", requested));
+        let node = &self.group.closest;
+        let requested = shown_amount("storage", requested);
         let cause = match free {
             Some(free) => format!(
                 "it requests {requested}, and {node} has only {} free for volumes",

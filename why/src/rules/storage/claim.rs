@@ -215,16 +215,17 @@ fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
 /// Reports a lost claim whose volume exists.
 fn misbound(claim: &Value, volume: &Value) -> Finding {
     let holder = &volume["spec"]["claimRef"];
-    let (other, remedy) = match rescue::is_reserved_for(volume, &claim.into()) {
-        true => (
+    let (other, remedy) = if rescue::is_reserved_for(volume, &claim.into()) {
+        (
             "an earlier claim of the same name".into(),
             Remedy::new("bind the volume to this claim again, with its data")
                 .patch(volume, &rescue::rebind_patch()),
-        ),
-        false => (
+        )
+    } else {
+        (
             format!("the claim {}/{}", text(&holder["namespace"]), text(&holder["name"])),
             status::inspect(volume),
-        ),
+        )
     };
     let cause = format!("its volume {} refers to {other}", name(volume));
     Finding::error("VolumeLost", claim, cause).remedy(remedy)
@@ -312,7 +313,8 @@ fn missing_class(claim: &Value, classes: &[Value]) -> Finding {
 
 /// Why a volume cannot be bound to a claim.
 fn mismatch(claim: &Value, volume: &Value) -> Option<String> {
-    let (wanted, has) = (&claim["spec"], &volume["spec"]);
+    let wanted = &claim["spec"];
+    let has = &volume["spec"];
     let holder = &has["claimRef"];
     let is_ours = holder["name"] == name(claim)
         && holder["namespace"] == namespace(claim)
@@ -358,12 +360,11 @@ fn named_volume<'a>(cluster: &Cluster<'a>, claim: &'a Value, wanted: &str) -> Op
     }
     let Some(volume) = volume.found() else { return failed(cluster, claim) };
     let cause = format!("it cannot be bound, because {}", mismatch(claim, volume)?);
-    let remedy = match volume["status"]["phase"] == "Released" {
-        true => Remedy::new("make the volume available, with its data")
-            .patch(volume, &json!({"spec": {"claimRef": null}})),
-        false => {
-            Remedy::new("recreate the claim so that it matches the volume, or name another volume")
-        }
+    let remedy = if volume["status"]["phase"] == "Released" {
+        Remedy::new("make the volume available, with its data")
+            .patch(volume, &json!({"spec": {"claimRef": null}}))
+    } else {
+        Remedy::new("recreate the claim so that it matches the volume, or name another volume")
     };
     Some(Finding::error("NoMatchingVolume", claim, cause).remedy(remedy))
 }
@@ -381,9 +382,10 @@ fn failed(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
 fn unanswered<'a>(cluster: &Cluster<'a>, claim: &'a Value, class: &Value) -> Option<Finding> {
     let events = cluster.events(claim);
     let request = events.iter().find(|event| event["reason"] == "ExternalProvisioning");
-    let since = match class["volumeBindingMode"] == "WaitForFirstConsumer" {
-        true => &request?["metadata"]["creationTimestamp"],
-        false => &claim["metadata"]["creationTimestamp"],
+    let since = if class["volumeBindingMode"] == "WaitForFirstConsumer" {
+        &request?["metadata"]["creationTimestamp"]
+    } else {
+        &claim["metadata"]["creationTimestamp"]
     };
     let provisioner = text(&class["provisioner"]);
     let cause = format!(
@@ -409,30 +411,29 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
     }
     let state = format!("it has {} and is not expanded to {}", text(has), text(size(claim)));
     let errors = ["ControllerResizeError", "NodeResizeError"].map(|kind| condition(claim, kind));
-    let (resizing, on_node) =
-        (condition(claim, "Resizing"), condition(claim, "FileSystemResizePending"));
-    let (reported, why, action) = if let Some(error) =
-        errors.into_iter().find(|error| error.is_object())
-    {
-        // rkube's messages end with the remedy.
-        let (message, action) =
-            (text(&error["message"]), "correct what the message names, or request a smaller size");
-        let (why, action) = message.rsplit_once("; ").unwrap_or((message, action));
-        (error, why, action)
-    } else if on_node.is_object()
-        && cluster.age(&on_node["lastTransitionTime"]) >= PROVISION_TIMEOUT
-    {
-        (
-            on_node,
-            "its file system is expanded only when a pod mounts it",
-            "start or restart a pod that uses it",
-        )
-    } else if cluster.age(&resizing["lastTransitionTime"]) >= PROVISION_TIMEOUT {
-        (resizing, "the resizer has not finished", "check the log of the driver's resizer")
-    } else {
-        diagnosis.in_progress = true;
-        return diagnosis.details.push(format!("{state} yet"));
-    };
+    let resizing = condition(claim, "Resizing");
+    let on_node = condition(claim, "FileSystemResizePending");
+    let (reported, why, action) =
+        if let Some(error) = errors.into_iter().find(|error| error.is_object()) {
+            // rkube's messages end with the remedy.
+            let message = text(&error["message"]);
+            let action = "correct what the message names, or request a smaller size";
+            let (why, action) = message.rsplit_once("; ").unwrap_or((message, action));
+            (error, why, action)
+        } else if on_node.is_object()
+            && cluster.age(&on_node["lastTransitionTime"]) >= PROVISION_TIMEOUT
+        {
+            (
+                on_node,
+                "its file system is expanded only when a pod mounts it",
+                "start or restart a pod that uses it",
+            )
+        } else if cluster.age(&resizing["lastTransitionTime"]) >= PROVISION_TIMEOUT {
+            (resizing, "the resizer has not finished", "check the log of the driver's resizer")
+        } else {
+            diagnosis.in_progress = true;
+            return diagnosis.details.push(format!("{state} yet"));
+        };
     let mut pods = cluster.users_of_claim(claim);
     pods.retain(|pod| !is_finished(pod));
     let users = joined(pods.iter().map(|pod| shown(pod)));
@@ -449,7 +450,8 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
 fn while_stopped(workload: &Workload<'_>, claim: &Value) -> Option<Remedy> {
     let spec = &workload.object["spec"];
     let replicas = spec["replicas"].as_u64()?.to_string();
-    let (within, target) = (namespace(claim), workload.reference.to_string());
+    let within = namespace(claim);
+    let target = workload.reference.to_string();
     let grown = format!("jsonpath={{.status.capacity.storage}}={}", text(size(claim)));
     // With that policy, scaling down deletes the claim.
     (spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] != "Delete").then(|| {

@@ -36,7 +36,8 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
         }
     }
     if let Some(newest) = status.diverged.last() {
-        let (within, claim_name) = (namespace(claim), name(claim));
+        let within = namespace(claim);
+        let claim_name = name(claim);
         let export = Remedy::new("write that data to a tar file, to recover the writes by hand")
             .run(
                 within,

@@ -31,7 +31,8 @@ fn probe_that_can_never_pass_is_no_slow_start() {
             json!({"socketsAtKill": {"app": sockets}}),
         ))
     };
-    let (tcp, none) = (|port: u16| json!({"tcpSocket": {"port": port}}), || json!([]));
+    let tcp = |port: u16| json!({"tcpSocket": {"port": port}});
+    let none = || json!([]);
     let other = json!([{"protocol": "TCP", "address": "::", "port": 8080, "container": "app"}]);
     assert_finds(
         &examine(tcp(80), "refused", other),

@@ -195,10 +195,8 @@ fn certificate_is_checked_for_validity_and_hosts() {
 #[test]
 fn expiry_and_failed_renewal_are_reported_in_time() {
     let explain = |days_left: u64, status: Value| {
-        let (now, days) = (
-            std::time::SystemTime::from(crate::fake::NOW.parse::<jiff::Timestamp>().unwrap()),
-            |n| std::time::Duration::from_secs(n * 86_400),
-        );
+        let now = std::time::SystemTime::from(crate::fake::NOW.parse::<jiff::Timestamp>().unwrap());
+        let days = |n| std::time::Duration::from_secs(n * 86_400);
         let mut params = rcgen::CertificateParams::default();
         (params.not_before, params.not_after) =
             ((now - days(90 - days_left)).into(), (now + days(days_left)).into());

@@ -198,7 +198,8 @@ fn codes_in(directory: &Path, codes: &mut BTreeSet<String>) {
 
 #[test]
 fn manual_lists_every_code() {
-    let (root, mut codes) = (Path::new(env!("CARGO_MANIFEST_DIR")), BTreeSet::new());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut codes = BTreeSet::new();
     codes_in(&root.join("src"), &mut codes);
     let manual = std::fs::read_to_string(root.join("../docs/reference/findings.md")).unwrap();
     let rows = pattern!(r"(?m)^\| `([A-Z]\w+)` \|").captures_iter(&manual);

@@ -86,7 +86,8 @@ fn compose_job_is_explained_as_a_service() {
         let labels =
             json!({"compose.rkube.dev/project": "shop", "compose.rkube.dev/service": "web"});
         let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "web", "uid": "j", "controller": true}]);
-        let (spec, is_up) = (spec(json!({})), rest.is_empty());
+        let spec = spec(json!({}));
+        let is_up = rest.is_empty();
         let name = &spec["containers"][0]["name"];
         let record = json!({"services": [{"name": "my_web", "container": name}]}).to_string();
         let metadata = json!({"name": "web", "uid": "j", "labels": labels, "annotations": {"compose.rkube.dev/record": record}});

@@ -34,7 +34,8 @@ fn the_encoding_of_records_is_stable() {
 
 #[test]
 fn no_record_has_a_value_of_a_secret() {
-    let (mut fixture, secret) = (Fixture::new(), Key::new("secrets", "x", "s"));
+    let mut fixture = Fixture::new();
+    let secret = Key::new("secrets", "x", "s");
     let fields = |password: &str| {
         let annotations = json!({
             "kubectl.kubernetes.io/last-applied-configuration": password,
@@ -62,7 +63,8 @@ fn no_record_has_a_value_of_a_secret() {
     assert!(reader.exact_root("secrets", 2).unwrap().is_none(), "an exact read needs the values");
     assert!(reader.exact_root("secrets", 4).unwrap().is_some());
 
-    let (database, mut plain) = (&fixture.writer.database, Vec::new());
+    let database = &fixture.writer.database;
+    let mut plain = Vec::new();
     for place in database.sled.iter().keys().map(Result::unwrap) {
         if let Some(place) = place.strip_suffix(&[0; 4]) {
             plain.extend(database.get(place).unwrap().unwrap());
@@ -89,8 +91,8 @@ pub(super) fn write_archive(dir: &Path, cipher: &Cipher, revisions: &[Vec<Arc<Ev
         }
         for (resource, (last, changes)) in records {
             let place = [b"c", &last.to_be_bytes()[..], resource.as_bytes()].concat();
-            let (block, mut sealed) =
-                (lz4_flex::block::compress_prepend_size(&changes), Vec::new());
+            let block = lz4_flex::block::compress_prepend_size(&changes);
+            let mut sealed = Vec::new();
             cipher.seal(&mut sealed, |out| out.extend(block), |_, _| place.clone());
             sled.insert(place, sealed).unwrap();
         }
@@ -102,7 +104,8 @@ pub(super) fn write_archive(dir: &Path, cipher: &Cipher, revisions: &[Vec<Arc<Ev
 #[test]
 fn the_archive_of_earlier_releases_is_converted_whole() {
     let mut fixture = Fixture::new();
-    let (mut views, mut events) = (vec![fixture.view()], Vec::new());
+    let mut views = vec![fixture.view()];
+    let mut events = Vec::new();
     let resources = ["pods", "configmaps", "leases.coordination.k8s.io"];
     for n in 0..200 {
         let key = Key::new(resources[n % 3], "x", &format!("p{}", n % 4));
@@ -112,7 +115,8 @@ fn the_archive_of_earlier_releases_is_converted_whole() {
         views.push(fixture.view());
     }
     // The archive ends at revision 190, and the log starts after 180.
-    let (archive, view) = (fixture.dir.path().join("3"), fixture.view());
+    let archive = fixture.dir.path().join("3");
+    let view = fixture.view();
     write_archive(&archive, &fixture.writer.database.cipher, &events[..190]);
     let too_late = Queue::new(200, GapReason::NotRecorded).take().remove(0);
     let failed = migrate(&archive, &mut fixture.writer, (&too_late, &view), fixture.now);

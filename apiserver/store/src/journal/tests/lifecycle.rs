@@ -42,7 +42,8 @@ fn gaps(coverage: &Coverage) -> Vec<(u64, u64, GapReason)> {
 
 /// Runs the store, and then resets its journal to the earlier content, as a crash before the next flush would.
 async fn crash_after(dir: &Path, work: impl AsyncFnOnce(Store)) {
-    let (history, aside) = (dir.join("history"), dir.join("aside"));
+    let history = dir.join("history");
+    let aside = dir.join("aside");
     fs::rename(&history, &aside).unwrap();
     work(open(dir)).await;
     fs::remove_dir_all(&history).unwrap();
@@ -73,14 +74,16 @@ async fn a_crash_leaves_a_gap_only_where_the_log_was_compacted() {
 #[tokio::test]
 async fn a_recovery_is_a_gap_and_a_restore_starts_a_new_journal() {
     let dir = tempfile::tempdir().unwrap();
-    let (first, second) = (dir.path().join("first"), dir.path().join("second"));
+    let first = dir.path().join("first");
+    let second = dir.path().join("second");
     reopen(&first).await;
     crate::recover(&first, None).unwrap();
     let (coverage, revisions) = reopen(&first).await;
     assert_eq!(gaps(&coverage), [(1, REVISIONS_SKIPPED + 1, GapReason::Restored)]);
     assert_eq!(revisions, [REVISIONS_SKIPPED + 2, 1]);
 
-    let (store, file) = (open(&first), dir.path().join("snapshot"));
+    let store = open(&first);
+    let file = dir.path().join("snapshot");
     fs::write(&file, store.snapshot().await.unwrap().flatten().collect::<Vec<u8>>()).unwrap();
     store.shutdown().await.unwrap();
     let restoration = crate::Restoration::read(&file).unwrap();

@@ -186,7 +186,8 @@ fn an_overflowing_queue_keeps_the_newest_changes_and_records_a_gap() {
 #[test]
 fn times_never_decrease_and_a_wrong_clock_affects_only_its_own_changes() {
     let mut fixture = Fixture::new();
-    let (now, year) = (fixture.now, 365 * 86_400 * SECOND);
+    let now = fixture.now;
+    let year = 365 * 86_400 * SECOND;
     for (n, time) in [now - 9, 5, now - 7, now + year, now + 3].into_iter().enumerate() {
         fixture.apply_command(stamped(vec![put(&pod("a"), n)], time));
     }

@@ -51,7 +51,9 @@ fn enforce(mut fixture: Fixture, max_bytes: u64) -> (Fixture, u64) {
 #[test]
 fn the_files_stay_within_the_size_limit_and_shrink_with_it() {
     const MAX_BYTES: u64 = 32 << 20;
-    let (mut fixture, mut seed, mut size) = (Fixture::new(), 1, 0);
+    let mut fixture = Fixture::new();
+    let mut seed = 1;
+    let mut size = 0;
     for _ in 0..70 {
         for n in 0..10 {
             fixture.apply(vec![put(&pod(&format!("p{n}")), noise(&mut seed))]);
@@ -77,7 +79,8 @@ fn noise(seed: &mut u64) -> String {
 
 #[test]
 fn flooding_namespace_expires_only_its_own_changes() {
-    let (mut fixture, mut seed) = (Fixture::new(), 1);
+    let mut fixture = Fixture::new();
+    let mut seed = 1;
     let [quiet, flood] = ["quiet", "flood"].map(|namespace| Key::new("pods", namespace, "p-1"));
     let mut written = Vec::new();
     for round in 0..60 {
@@ -115,7 +118,8 @@ fn flooding_namespace_expires_only_its_own_changes() {
 
 #[test]
 fn small_namespaces_expire_together() {
-    let (mut fixture, mut seed) = (Fixture::new(), 1);
+    let mut fixture = Fixture::new();
+    let mut seed = 1;
     for n in 0..400 {
         fixture.apply(vec![put(&Key::new("pods", &format!("n{}", n % 10), "p"), noise(&mut seed))]);
     }

@@ -34,7 +34,9 @@ pub enum Pods {
 
 /// Classifies the pods of a service; `None` while a container is starting.
 fn classify(pods: &[Value], container: &str) -> Option<Pods> {
-    let (mut running, mut has_exited, mut has_finished) = (Vec::new(), false, false);
+    let mut running = Vec::new();
+    let mut has_exited = false;
+    let mut has_finished = false;
     for pod in pods.iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()) {
         let state = &status(pod, container)["state"];
         let waiting = text(&state["waiting"]["reason"]);

@@ -27,9 +27,10 @@ pub struct Changes {
 impl Changes {
     /// The paths of `source` that must be scanned again.
     pub fn scopes(&self, source: &Path) -> Vec<String> {
-        match self.covers(source) {
-            true => vec![String::new()],
-            false => self.paths.iter().filter_map(|path| relative(source, path)).collect(),
+        if self.covers(source) {
+            vec![String::new()]
+        } else {
+            self.paths.iter().filter_map(|path| relative(source, path)).collect()
         }
     }
 
@@ -143,7 +144,8 @@ mod tests {
         let sources = ["/p/src", "/p/src/inner", "/p/src/f.txt", "/p/a.txt", "/q/b.new/c.new"]
             .map(PathBuf::from);
         let found = targets(&sources, |path| !path.to_str().unwrap().contains('.'));
-        let (flat, tree) = (RecursiveMode::NonRecursive, RecursiveMode::Recursive);
+        let flat = RecursiveMode::NonRecursive;
+        let tree = RecursiveMode::Recursive;
         assert_eq!(
             found,
             [(Path::new("/p"), flat), (Path::new("/q"), flat), (Path::new("/p/src"), tree)]

@@ -35,12 +35,15 @@ pub fn is_known(name: &str) -> bool {
 
 /// Calls a template function by name.
 pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
-    let need = |n: usize| match arguments.len() < n {
-        true => Err(format!(
-            "wrong number of args for {name}: want at least {n} got {}",
-            arguments.len()
-        )),
-        false => Ok(()),
+    let need = |n: usize| {
+        if arguments.len() < n {
+            Err(format!(
+                "wrong number of args for {name}: want at least {n} got {}",
+                arguments.len()
+            ))
+        } else {
+            Ok(())
+        }
     };
     match name {
         "and" | "or" | "not" | "len" | "base64decode" | "exists" => need(1)?,
@@ -203,7 +206,8 @@ fn slice(arguments: &[Value]) -> Result<Value, String> {
         arguments.get(i).and_then(Value::as_f64).map_or(default, |n| n.max(0.0) as usize)
     };
     let size = length(&arguments[0])?;
-    let (from, to) = (bound(1, 0), bound(2, size));
+    let from = bound(1, 0);
+    let to = bound(2, size);
     if from > to || to > size {
         return Err(format!("index out of range: {to}"));
     }
@@ -292,8 +296,5 @@ fn padded(text: &str, flags: &str) -> String {
     let left = flags.contains('-');
     let digits = flags.trim_start_matches(['-', '+', '#', ' ', '0']);
     let width: usize = digits.split('.').next().and_then(|w| w.parse().ok()).unwrap_or(0);
-    match left {
-        true => format!("{text:<width$}"),
-        false => format!("{text:>width$}"),
-    }
+    if left { format!("{text:<width$}") } else { format!("{text:>width$}") }
 }

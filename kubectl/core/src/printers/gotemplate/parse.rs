@@ -310,9 +310,10 @@ impl Tokens<'_> {
                 command.push(operand);
             }
             if command.is_empty() {
-                return match pipeline.commands.is_empty() {
-                    true => Ok(pipeline),
-                    false => Err("missing value for command".into()),
+                return if pipeline.commands.is_empty() {
+                    Ok(pipeline)
+                } else {
+                    Err("missing value for command".into())
                 };
             }
             pipeline.commands.push(command);
