@@ -2,6 +2,7 @@
 
 use crate::error::ApiError;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+use rkube_primitives::names;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -484,59 +485,13 @@ fn check_key(key: &str, path: &str) -> Result<(), SelectorError> {
 
 /// Validates a qualified name (`[prefix/]name`). Returns upstream's messages joined by `; `.
 pub fn qualified_name_error(name: &str) -> Option<String> {
-    const INVALID_KEY: &str = "a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
-    const INVALID_NAME_PART: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-    let (prefix, name) = match name.split_once('/') {
-        Some((_, rest)) if rest.contains('/') => return Some(INVALID_KEY.into()),
-        Some((prefix, rest)) => (Some(prefix), rest),
-        None => (None, name),
-    };
-    let mut errors = Vec::new();
-    match prefix {
-        Some("") => errors.push("prefix part must be non-empty".to_string()),
-        Some(p) => errors.extend(subdomain_errors(p).map(|f| format!("prefix part {f}"))),
-        None => {}
-    }
-    if name.is_empty() {
-        errors.push("name part must be non-empty".into());
-    } else if name.len() > 63 {
-        errors.push("name part must be no more than 63 bytes".into());
-    }
-    if !is_label_text(name) {
-        errors.push(INVALID_NAME_PART.into());
-    }
-    (!errors.is_empty()).then(|| errors.join("; "))
+    let errors = names::label_key(name);
+    if errors.is_empty() { None } else { Some(errors.join("; ")) }
 }
 
-/// Validates a label value. Returns upstream's message.
+/// Validates a label value. Returns the first of upstream's messages.
 pub fn label_value_error(value: &str) -> Option<String> {
-    const INVALID_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
-    if value.len() > 63 {
-        return Some("must be no more than 63 bytes".into());
-    }
-    (!value.is_empty() && !is_label_text(value)).then(|| INVALID_VALUE.into())
-}
-
-fn is_label_text(text: &str) -> bool {
-    let bytes = text.as_bytes();
-    let edge = |b: Option<&u8>| b.is_some_and(u8::is_ascii_alphanumeric);
-    edge(bytes.first())
-        && edge(bytes.last())
-        && bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(b))
-}
-
-fn subdomain_errors(text: &str) -> impl Iterator<Item = &'static str> {
-    const INVALID_SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let label = |l: &str| {
-        let b = l.as_bytes();
-        b.first().is_some_and(|b| plain(*b))
-            && b.last().is_some_and(|b| plain(*b))
-            && b.iter().all(|b| plain(*b) || *b == b'-')
-    };
-    let long = (text.len() > 253).then_some("must be no more than 253 bytes");
-    let form = (!text.split('.').all(label)).then_some(INVALID_SUBDOMAIN);
-    long.into_iter().chain(form)
+    names::label_value(value).into_iter().next()
 }
 
 /// One comparison of a field selector.

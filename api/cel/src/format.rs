@@ -1,5 +1,7 @@
 //! Named string formats and their validation.
 
+use rkube_primitives::names::{self, MAX_LABEL_BYTES, MAX_SUBDOMAIN_BYTES};
+
 /// A named string format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamedFormat {
@@ -50,81 +52,66 @@ pub fn named(name: &str) -> Option<NamedFormat> {
     })
 }
 
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters \
-                     or '-', and must start and end with an alphanumeric character (e.g. \
-                     'my-name',  or '123-abc', regex used for validation is \
-                     '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric \
-                         characters, '-' or '.', and must start and end with an alphanumeric \
-                         character (e.g. 'example.com', regex used for validation is \
-                         '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or \
-                          '-', start with an alphabetic character, and end with an alphanumeric \
-                          character (e.g. 'my-name',  or 'abc-123', regex used for validation is \
-                          '[a-z]([-a-z0-9]*[a-z0-9])?')";
-const VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, \
-                     '-', '_' or '.', and must start and end with an alphanumeric character (e.g. \
-                     'MyValue',  or 'my_value',  or '12345', regex used for validation is \
-                     '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
-const NAME: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must \
-                    start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  \
-                    or '123-abc', regex used for validation is \
-                    '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-
-fn label(text: &str) -> bool {
-    let inside = text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-    !text.is_empty() && inside && !text.starts_with('-') && !text.ends_with('-')
-}
-
-fn subdomain(text: &str) -> bool {
-    text.split('.').all(label)
-}
-
-fn word(text: &str) -> bool {
-    let ends = |c: char| c.is_ascii_alphanumeric();
-    let inside = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
-    inside && text.starts_with(ends) && text.ends_with(ends)
-}
-
-fn format_errors(valid: bool, max: usize, text: &str, message: &str) -> Vec<String> {
-    let mut all = Vec::new();
-    if text.len() > max {
-        all.push(format!("must be no more than {max} characters"));
+/// Reports an excessive length first, and then invalid syntax. Unlike the API's validation, the message for the length
+/// says "characters".
+fn name_errors(text: &str, max_bytes: usize, has_syntax: bool, syntax_error: &str) -> Vec<String> {
+    let mut errors = Vec::new();
+    if text.len() > max_bytes {
+        errors.push(format!("must be no more than {max_bytes} characters"));
     }
-    if !valid {
-        all.push(message.to_string());
+    if !has_syntax {
+        errors.push(syntax_error.to_string());
     }
-    all
+    errors
+}
+
+fn qualified_name_errors(text: &str) -> Vec<String> {
+    let name = match text.split_once('/') {
+        Some((prefix, _)) if !names::has_subdomain_syntax(prefix) => {
+            return vec![format!("prefix part {}", names::INVALID_SUBDOMAIN)];
+        }
+        Some((_, name)) => name,
+        None => text,
+    };
+    name_errors(name, MAX_LABEL_BYTES, names::has_name_part_syntax(name), names::INVALID_NAME_PART)
+}
+
+fn error_unless(is_valid: bool, message: &str) -> Vec<String> {
+    if is_valid { Vec::new() } else { vec![message.to_string()] }
 }
 
 impl NamedFormat {
     /// Validates a string against this format and returns the error messages.
     pub fn validate(self, text: &str) -> Vec<String> {
-        let cut = |prefix: bool| if prefix { text.strip_suffix('-').unwrap_or(text) } else { text };
-        let one =
-            |valid: bool, message: &str| if valid { vec![] } else { vec![message.to_string()] };
+        // A prefix may end with a hyphen, because more characters will follow it.
+        let trimmed =
+            |prefix: bool| if prefix { text.strip_suffix('-').unwrap_or(text) } else { text };
         match self {
-            Dns1123Label { prefix } => format_errors(label(cut(prefix)), 63, text, LABEL),
+            Dns1123Label { prefix } => {
+                let has_syntax = names::has_dns_label_syntax(trimmed(prefix));
+                name_errors(text, MAX_LABEL_BYTES, has_syntax, names::INVALID_DNS_LABEL)
+            }
             Dns1123Subdomain { prefix } => {
-                format_errors(subdomain(cut(prefix)), 253, text, SUBDOMAIN)
+                let has_syntax = names::has_subdomain_syntax(trimmed(prefix));
+                name_errors(text, MAX_SUBDOMAIN_BYTES, has_syntax, names::INVALID_SUBDOMAIN)
             }
             Dns1035Label { prefix } => {
-                let first = text.starts_with(|c: char| c.is_ascii_lowercase());
-                format_errors(first && label(cut(prefix)), 63, text, LABEL_1035)
+                let has_syntax = names::has_dns_1035_label_syntax(trimmed(prefix));
+                name_errors(text, MAX_LABEL_BYTES, has_syntax, names::INVALID_DNS_1035_LABEL)
             }
-            LabelValue => format_errors(text.is_empty() || word(text), 63, text, VALUE),
-            QualifiedName => match text.split_once('/') {
-                Some((prefix, _)) if !subdomain(prefix) => vec![format!("prefix part {SUBDOMAIN}")],
-                Some((_, name)) => format_errors(word(name), 63, name, NAME),
-                None => format_errors(word(text), 63, text, NAME),
-            },
+            LabelValue => {
+                let has_syntax = names::has_label_value_syntax(text);
+                name_errors(text, MAX_LABEL_BYTES, has_syntax, names::INVALID_LABEL_VALUE)
+            }
+            QualifiedName => qualified_name_errors(text),
             Uri => crate::url::Url::parse(text).err().into_iter().collect(),
-            Uuid => one(uuid(text), "does not match the UUID format"),
-            Byte => one(base64(text), "invalid base64"),
+            Uuid => error_unless(uuid(text), "does not match the UUID format"),
+            Byte => error_unless(base64(text), "invalid base64"),
             Date => {
-                one(text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(), "invalid date")
+                let is_date = text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok();
+                error_unless(is_date, "invalid date")
             }
-            DateTime => one(crate::text::timestamp(text).is_some(), "invalid datetime"),
+            DateTime => error_unless(crate::text::timestamp(text).is_some(), "invalid datetime"),
         }
     }
 }

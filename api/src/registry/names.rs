@@ -1,65 +1,19 @@
 //! Validates names, label keys and similar strings. The checks avoid regular expressions, because they run for every
 //! field of every write. Each returns upstream's messages and does not allocate for valid input.
 
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
+pub(super) use rkube_primitives::names::{
+    dns_1035_label, dns_label, dns_subdomain, label_key, label_value,
+};
+use rkube_primitives::names::{has_subdomain_syntax, too_long};
+
 const WILDCARD: &str = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character (e.g. '*.example.com', regex used for validation is '\\*\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const NAME_PART: &str = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 const ENV_NAME: &str = "a valid environment variable name must consist only of printable ASCII characters other than '='";
 const CONFIG_KEY: &str = "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', regex used for validation is '[-._a-zA-Z0-9]+')";
 const CONDITION_REASON: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_' (e.g. 'my_name',  or 'MY_NAME',  or 'MyName',  or 'ReasonA,ReasonB',  or 'ReasonA:ReasonB', regex used for validation is '[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?')";
 const HTTP_HEADER: &str = "a valid HTTP header must consist of alphanumeric characters or '-' (e.g. 'X-Header-Name', regex used for validation is '[-A-Za-z0-9]+')";
 
-fn too_long(max: usize) -> String {
-    format!("must be no more than {max} bytes")
-}
-
 fn lower_alnum(b: u8) -> bool {
     b.is_ascii_lowercase() || b.is_ascii_digit()
-}
-
-/// Whether the text starts and ends with an `edge` byte and consists only of `inner` bytes.
-fn shaped(text: &str, edge: fn(u8) -> bool, inner: fn(u8) -> bool) -> bool {
-    let bytes = text.as_bytes();
-    matches!((bytes.first(), bytes.last()), (Some(a), Some(b)) if edge(*a) && edge(*b))
-        && bytes.iter().all(|b| inner(*b))
-}
-
-fn label_shaped(text: &str) -> bool {
-    shaped(text, lower_alnum, |b| lower_alnum(b) || b == b'-')
-}
-
-fn qualified_shaped(text: &str) -> bool {
-    shaped(
-        text,
-        |b| b.is_ascii_alphanumeric(),
-        |b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'),
-    )
-}
-
-/// Validates an RFC 1123 label of at most 63 bytes.
-pub(super) fn dns_label(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    if text.len() > 63 {
-        wrong.push(too_long(63));
-    }
-    if !label_shaped(text) {
-        wrong.push(LABEL.into());
-    }
-    wrong
-}
-
-/// Validates an RFC 1123 subdomain of at most 253 bytes.
-pub(super) fn dns_subdomain(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    if text.len() > 253 {
-        wrong.push(too_long(253));
-    }
-    if !text.split('.').all(label_shaped) {
-        wrong.push(SUBDOMAIN.into());
-    }
-    wrong
 }
 
 /// Validates a wildcard subdomain: `*.` followed by a subdomain.
@@ -69,7 +23,7 @@ pub(super) fn wildcard_subdomain(text: &str) -> Vec<String> {
         wrong.push(too_long(253));
     }
     let below = text.strip_prefix("*.");
-    if !below.is_some_and(|b| b.split('.').all(label_shaped)) {
+    if !below.is_some_and(has_subdomain_syntax) {
         wrong.push(WILDCARD.into());
     }
     wrong
@@ -82,48 +36,6 @@ pub fn path_segment(text: &str) -> Vec<String> {
     }
     let barred = ['/', '%'].into_iter().filter(|c| text.contains(*c));
     barred.map(|c| format!("may not contain '{c}'")).collect()
-}
-
-/// Validates a label or annotation key: an optional subdomain and `/`, then a name of at most 63 bytes.
-pub(super) fn label_key(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let mut parts = text.split('/');
-    let name = match (parts.next(), parts.next(), parts.next()) {
-        (Some(name), None, _) => name,
-        (Some(""), Some(name), None) => {
-            wrong.push("prefix part must be non-empty".into());
-            name
-        }
-        (Some(prefix), Some(name), None) => {
-            wrong.extend(dns_subdomain(prefix).into_iter().map(|m| format!("prefix part {m}")));
-            name
-        }
-        _ => {
-            let tail = "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
-            return vec![format!("a valid label key {NAME_PART} {tail}")];
-        }
-    };
-    if name.is_empty() {
-        wrong.push("name part must be non-empty".into());
-    } else if name.len() > 63 {
-        wrong.push(format!("name part {}", too_long(63)));
-    }
-    if !qualified_shaped(name) {
-        wrong.push(format!("name part {NAME_PART}"));
-    }
-    wrong
-}
-
-/// Validates a label value, which has at most 63 bytes and may be empty.
-pub(super) fn label_value(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    if text.len() > 63 {
-        wrong.push(too_long(63));
-    }
-    if !text.is_empty() && !qualified_shaped(text) {
-        wrong.push(LABEL_VALUE.into());
-    }
-    wrong
 }
 
 /// Validates a condition's reason.
@@ -164,7 +76,7 @@ pub(super) fn config_key(text: &str) -> Vec<String> {
 pub(super) fn port_name(text: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if text.len() > 15 {
-        wrong.push("must be no more than 15 bytes".into());
+        wrong.push(too_long(15));
     }
     let bytes = text.as_bytes();
     if !bytes.iter().all(|b| lower_alnum(*b) || *b == b'-') || bytes.is_empty() {

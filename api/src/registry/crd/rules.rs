@@ -9,7 +9,6 @@ use crate::error::FieldError;
 use crate::object;
 use serde_json::Value;
 
-const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
 const STATUS: Path<'static> = Path::root("status");
 
 /// Validates a new definition.
@@ -124,7 +123,7 @@ fn versions(errors: &mut ErrorList, spec: &Value) {
         unique &= !seen.contains(&name);
         seen.push(name);
         storage += usize::from(flag(version, "storage"));
-        let wrong = dns_1035(name);
+        let wrong = shape::dns_1035_label(name);
         if !wrong.is_empty() {
             let path = list.index(index);
             errors.invalid(&path.field("name"), name, wrong.join(","));
@@ -174,7 +173,7 @@ fn name_formats(errors: &mut ErrorList, path: &Path<'_>, names: &Value) {
     {
         let name = text(names, key);
         let lower = if mixed { name.to_lowercase() } else { name.to_owned() };
-        let wrong = dns_1035(&lower);
+        let wrong = shape::dns_1035_label(&lower);
         if !name.is_empty() && !wrong.is_empty() {
             let head = if mixed { "may have mixed case, but should otherwise match: " } else { "" };
             errors.invalid(&path.field(key), name, format!("{head}{}", wrong.join(",")));
@@ -184,7 +183,7 @@ fn name_formats(errors: &mut ErrorList, path: &Path<'_>, names: &Value) {
         let list = path.field(key);
         for (index, name) in items(names, key) {
             let name = name.as_str().unwrap_or("");
-            let wrong = dns_1035(name);
+            let wrong = shape::dns_1035_label(name);
             if !wrong.is_empty() {
                 errors.invalid(&list.index(index), name, wrong.join(","));
             }
@@ -233,18 +232,4 @@ fn stored_versions(errors: &mut ErrorList, object: &Value, spec: &Value) {
     if !stored.is_empty() && !storage.is_empty() && !stored.contains(&storage) {
         errors.invalid(&path, list(), format!("must have the storage version {storage}"));
     }
-}
-
-/// Validates an RFC 1035 label of at most 63 bytes.
-fn dns_1035(text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
-    if text.len() > 63 {
-        wrong.push("must be no more than 63 bytes".to_owned());
-    }
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-    let starts = text.bytes().next().is_some_and(|b| b.is_ascii_lowercase());
-    if !starts || text.ends_with('-') || !text.bytes().all(inner) {
-        wrong.push(LABEL_1035.into());
-    }
-    wrong
 }
