@@ -1,5 +1,6 @@
 //! Names of kinds and resources, and access to the metadata of an object held as a JSON value.
 
+use crate::object::text;
 use serde_json::Value;
 use std::fmt;
 
@@ -64,7 +65,7 @@ impl fmt::Display for GroupVersionKind {
 
 /// A string field of `metadata`; empty if it is missing or not a string.
 pub fn metadata_str<'a>(object: &'a Value, field: &str) -> &'a str {
-    object.get("metadata").and_then(|m| m.get(field)).and_then(Value::as_str).unwrap_or("")
+    text(&object["metadata"][field])
 }
 
 /// The value at a path of keys.
@@ -79,5 +80,5 @@ pub fn at_mut<'a>(object: &'a mut Value, path: &[&str]) -> Option<&'a mut Value>
 
 /// The string at a path of keys, empty if there is none.
 pub fn str_at<'a>(object: &'a Value, path: &[&str]) -> &'a str {
-    at(object, path).and_then(Value::as_str).unwrap_or("")
+    at(object, path).map_or("", text)
 }

@@ -31,6 +31,11 @@ pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
+/// The fields of a JSON object, or none.
+pub fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
 pub fn name(object: &Value) -> &str {
     text(&object["metadata"]["name"])
 }
@@ -41,6 +46,16 @@ pub fn namespace(object: &Value) -> &str {
 
 pub fn uid(object: &Value) -> &str {
     text(&object["metadata"]["uid"])
+}
+
+/// The value of an annotation, or `""`.
+pub fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
+    find_annotation(object, key).unwrap_or_default()
+}
+
+/// Like [`annotation`], but distinguishes an absent annotation from an empty one.
+pub fn find_annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object["metadata"]["annotations"][key].as_str()
 }
 
 /// Whether an object is being deleted.
@@ -118,14 +133,16 @@ pub fn peak<T: Default>(
     let mut sum = T::default();
     let mut sidecars = T::default();
     let mut starting = T::default();
-    containers.for_each(|own| add(&mut sum, &own));
-    for (mut own, is_sidecar) in init {
+    for amount in containers {
+        add(&mut sum, &amount);
+    }
+    for (mut amount, is_sidecar) in init {
         if is_sidecar {
-            add(&mut sum, &own);
-            add(&mut sidecars, &own);
+            add(&mut sum, &amount);
+            add(&mut sidecars, &amount);
         } else {
-            add(&mut own, &sidecars);
-            raise(&mut starting, &own);
+            add(&mut amount, &sidecars);
+            raise(&mut starting, &amount);
         }
     }
     raise(&mut sum, &starting);

@@ -3,6 +3,16 @@
 use k8s_openapi::api::core::v1::{Container, Node, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
+/// The value of an annotation, or `""`.
+pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> &'a str {
+    find_annotation(meta, key).unwrap_or_default()
+}
+
+/// Like [`annotation`], but distinguishes an absent annotation from an empty one.
+pub fn find_annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    meta.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
 /// The owner reference of an object's controller.
 pub fn controller_of(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))

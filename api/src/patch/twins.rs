@@ -8,6 +8,7 @@ use super::{merge, strategic};
 use crate::error::ApiError;
 use crate::meta::LAST_APPLIED;
 use crate::meta::at;
+use crate::object;
 use crate::schema::{FieldType, ListKind, Schema, TypeId};
 use serde_json::{Map, Value};
 use std::collections::HashMap;
@@ -76,7 +77,8 @@ impl List<'_> {
     fn settle(&self, versions: Versions<'_>, new: &mut Value) {
         let lists = [versions.before, versions.wanted, versions.old];
         let by_key = lists.map(|list| index(list, |item| item[self.merge_key].to_string()));
-        let has_twins = lists.iter().zip(&by_key).any(|(list, by)| items(list).count() > by.len());
+        let has_twins =
+            lists.iter().zip(&by_key).any(|(list, by)| object::list(list).len() > by.len());
         if has_twins && versions.wanted.is_array() {
             *new = self.merged(versions);
             return;
@@ -92,7 +94,7 @@ impl List<'_> {
     /// The manifest's items merged over the stored ones, followed by the items that other clients added.
     fn merged(&self, Versions { before, wanted, old }: Versions<'_>) -> Value {
         let [before, known, held] = [before, wanted, old].map(|list| index(list, |i| self.id(i)));
-        let own = items(wanted).map(|item| {
+        let own = object::list(wanted).iter().map(|item| {
             let id = self.id(item);
             let mut new = held.get(&id).map_or_else(|| Map::new().into(), |item| (*item).clone());
             let previous = before.get(&id).and_then(|item| item.as_object()).into_iter().flatten();
@@ -103,7 +105,7 @@ impl List<'_> {
             new
         });
         let is_known = |id: &String| known.contains_key(id) || before.contains_key(id);
-        let others = items(old).filter(|item| !is_known(&self.id(item))).cloned();
+        let others = object::list(old).iter().filter(|item| !is_known(&self.id(item))).cloned();
         own.chain(others).collect()
     }
 
@@ -119,11 +121,7 @@ impl List<'_> {
 }
 
 fn index(list: &Value, id: impl Fn(&Value) -> String) -> Index<'_> {
-    items(list).map(|item| (id(item), item)).collect()
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
+    object::list(list).iter().map(|item| (id(item), item)).collect()
 }
 
 #[cfg(test)]
@@ -147,7 +145,8 @@ mod tests {
     fn applied(from: Value, to: Value, others: Value, patch: Value) -> Value {
         let schema = builtin();
         let ty = schema.id("core.v1.Pod").unwrap();
-        let held: Vec<Value> = items(&from).chain(items(&others)).cloned().collect();
+        let held: Vec<Value> =
+            object::list(&from).iter().chain(object::list(&others)).cloned().collect();
         let object = with_manifest(pod(&held.into()), &pod(&from));
         let patch = json!({"spec": {"containers": [{"name": "c", "ports": patch}]}});
         let new = apply(schema, ty, object, &with_manifest(patch, &pod(&to))).unwrap();

@@ -1,14 +1,10 @@
 //! Helpers to read and default the fields of a JSON object. As in Go, an empty string and null count as unset.
 
 use crate::object;
+pub(super) use crate::object::fields;
 use crate::quantity::Quantity;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
-
-/// Iterates over the fields of an object; empty for any other value.
-pub(super) fn fields(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    value.as_object().into_iter().flatten()
-}
 
 /// A field that is present and not null.
 pub(super) fn get<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
@@ -17,7 +13,7 @@ pub(super) fn get<'a>(value: &'a Value, key: &str) -> Option<&'a Value> {
 
 /// A list's items with their indexes; empty if the field is missing or not a list.
 pub(super) fn items<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = (usize, &'a Value)> {
-    value.get(key).and_then(Value::as_array).into_iter().flatten().enumerate()
+    object::list(&value[key]).iter().enumerate()
 }
 
 /// A list's objects, mutably; empty if the field is missing or not a list.
@@ -40,7 +36,7 @@ pub(super) fn len(value: &Value, key: &str) -> usize {
 
 /// A string field, empty if missing.
 pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value.get(key).and_then(Value::as_str).unwrap_or("")
+    object::text(&value[key])
 }
 
 /// An integer field.
@@ -74,7 +70,7 @@ pub(super) fn default_to(value: &mut Value, key: &str, default: impl Into<Value>
 /// The object at a key, created if missing; None if the value is not an object.
 pub(super) fn child<'a>(value: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     default_to(value, key, Map::new());
-    value.get_mut(key).filter(|v| v.is_object())
+    existing(value, key)
 }
 
 /// The object at `key`, if present.

@@ -5,12 +5,13 @@ use super::access::{child, default_to, get, int, same_field, text};
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::labels;
-use super::rules::{Rules, annotation, spec, status};
+use super::rules::{Rules, spec, status};
 use super::stateful_set::selected_template;
 use super::workload::{
     check_status_counts, count_or_percent, default_template, immutable_selector, template_cells,
     template_warnings,
 };
+use crate::object::annotation;
 use crate::percent;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;

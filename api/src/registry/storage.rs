@@ -5,11 +5,12 @@ use super::access::{
 };
 use super::builder::define;
 use super::field::{ErrorList, Path};
-use super::rules::{Rules, annotation, spec, status};
+use super::rules::{Rules, spec, status};
 use super::{Kind, metadata, names};
 use crate::claims::{DEFAULT_CLASS, LOCAL_PROVISIONER};
 use crate::error::FieldError;
 use crate::extensions::standby::Policy;
+use crate::object::annotation;
 use jiff::Timestamp;
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,

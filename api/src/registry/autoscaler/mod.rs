@@ -6,8 +6,9 @@ mod validate;
 
 use super::access::{child, default_to, existing, len};
 use super::builder::{Builder, define};
-use super::rules::{Rules, annotation};
+use super::rules::Rules;
 use super::{Conversion, Kind};
+use crate::object::annotation;
 use k8s_openapi::api::autoscaling::{v1, v2};
 use serde_json::{Value, json};
 

@@ -1,6 +1,7 @@
 //! Validates pod updates: which fields of the spec are mutable.
 
 use super::default::CONTAINER_LISTS;
+use crate::object::list;
 use crate::registry::access::{
     child, equivalent, fields, int, items, items_mut, len, remove, same_field, text,
 };
@@ -84,14 +85,11 @@ fn gated(errors: &mut ErrorList, mut new: Value, mut old: Value) {
 fn required_node_affinity(errors: &mut ErrorList, new: &Value, old: &Value) {
     const TERMS: &str =
         "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
-    fn list(value: Option<&Value>) -> &[Value] {
-        value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
-    }
-    let now = list(new.pointer(TERMS));
-    let before = list(old.pointer(TERMS));
+    let now = list(new.pointer(TERMS).unwrap_or(&Value::Null));
+    let before = list(old.pointer(TERMS).unwrap_or(&Value::Null));
     let extends = |(now, before): (&Value, &Value)| {
         let keys = ["matchExpressions", "matchFields"];
-        keys.iter().all(|key| list(now.get(key)).starts_with(list(before.get(key))))
+        keys.iter().all(|key| list(&now[key]).starts_with(list(&before[key])))
     };
     if !before.is_empty() && (now.len() != before.len() || !now.iter().zip(before).all(extends)) {
         let detail = "only additions to the existing node selector terms are allowed";

@@ -5,18 +5,19 @@ pub mod v2;
 pub mod v3;
 
 use super::wire::Writer;
+use crate::object;
 use serde_json::{Map, Value};
 
 fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value.get(key).and_then(Value::as_str).unwrap_or_default()
+    object::text(&value[key])
 }
 
 fn entries<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
-    value.get(key).and_then(Value::as_object).into_iter().flat_map(Map::iter)
+    object::fields(&value[key])
 }
 
 fn items<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value.get(key).and_then(Value::as_array).into_iter().flatten()
+    object::list(&value[key]).iter()
 }
 
 fn texts(w: &mut Writer, number: u32, value: &Value, key: &str) {
