@@ -24,7 +24,9 @@ pub const NODE_PREFIX: &str = "system:node:";
 
 /// The name of the node that a user is, if it is one.
 pub fn node_name<'a>(user: &'a str, groups: &[String]) -> Option<&'a str> {
-    user.strip_prefix(NODE_PREFIX).filter(|_| groups.iter().any(|group| group == NODES))
+    let name = user.strip_prefix(NODE_PREFIX)?;
+    let is_in_nodes_group = groups.iter().any(|group| group == NODES);
+    is_in_nodes_group.then_some(name)
 }
 
 /// The hex SHA-256 of a certificate's DER encoding. Join tokens pin this hash.

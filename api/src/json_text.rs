@@ -99,9 +99,12 @@ impl Order {
     fn read(words: &mut dyn Iterator<Item = &'static str>) -> Self {
         let mut keys: Vec<(&str, Order)> = Vec::new();
         while let Some(word) = words.next().filter(|word| *word != "}") {
-            match keys.last_mut().filter(|_| word == "{") {
-                Some((_, inner)) => *inner = Order::read(words),
-                None => keys.push((word, Order::default())),
+            if word == "{"
+                && let Some((_, inner)) = keys.last_mut()
+            {
+                *inner = Order::read(words);
+            } else {
+                keys.push((word, Order::default()));
             }
         }
         Order(keys)

@@ -263,8 +263,12 @@ impl Lexer<'_> {
     fn code(&mut self, digits: usize, radix: u32, byte: bool, out: &mut Vec<u8>) -> Lexed<()> {
         let end = (self.at + digits).min(self.chars.len());
         let text: String = self.chars[self.at..end].iter().collect();
-        let all = text.chars().count() == digits && text.chars().all(|c| c.is_digit(radix));
-        let code = u32::from_str_radix(&text, radix).ok().filter(|_| all).ok_or(None)?;
+        let has_all_digits =
+            text.chars().count() == digits && text.chars().all(|c| c.is_digit(radix));
+        if !has_all_digits {
+            return Err(None);
+        }
+        let code = u32::from_str_radix(&text, radix).map_err(|_| None)?;
         self.at = end;
         if byte {
             out.push(u8::try_from(code).map_err(|_| None)?);

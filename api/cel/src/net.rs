@@ -23,8 +23,11 @@ impl Cidr {
     pub fn parse(text: &str) -> Option<Cidr> {
         let (address, prefix) = text.split_once('/')?;
         let address = parse_ip(address)?;
-        let plain = prefix == "0" || !prefix.starts_with('0') && !prefix.starts_with('+');
-        let prefix: u8 = prefix.parse().ok().filter(|_| plain)?;
+        let has_leading_zero_or_plus = prefix != "0" && prefix.starts_with(['0', '+']);
+        if has_leading_zero_or_plus {
+            return None;
+        }
+        let prefix: u8 = prefix.parse().ok()?;
         (prefix <= width(address)).then_some(Cidr { address, prefix })
     }
 

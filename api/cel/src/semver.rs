@@ -10,8 +10,11 @@ pub struct Semver {
 }
 
 fn number(text: &str) -> Option<u64> {
-    let plain = text == "0" || !text.starts_with(['0', '+']);
-    text.parse().ok().filter(|_| plain)
+    let has_leading_zero_or_plus = text != "0" && text.starts_with(['0', '+']);
+    if has_leading_zero_or_plus {
+        return None;
+    }
+    text.parse().ok()
 }
 
 fn identifiers(text: &str, numbers: bool) -> Option<Vec<String>> {

@@ -49,5 +49,8 @@ pub fn double_text(d: f64) -> String {
 pub fn timestamp(text: &str) -> Option<Timestamp> {
     let separator = text.as_bytes().get(10);
     let is_whole = text.len() >= 20 && separator.is_some_and(|c| *c == b'T' || *c == b't');
-    text.parse().ok().filter(|_| is_whole)
+    if !is_whole {
+        return None;
+    }
+    text.parse().ok()
 }

@@ -15,7 +15,10 @@ pub fn parse_flag(text: &str) -> Result<Duration, String> {
 pub fn parse_with_days(text: &str) -> Option<Duration> {
     let Some((days, rest)) = text.split_once('d') else { return parse_flag(text).ok() };
     let is_number = days.chars().all(|c| c.is_ascii_digit() || c == '.');
-    let hours = parse_flag(&format!("{days}h")).ok().filter(|_| is_number)?;
+    if !is_number {
+        return None;
+    }
+    let hours = parse_flag(&format!("{days}h")).ok()?;
     let rest = if rest.is_empty() { Duration::ZERO } else { parse_flag(rest).ok()? };
     hours.checked_mul(24)?.checked_add(rest)
 }

@@ -81,7 +81,10 @@ impl Gateway {
         let is_valid = self.rejection.is_none()
             && listener.conflict.is_none()
             && listener.certificates.is_ok();
-        listener.protocol.as_ref().ok().copied().filter(|_| is_valid)
+        if !is_valid {
+            return None;
+        }
+        listener.protocol.as_ref().ok().copied()
     }
 
     /// The certificate Secrets of the listeners that are served.

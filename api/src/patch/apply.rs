@@ -445,9 +445,12 @@ fn fold_ancient(entries: &mut Vec<LazyEntry>) {
     let mut folded: Vec<LazyEntry> = Vec::new();
     let mut left = updates.len();
     for mut entry in updates {
+        if left <= MAX_UPDATE_ENTRIES {
+            folded.push(entry);
+            continue;
+        }
         let version = entry.key().3.to_owned();
-        let bucket = folded.iter_mut().find(|b| b.key().3 == version);
-        let Some(bucket) = bucket.filter(|_| left > MAX_UPDATE_ENTRIES) else {
+        let Some(bucket) = folded.iter_mut().find(|b| b.key().3 == version) else {
             folded.push(entry);
             continue;
         };
@@ -589,8 +592,11 @@ fn client_side_fields(
 
 /// Updates the last-applied annotation of client-side apply, if the object has one and the manager is `kubectl`.
 fn sync_last_applied(merged: &mut Value, config: &Value, writer: &Writer<'_>) {
+    if writer.manager != "kubectl" {
+        return;
+    }
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
-    let Some(annotations) = annotations.filter(|_| writer.manager == "kubectl") else { return };
+    let Some(annotations) = annotations else { return };
     let Some(kept) = annotations.get_mut(LAST_APPLIED).filter(|v| **v != "") else { return };
     let mut config = config.clone();
     if let Some(sent) = config.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {

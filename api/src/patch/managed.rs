@@ -89,14 +89,18 @@ pub fn write_entries(out: &mut Vec<u8>, entries: &Value) -> Result<(), serde_jso
 
 fn write_entry(out: &mut Vec<u8>, entry: &Map<String, Value>) -> Result<(), serde_json::Error> {
     // A client can send any string in place of the fields.
-    let is_json = |text: &&str| serde_json::from_str::<IgnoredAny>(text).is_ok();
+    let is_json = |text: &str| serde_json::from_str::<IgnoredAny>(text).is_ok();
     out.push(b'{');
     for (key, value) in entry {
         serde_json::to_writer(&mut *out, key)?;
         out.push(b':');
-        match value.as_str().filter(|_| key == FIELDS).filter(is_json) {
-            Some(fields) => out.extend_from_slice(fields.trim().as_bytes()),
-            None => serde_json::to_writer(&mut *out, value)?,
+        if key == FIELDS
+            && let Some(fields) = value.as_str()
+            && is_json(fields)
+        {
+            out.extend_from_slice(fields.trim().as_bytes());
+        } else {
+            serde_json::to_writer(&mut *out, value)?;
         }
         out.push(b',');
     }

@@ -71,7 +71,7 @@ fn address(errors: &mut ErrorList, path: &Path<'_>, address: &Value) {
     if let Some(node) = get(address, "nodeName").and_then(Value::as_str) {
         errors.each(&path.field("nodeName"), node, names::dns_subdomain(node));
     }
-    if let Some(parsed) = ip.parse::<IpAddr>().ok().filter(|_| is_valid) {
+    if is_valid && let Ok(parsed) = ip.parse::<IpAddr>() {
         special(errors, &ip_path, ip, parsed);
     }
 }

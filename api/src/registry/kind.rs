@@ -131,9 +131,14 @@ impl Kind {
     /// release may have stored it with fewer defaults and checks, and it must remain updatable.
     pub fn validate_update(&self, target: Target, new: &Value, old: &Value) -> Vec<FieldError> {
         let errors = self.strategy.validate_update(target, new, old);
+        if errors.is_empty() {
+            return errors;
+        }
         // Custom resources use validation ratcheting instead.
-        let built_in = self.schema().id(&self.type_name).filter(|_| self.custom.is_none());
-        let Some(id) = built_in.filter(|_| !errors.is_empty()) else { return errors };
+        if self.custom.is_some() {
+            return errors;
+        }
+        let Some(id) = self.schema().id(&self.type_name) else { return errors };
         let mut old = old.clone();
         apply_defaults(self.schema(), id, &mut old);
         self.strategy.default(&mut old);

@@ -213,8 +213,11 @@ impl Strategy for ServiceRules {
 /// Defaults the `ipMode` of load balancer addresses to `VIP`, which nodes may serve directly.
 fn balancer_modes(object: &mut Value) {
     let is_balanced = object.pointer("/spec/type").is_some_and(|kind| kind == "LoadBalancer");
-    let balancer = object.pointer_mut("/status/loadBalancer").filter(|_| is_balanced);
-    let entries = balancer.into_iter().flat_map(|balancer| items_mut(balancer, "ingress"));
+    if !is_balanced {
+        return;
+    }
+    let Some(balancer) = object.pointer_mut("/status/loadBalancer") else { return };
+    let entries = items_mut(balancer, "ingress");
     for entry in entries.filter(|entry| !text(entry, "ip").is_empty()) {
         default_to(entry, "ipMode", "VIP");
     }

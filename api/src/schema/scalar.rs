@@ -32,10 +32,11 @@ fn micro_time(text: &str) -> Result<String, String> {
 }
 
 fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {
-    let shaped = text.len() >= 20 && text.as_bytes().get(10) == Some(&b'T');
-    text.parse().ok().filter(|_| shaped).ok_or_else(|| {
-        format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\"")
-    })
+    let has_date_and_time = text.len() >= 20 && text.as_bytes().get(10) == Some(&b'T');
+    if has_date_and_time && let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time);
+    }
+    Err(format!("parsing time {text:?} as {layout:?}: cannot parse {text:?} as \"2006\""))
 }
 
 /// Formats Unix seconds, clamped to the years 1 to 9999.

@@ -193,7 +193,10 @@ impl Node {
         old: Option<&Json>,
         kept: Unchanged,
     ) {
-        let Some(shape) = self.shape.as_ref().filter(|_| !self.rules.is_empty()) else { return };
+        if self.rules.is_empty() {
+            return;
+        }
+        let Some(shape) = &self.shape else { return };
         let this = shape.value(new);
         let before = old.map(|o| shape.value(o));
         for rule in &self.rules {

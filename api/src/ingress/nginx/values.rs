@@ -153,8 +153,11 @@ impl AuthUrl {
         if ["$host", "$http_host", "$best_http_host"].contains(&authority) {
             return Ok(AuthUrl { is_secure, host: None, port, path });
         }
-        let parsed = authority.parse::<http::uri::Authority>().ok();
-        let parsed = parsed.filter(|_| !authority.contains(['$', '@'])).ok_or(EXPECTED_FORMAT)?;
+        let has_variable_or_user = authority.contains(['$', '@']);
+        let parsed = match authority.parse::<http::uri::Authority>() {
+            Ok(parsed) if !has_variable_or_user => parsed,
+            _ => return Err(EXPECTED_FORMAT.into()),
+        };
         let host = parsed.host().trim_end_matches('.').to_ascii_lowercase();
         Ok(AuthUrl { is_secure, host: Some(host), port: parsed.port_u16().unwrap_or(port), path })
     }

@@ -58,8 +58,11 @@ impl Comparer<'_> {
         if old == new {
             return out;
         }
-        let granular = self.walk.is_granular(ty);
-        let maps = [old, new].map(|value| value?.as_object().filter(|_| granular));
+        let maps = if self.walk.is_granular(ty) {
+            [old, new].map(|value| value?.as_object())
+        } else {
+            [None, None]
+        };
         let lists = [old, new].map(|value| {
             let list = value?.as_array()?;
             Some(self.walk.elements(list, ty)?.into_iter().zip(list).collect::<Vec<_>>())
@@ -91,9 +94,10 @@ impl Comparer<'_> {
                 return;
             }
             let field = self.walk.field(ty, name);
-            let implicit = field.filter(|_| self.implicit).and_then(|field| field.implicit());
-            let mut old = old.or(implicit).filter(|_| has_old);
-            let new = new.or(implicit).filter(|_| has_new);
+            let implicit =
+                if self.implicit { field.and_then(|field| field.implicit()) } else { None };
+            let mut old = if has_old { old.or(implicit) } else { None };
+            let new = if has_new { new.or(implicit) } else { None };
             // Upstream reads a stored empty list back as null.
             if old.and_then(Value::as_array).is_some_and(Vec::is_empty) && old != new {
                 old = implicit.or(old);

@@ -147,8 +147,11 @@ fn alternatives(
     first_free: bool,
 ) {
     for key in ["anyOf", "allOf", "oneOf"] {
+        if free && key == "anyOf" {
+            continue;
+        }
         let list = path.field(key);
-        for (index, inner) in items(schema, key).filter(|_| !(free && key == "anyOf")) {
+        for (index, inner) in items(schema, key) {
             nested(errors, &list.index(index), inner, first_free && key == "allOf" && index == 0);
         }
     }

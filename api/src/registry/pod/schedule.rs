@@ -106,8 +106,9 @@ fn node_requirement(errors: &mut ErrorList, path: &Path<'_>, requirement: &Value
     }
     if !on_field {
         errors.each(&path.field("key"), key, names::label_key(key));
+        return;
     }
-    for (index, value) in items(requirement, "values").filter(|_| on_field) {
+    for (index, value) in items(requirement, "values") {
         let name = value.as_str().unwrap_or("");
         errors.each(&path.field("values").index(index), name, names::dns_subdomain(name));
     }
