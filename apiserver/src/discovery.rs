@@ -17,7 +17,10 @@ use std::collections::BTreeMap;
 /// Filters the verbs that a kind declares for a subresource down to those that are served.
 pub fn served_verbs<'a>(kind: &Kind, subresource: &str, verbs: &'a [String]) -> Vec<&'a str> {
     let unserved = subresource == "token" && kind.plural != "serviceaccounts";
-    verbs.iter().map(String::as_str).filter(|_| !unserved).collect()
+    if unserved {
+        return Vec::new();
+    }
+    verbs.iter().map(String::as_str).collect()
 }
 
 /// A resource without stored objects: a POST gets a response, but nothing is persisted.

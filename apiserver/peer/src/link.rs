@@ -49,7 +49,7 @@ pub(crate) async fn run<I: Inbox>(
     let name = format!("{:016x}", peer.id);
     loop {
         let listed = address.borrow_and_update().clone();
-        let target = peer.advertised().filter(|_| !as_listed).unwrap_or(listed);
+        let target = if as_listed { listed } else { peer.advertised().unwrap_or(listed) };
         let end = attempt(&shared, &peer, &target, &mut address).await;
         peer.dropped.add(peer.queue.close());
         let error = match end {

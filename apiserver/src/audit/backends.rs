@@ -103,9 +103,11 @@ impl Backends {
             ));
             let mut delays = RETRY_DELAYS.into_iter().map(Duration::from_secs);
             while let Err(error) = client.fetch(target, Some(&list), CALL_TIMEOUT).await {
-                let again = match delays.next().filter(|_| is_retryable(&error)) {
-                    Some(pause) => timeout(pause, backlog.closed()).await.is_err(),
-                    None => false,
+                let again = match delays.next() {
+                    Some(pause) if is_retryable(&error) => {
+                        timeout(pause, backlog.closed()).await.is_err()
+                    }
+                    _ => false,
                 };
                 if !again {
                     self.record_dropped("webhook", batch.len(), &error.to_string());

@@ -108,9 +108,11 @@ impl Authenticator {
         if let Some(credential) = Credential::of(token) {
             // A linearizable read makes a revocation take effect on all members at once.
             let user = credential.identify(&self.storage.fresh_view().await?);
-            let user =
-                user.filter(|_| audiences.contains(&own[0])).map(|user| (user, own.to_vec()));
-            return Ok(user.ok_or("the user's token was revoked or has expired".into()));
+            let is_for_this_server = audiences.contains(&own[0]);
+            return Ok(match user {
+                Some(user) if is_for_this_server => Ok((user, own.to_vec())),
+                _ => Err("the user's token was revoked or has expired".into()),
+            });
         }
         // Never send a join token to a webhook, with or without the CA hash suffix.
         if !token.split(':').next().is_some_and(join_token::looks_like_token) {

@@ -73,7 +73,10 @@ pub fn looks_like_token(token: &str) -> bool {
 fn secret_of<'a>(view: &View, token: &'a str) -> Option<(Value, &'a str)> {
     // The part after a colon is the CA hash, which the node has already checked.
     let token = token.split(':').next().unwrap_or("");
-    let (id, secret) = token.split_once('.').filter(|_| looks_like_token(token))?;
+    if !looks_like_token(token) {
+        return None;
+    }
+    let (id, secret) = token.split_once('.')?;
     let object = view.get(&Key::new("secrets", NAMESPACE, &secret_name(id)))?;
     let value: Value = serde_json::from_slice(&object.json()).ok()?;
     let same_id = data(&value, "token-id").is_some_and(|known| known == id);

@@ -145,8 +145,11 @@ async fn converted(
     wanted: &str,
 ) -> Result<Vec<Value>, ApiError> {
     let needs_webhook = values.iter().any(|value| value["apiVersion"] != wanted);
-    let custom = kind.custom.as_ref().filter(|_| needs_webhook);
-    let Some(webhook) = custom.and_then(|custom| conversion::webhook(webhooks, custom)) else {
+    let webhook = match &kind.custom {
+        Some(custom) if needs_webhook => conversion::webhook(webhooks, custom),
+        _ => None,
+    };
+    let Some(webhook) = webhook else {
         for value in &mut values {
             value["apiVersion"] = wanted.into();
         }

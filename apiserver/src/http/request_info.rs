@@ -394,8 +394,10 @@ mod tests {
             parts.extend([attributes.subresource, &info.rest].into_iter().filter(|p| !p.is_empty()));
             // The deprecated watch path has one more segment, which becomes the verb.
             let root = format!("/{}", parts[..if attributes.group.is_empty() { 2 } else { 3 }].join("/"));
-            let old = info.path.strip_prefix(&format!("{root}/watch/")).filter(|_| attributes.verb == "watch");
-            let plain = old.map_or(info.path.to_string(), |below| format!("{root}/{below}"));
+            let plain = match info.path.strip_prefix(&format!("{root}/watch/")) {
+                Some(below) if attributes.verb == "watch" => format!("{root}/{below}"),
+                _ => info.path.to_string(),
+            };
             prop_assert_eq!(format!("/{}", parts.join("/")), plain);
             let kind = rkube_api::registry::builtin().resource(&info.group, &info.version, &info.resource);
             let Some(kind) = kind else { return Ok(()) };

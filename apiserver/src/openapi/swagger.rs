@@ -160,11 +160,14 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
         match value {
             Value::Object(map) => {
                 for (key, value) in map {
-                    let name = value.as_str().filter(|_| key == "$ref");
-                    let name = name.and_then(|n| names.get(n.strip_prefix(DEFINITIONS_PREFIX)?));
-                    match name {
-                        Some(name) => *value = format!("{DEFINITIONS_PREFIX}{name}").into(),
-                        None => open.push(value),
+                    if key == "$ref"
+                        && let Some(reference) = value.as_str()
+                        && let Some(old_name) = reference.strip_prefix(DEFINITIONS_PREFIX)
+                        && let Some(new_name) = names.get(old_name)
+                    {
+                        *value = format!("{DEFINITIONS_PREFIX}{new_name}").into();
+                    } else {
+                        open.push(value);
                     }
                 }
             }

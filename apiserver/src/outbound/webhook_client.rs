@@ -335,7 +335,8 @@ impl WebhookClient {
         let url: http::Uri = target.url(None).parse()?;
         let proxy = match &target.at {
             Location::Host(host, _) => {
-                Proxy::from_environment(&url)?.filter(|_| !self.dialer.is_in_cluster(host))
+                let proxy = Proxy::from_environment(&url)?;
+                if proxy.is_some() && self.dialer.is_in_cluster(host) { None } else { proxy }
             }
             Location::Service { .. } => None,
         };

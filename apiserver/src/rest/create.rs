@@ -165,9 +165,10 @@ pub async fn create_value(
                     FailedPrecondition::Allocated => true,
                     FailedPrecondition::Namespace | FailedPrecondition::Definition => false,
                 };
-                match unallocated.as_ref().filter(|_| again && attempt < MAX_ATTEMPTS) {
-                    Some(unallocated) => admitted.object.clone_from(unallocated),
-                    None => return Err(failed.error(kind, &key, generated, current.is_some())),
+                let may_retry = again && attempt < MAX_ATTEMPTS;
+                match &unallocated {
+                    Some(unallocated) if may_retry => admitted.object.clone_from(unallocated),
+                    _ => return Err(failed.error(kind, &key, generated, current.is_some())),
                 }
             }
         }

@@ -212,13 +212,13 @@ pub async fn delete_key(
     for _ in 0..MAX_ATTEMPTS {
         let current = state.view().get(key);
         let fits = current.as_ref().map_or(Ok(()), |o| deletion.check_preconditions(kind, o));
-        let Some(current) = current.filter(|_| fits.is_ok() || state.is_fresh()) else {
-            if state.is_fresh() {
-                return Ok(None);
-            }
+        // The local view can lag, so only a fresh one proves that the object is absent or fails a precondition.
+        let would_fail = current.is_none() || fits.is_err();
+        if would_fail && !state.is_fresh() {
             state.freshen(api).await?;
             continue;
-        };
+        }
+        let Some(current) = current else { return Ok(None) };
         fits?;
         let mut value = packed_of(kind, &current)?;
         admit(api, cx, kind, deletion, &value).await?;

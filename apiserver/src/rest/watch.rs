@@ -350,9 +350,9 @@ impl Stream {
     /// Converts, filters and encodes a batch of events.
     async fn encode_batch(&mut self, events: Vec<Arc<Event>>) -> Result<Bytes, ApiError> {
         let bytes: usize = events.iter().map(|event| event.object.json_len()).sum();
-        let delay = batch_delay(self.watch.watchers(), bytes);
         // A plan counts as idle while its watches sleep.
-        let delay = delay.filter(|_| self.writer.api.sandbox().is_none());
+        let is_in_plan = self.writer.api.sandbox().is_some();
+        let delay = if is_in_plan { None } else { batch_delay(self.watch.watchers(), bytes) };
         self.batch_until = delay.map(|pause| Instant::now() + pause);
         let events =
             versions::to_served_events(&self.writer.api.webhooks, &self.writer.kind, events)

@@ -33,7 +33,8 @@ pub async fn route(
 ) -> Response<Body> {
     let plain_error = |error: &ApiError| response::error(error, PLAIN);
     let long = info.is_long_running();
-    let timeout = match query.get("timeout").filter(|_| !long).map_or(Ok(None), parse_timeout) {
+    let timeout_parameter = if long { None } else { query.get("timeout") };
+    let timeout = match timeout_parameter.map_or(Ok(None), parse_timeout) {
         Ok(requested) => requested.unwrap_or(Duration::MAX).min(api.config.request_timeout),
         Err(error) => return plain_error(&error),
     };

@@ -26,16 +26,16 @@ pub async fn accept(
     for permission in permissions(&request)? {
         api.authorizer.authorize(identity, &permission).await?;
     }
-    let connection = http.extensions_mut().remove();
-    let connection =
-        connection.filter(|_| http.headers().get(header::UPGRADE).is_some_and(|to| to == PROTOCOL));
+    let requests_protocol = http.headers().get(header::UPGRADE).is_some_and(|to| to == PROTOCOL);
+    let connection = match http.extensions_mut().remove() {
+        Some(connection) if requests_protocol => connection,
+        _ => return Err(ApiError::bad_request(format!("an upgrade to {PROTOCOL} is required"))),
+    };
     let session = VolumeSession {
         request,
         user: identity.user.clone(),
         is_administrator: api.authorizer.is_administrator(identity),
-        connection: connection.ok_or_else(|| {
-            ApiError::bad_request(format!("an upgrade to {PROTOCOL} is required"))
-        })?,
+        connection,
     };
     let sessions = api.volume_sessions.get().ok_or_else(ApiError::no_route)?;
     sessions.send(session).await.map_err(|_| ApiError::internal("the server is stopping"))?;

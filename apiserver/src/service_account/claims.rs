@@ -170,7 +170,7 @@ fn check_bound_objects(claims: &Claims, view: &View, now: i64) -> Result<(), Str
     let namespace = claims.namespace.as_str();
     let account = ObjectRef { name: claims.account.clone(), uid: claims.account_uid.clone() };
     // For a pod-bound token only the pod is checked, because its node may be recreated with a new UID.
-    let node = claims.node.as_ref().filter(|_| claims.pod.is_none());
+    let node = if claims.pod.is_some() { None } else { claims.node.as_ref() };
     let bound = [
         ("serviceaccounts", namespace, Some(&account)),
         ("pods", namespace, claims.pod.as_ref()),

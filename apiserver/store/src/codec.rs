@@ -175,8 +175,11 @@ pub(crate) fn stamp_since(item: &mut [u8], since: u64) {
 
 /// The request id of an item; None if it is too short to be one.
 pub(crate) fn request_id(item: &[u8]) -> Option<u128> {
+    if item.len() < ITEM_HEADER_BYTES {
+        return None;
+    }
     let id = item.get(1..SINCE_OFFSET)?.try_into().ok()?;
-    Some(u128::from_le_bytes(id)).filter(|_| item.len() >= ITEM_HEADER_BYTES)
+    Some(u128::from_le_bytes(id))
 }
 
 /// Returns the item's membership change, if it has one.

@@ -80,12 +80,12 @@ fn bare(kind: &str, name: &str) -> Value {
         "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
         "annotations": {AUTOUPDATE: "true"},
     });
-    match name.split_once('/').filter(|_| !kind.starts_with("Cluster")) {
-        Some((namespace, name)) => {
-            metadata["namespace"] = namespace.into();
-            metadata["name"] = name.into();
-        }
-        None => metadata["name"] = name.into(),
+    let is_namespaced = !kind.starts_with("Cluster");
+    if is_namespaced && let Some((namespace, name)) = name.split_once('/') {
+        metadata["namespace"] = namespace.into();
+        metadata["name"] = name.into();
+    } else {
+        metadata["name"] = name.into();
     }
     json!({"apiVersion": format!("{RBAC}/v1"), "kind": kind, "metadata": metadata})
 }

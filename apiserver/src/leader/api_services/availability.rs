@@ -197,13 +197,15 @@ fn set(service: &mut Value, condition: &Condition, now: Timestamp) -> bool {
             return false;
         }
     }
-    let time = known.map(|i| list[i]["lastTransitionTime"].clone());
-    let time = time.filter(|_| was == condition.status).filter(Value::is_string);
+    let has_same_status = was == condition.status;
+    let time = match known.and_then(|i| list[i]["lastTransitionTime"].as_str()) {
+        Some(time) if has_same_status => time.to_owned(),
+        _ => now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+    };
     let new = json!({
         "type": "Available", "status": word, "reason": condition.reason,
         "message": condition.message,
-        "lastTransitionTime":
-            time.unwrap_or_else(|| now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string().into()),
+        "lastTransitionTime": time,
     });
     match known {
         Some(i) => list[i] = new,

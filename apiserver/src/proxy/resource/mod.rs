@@ -208,12 +208,11 @@ fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
         let all: Vec<&str> = before.chain([own.as_str()]).collect();
         set(name, &all.join(", "));
     }
-    match upgrade.filter(|_| upgrades) {
-        Some(upgrade) => {
-            headers.insert(header::UPGRADE, upgrade);
-            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        }
-        None => set(HeaderName::from_static("x-forwarded-uri"), parts.uri.path()),
+    if upgrades && let Some(upgrade) = upgrade {
+        headers.insert(header::UPGRADE, upgrade);
+        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    } else {
+        set(HeaderName::from_static("x-forwarded-uri"), parts.uri.path());
     }
     headers
 }
@@ -274,7 +273,8 @@ fn rewrite_response(
     if let Some(target) = target {
         headers.insert(header::LOCATION, target);
     }
-    let page = html::page(headers).filter(|_| !redirects && method != Method::HEAD);
+    let may_rewrite_body = !redirects && method != Method::HEAD;
+    let page = if may_rewrite_body { html::page(headers) } else { None };
     let stream = Box::pin(chunks(incoming, sender));
     let body = match page {
         None => Body::stream(stream),

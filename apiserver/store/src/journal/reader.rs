@@ -332,7 +332,9 @@ impl Scan<'_> {
     fn find_records(&mut self, newest: u64) -> Result<Position> {
         let JournalReader { database, summary, .. } = self.reader;
         let oldest = *self.revisions.start();
-        let Some(term) = self.selector.term().filter(|_| newest <= summary.indexed) else {
+        let is_indexed = newest <= summary.indexed;
+        let term = if is_indexed { self.selector.term() } else { None };
+        let Some(term) = term else {
             let record = database.last_in(HEADS, oldest..=newest)?;
             self.records.extend(record);
             return Ok(record.map_or(Position::End, |record| Position::Through(record - 1)));

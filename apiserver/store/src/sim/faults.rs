@@ -202,8 +202,12 @@ impl World {
                 }
             }
             _ => {
-                let mut side: Vec<_> =
-                    others.iter().copied().filter(|_| self.random.permille(500)).collect();
+                let mut side = Vec::new();
+                for member in &others {
+                    if self.random.permille(500) {
+                        side.push(*member);
+                    }
+                }
                 side.push(id);
                 for a in &side {
                     for b in others.iter().filter(|b| !side.contains(b)) {

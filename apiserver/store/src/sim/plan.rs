@@ -96,7 +96,12 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn random(random: &mut Random, seed: u64) -> Self {
-        let mut faults: Vec<_> = FAULTS.iter().filter(|_| random.permille(450)).copied().collect();
+        let mut faults = Vec::new();
+        for fault in FAULTS {
+            if random.permille(450) {
+                faults.push(fault);
+            }
+        }
         if faults.is_empty() {
             faults.push(FAULTS[0]);
         }

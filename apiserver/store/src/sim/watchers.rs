@@ -49,11 +49,14 @@ impl World {
             boots == Some(*boot)
         });
         let hops = self.random.permille(20);
-        let Some((id, _)) = there.filter(|_| !hops) else {
-            if let Some(id) = self.random.pick(&working) {
-                self.watch_at(place, id);
+        let id = match there {
+            Some((id, _)) if !hops => id,
+            _ => {
+                if let Some(id) = self.random.pick(&working) {
+                    self.watch_at(place, id);
+                }
+                return;
             }
-            return;
         };
         if working.contains(&id) {
             self.deliver(place, id);

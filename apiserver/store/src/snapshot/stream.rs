@@ -190,7 +190,11 @@ impl Receiver {
 
     /// Ends the stream; on return the snapshot is durable under its name.
     pub(crate) fn finish(mut self) -> Result<Snapshot, StoreError> {
-        let ended = self.decoder.ended.take().filter(|_| self.rest.is_empty());
+        let ended = self.decoder.ended.take();
+        let has_undecoded_bytes = !self.rest.is_empty();
+        if has_undecoded_bytes {
+            return Err(self.damaged("it is cut off"));
+        }
         let (Some(mut snapshot), Some(part)) = (ended, &self.part) else {
             return Err(self.damaged("it is cut off"));
         };

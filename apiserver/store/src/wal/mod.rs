@@ -131,7 +131,7 @@ impl Wal {
             let (now, later) = entries.split_at(self.count_fitting(entries));
             let last = later.is_empty();
             self.ensure_space(now)?;
-            let hard_state = write.hard_state.as_ref().filter(|_| last);
+            let hard_state = if last { write.hard_state.as_ref() } else { None };
             written += self.append_batch(now, hard_state)?;
             if last {
                 return Ok(written);

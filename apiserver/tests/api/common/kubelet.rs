@@ -84,13 +84,12 @@ async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>
     let request_line = format!("{} {}", request.method(), request.uri());
     let protocol = request.headers().get("upgrade").cloned();
     let rejects = request.uri().path().starts_with("/attach");
-    let Some(protocol) = protocol.filter(|_| !rejects) else {
+    if rejects {
         let mut response = Response::new(Full::from(request_line));
-        if rejects {
-            *response.status_mut() = StatusCode::FORBIDDEN;
-        }
+        *response.status_mut() = StatusCode::FORBIDDEN;
         return Ok(response);
-    };
+    }
+    let Some(protocol) = protocol else { return Ok(Response::new(Full::from(request_line))) };
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         let mut stream = TokioIo::new(upgraded.await.unwrap());
