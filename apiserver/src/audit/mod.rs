@@ -1,7 +1,7 @@
 //! Audit logging in the `audit.k8s.io/v1` format.
 //!
-//! The [`policy`] sets the audit level of a request. Its [`Record`] collects the data and emits an event at each stage,
-//! and the [`backends`] deliver events to a file and a webhook. Without a policy, auditing is disabled.
+//! The [`policy`] sets the audit level of a request. An [`AuditedRequest`] collects the data and emits an event at
+//! each stage, and the [`backends`] deliver events to a file and a webhook. Without a policy, auditing is disabled.
 
 mod backends;
 mod backlog;
@@ -12,7 +12,7 @@ mod policy;
 mod record;
 
 pub use notes::AuditContext;
-pub use record::Record;
+pub use record::AuditedRequest;
 
 use crate::config::access::AuditConfig;
 use crate::config::file::{self, SettingsError};
@@ -63,11 +63,17 @@ impl Audit {
         user: &Identity,
         info: &RequestInfo,
         request: &mut Request<RequestBody>,
-    ) -> Option<Box<Record>> {
+    ) -> Option<Box<AuditedRequest>> {
         let treatment = self.policy.evaluate(user, info)?;
         self.backends.wait_for_capacity().await;
         let event = record::first_event(id, received, user, info, request);
-        Some(Box::new(Record::begin(Arc::clone(&self.backends), treatment, event, info, request)))
+        Some(Box::new(AuditedRequest::begin(
+            Arc::clone(&self.backends),
+            treatment,
+            event,
+            info,
+            request,
+        )))
     }
 
     /// Delivers events until [`Audit::close`] is called, and then flushes the remaining ones.

@@ -23,7 +23,7 @@ const MAX_USER_AGENT_BYTES: usize = 1024;
 
 /// The audit record of one request. The last event is emitted on drop, so a client cannot avoid the log by
 /// disconnecting.
-pub struct Record {
+pub struct AuditedRequest {
     backends: Arc<Backends>,
     config: RequestAuditConfig,
     event: Value,
@@ -36,7 +36,7 @@ pub struct Record {
     last_stage: Stage,
 }
 
-impl Record {
+impl AuditedRequest {
     /// Emits the `RequestReceived` event and attaches an [`AuditContext`] to the request.
     pub(super) fn begin(
         backends: Arc<Backends>,
@@ -48,7 +48,7 @@ impl Record {
         event["level"] = json!(config.level);
         let is_long_running = info.is_long_running();
         let is_readable = info.is_resource && !is_long_running && !is_confidential(info);
-        let mut record = Record {
+        let mut record = AuditedRequest {
             request: (is_readable && config.level >= Level::Request).then(|| copy_body(request)),
             response: None,
             context: AuditContext::enabled(),
@@ -142,7 +142,7 @@ impl Record {
     }
 }
 
-impl Drop for Record {
+impl Drop for AuditedRequest {
     fn drop(&mut self) {
         if let Some(copy) = self.request.take() {
             self.attach("requestObject", copy.lock().object());

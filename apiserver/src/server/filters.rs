@@ -3,7 +3,7 @@
 //! The order is: authenticate, begin the audit record, impersonate, wait for flow control ([`heartbeats`],
 //! [`fairness`]), then authorize and handle ([`routes`]).
 
-use crate::audit::Record;
+use crate::audit::AuditedRequest;
 use crate::authn::user_token::{Accepted, Credential};
 use crate::authn::{bearer, impersonate};
 use crate::core::{Core, PlanRequest};
@@ -154,12 +154,12 @@ fn record_metrics(
     // Use only known names as labels, so that clients cannot create unbounded series.
     let served = api.served.now();
     let kind = served.registry.resource(&info.group, &info.version, &info.resource);
-    let (group, version, resource, subresource) = match kind.filter(|_| info.is_resource) {
-        Some(kind) => {
+    let (group, version, resource, subresource) = match kind {
+        Some(kind) if info.is_resource => {
             let subresource = kind.subresource(&info.subresource).map_or("", |_| &info.subresource);
             (&*info.group, &*info.version, &*info.resource, subresource)
         }
-        None => ("", "", "", ""),
+        _ => ("", "", "", ""),
     };
     let verb = metric_verb(info.verb);
     api.metrics
@@ -246,7 +246,7 @@ async fn apply_impersonation(
     api: &Core,
     identity: &mut Identity,
     request: &mut Request<RequestBody>,
-    record: Option<&mut Record>,
+    record: Option<&mut AuditedRequest>,
 ) -> Result<(), ApiError> {
     let Some(impersonation) = impersonate::Impersonation::take(request.headers_mut())? else {
         return Ok(());

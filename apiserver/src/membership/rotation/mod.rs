@@ -204,7 +204,7 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use super::record::Record;
+    use super::record::KeyGeneration;
     use super::*;
     use crate::config::ApiServerConfig;
     use crate::pki::Pki;
@@ -219,7 +219,7 @@ mod tests {
         let mut last = open();
         for which in [SharedKey::Ca, SharedKey::TokenKey].repeat(3) {
             let keys = next(last.clone(), which, Timestamp::now()).unwrap();
-            let record = Record::seal(&keys).unwrap();
+            let record = KeyGeneration::seal(&keys).unwrap();
             assert!(record.open(&last).as_ref() == Some(&keys));
             assert_eq!(record.open(&first).is_some(), keys.ca() == first.ca());
             keys.save(&config.pki_dir()).unwrap();

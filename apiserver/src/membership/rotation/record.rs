@@ -24,21 +24,22 @@ pub fn records() -> Scope {
     Scope::all(RESOURCE)
 }
 
+/// A stored generation of the shared keys: the newest one with its keys, or the number of the one that a member has.
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct KeyGeneration {
     pub(super) generation: u64,
     /// The nonce and the encrypted keys. Empty in a per-member record.
     sealed: String,
 }
 
-impl Record {
+impl KeyGeneration {
     pub(super) fn seal(keys: &SharedKeys) -> Option<Self> {
         let random: [u8; NONCE_LEN] = rand::random();
         let nonce = Nonce::assume_unique_for_key(random);
         let mut text = serde_json::to_vec(keys).ok()?;
         cipher(&keys.ca_key)?.seal_in_place_append_tag(nonce, Aad::empty(), &mut text).ok()?;
         let sealed = STANDARD.encode([&random[..], &text].concat());
-        Some(Record { generation: keys.rotation.generation, sealed })
+        Some(KeyGeneration { generation: keys.rotation.generation, sealed })
     }
 
     pub(super) fn open(&self, with: &SharedKeys) -> Option<SharedKeys> {
@@ -71,8 +72,8 @@ fn cipher(ca_key: &str) -> Option<LessSafeKey> {
 }
 
 /// The newest record, or one of generation 0 if there is none.
-pub(super) fn newest(view: &View) -> Record {
-    Record::read(view, NEWEST)
+pub(super) fn newest(view: &View) -> KeyGeneration {
+    KeyGeneration::read(view, NEWEST)
 }
 
 /// The precondition and write that replace the view's newest record with these keys.
@@ -85,17 +86,17 @@ pub(super) fn replace_newest(
         Some(object) => Precondition::RevisionIs(key, object.revision),
         None => Precondition::Absent(key),
     };
-    let record = Record::seal(keys)
+    let record = KeyGeneration::seal(keys)
         .ok_or_else(|| ApiError::internal("failed to encrypt the rotated keys"))?;
     Ok((unchanged, record.put(NEWEST)?))
 }
 
 /// The generation that a member has saved.
 pub(super) fn held_by(view: &View, member: u64) -> u64 {
-    Record::read(view, &HexId(member).to_string()).generation
+    KeyGeneration::read(view, &HexId(member).to_string()).generation
 }
 
 /// The write that acknowledges that a member has saved a generation.
 pub(super) fn acknowledge(member: u64, generation: u64) -> Result<Write, ApiError> {
-    Record { generation, ..Record::default() }.put(&HexId(member).to_string())
+    KeyGeneration { generation, ..KeyGeneration::default() }.put(&HexId(member).to_string())
 }

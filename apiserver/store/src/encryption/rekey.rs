@@ -7,7 +7,7 @@
 use crate::disk::{self, Disk};
 use crate::encryption::cipher::{Cipher, KeyFile, SEAL_BYTES};
 use crate::error::StoreError;
-use crate::wal::record::{Record, read_record, write_record};
+use crate::wal::record::{VerifiedRecord, read_record, write_record};
 use std::path::Path;
 
 /// Re-encrypts the files in these directories with the new key, if there is a former key.
@@ -45,7 +45,7 @@ fn file(disk: &dyn Disk, path: &Path, former: &Cipher, new: &Cipher) -> Result<(
 }
 
 /// Re-encrypts a record with the new key. Returns `None` if the record does not depend on the previous key.
-fn record(record: &Record<'_>, former: &Cipher, new: &Cipher) -> Option<Vec<u8>> {
+fn record(record: &VerifiedRecord<'_>, former: &Cipher, new: &Cipher) -> Option<Vec<u8>> {
     let mut payload = record.open(Some(former)).ok()?.into_owned();
     if !record.sealed {
         // The header of a log file ends with a check value of its key.

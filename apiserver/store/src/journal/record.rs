@@ -33,9 +33,9 @@ pub(super) struct Entry {
     pub(super) time: Micros,
 }
 
-/// An encoded record.
+/// One record: the encoded changes of consecutive revisions.
 #[derive(Default)]
-pub(super) struct Record {
+pub(super) struct EncodedChanges {
     /// The revision of the last change, which identifies the record.
     pub(super) id: u64,
     /// The time of the last change.
@@ -47,7 +47,7 @@ pub(super) struct Record {
     bases: HashMap<usize, usize>,
 }
 
-impl Record {
+impl EncodedChanges {
     /// Encodes the first entries, which ascend by revision, and removes them from the slice.
     pub(super) fn take(entries: &mut &[Entry]) -> Option<Self> {
         let mut record = Self::default();

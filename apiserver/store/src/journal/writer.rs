@@ -3,7 +3,7 @@
 use super::database::{BODIES, Database, HEADS, INDEX, Summary, TIMES, key};
 use super::index;
 use super::queue::Run;
-use super::record::{Entry, Record};
+use super::record::{EncodedChanges, Entry};
 use super::shares::{self, Stored};
 use super::types::{Gap, GapReason, Result, Start};
 use crate::stamp::Micros;
@@ -98,7 +98,7 @@ impl Writer {
     /// Returns the records of entries that ascend by revision and time, and counts them in the summary.
     pub(super) fn encode(&mut self, mut entries: &[Entry]) -> sled::Batch {
         let mut batch = sled::Batch::default();
-        while let Some(record) = Record::take(&mut entries) {
+        while let Some(record) = EncodedChanges::take(&mut entries) {
             let bytes = self.database.put(&mut batch, &key(HEADS, [record.id]), &record.heads)
                 + self.database.put(&mut batch, &key(BODIES, [record.id]), &record.bodies);
             batch.insert(key(TIMES, [record.time as u64, record.id]), &bytes.to_be_bytes());

@@ -32,7 +32,7 @@ const FLAG_SEALED: u32 = 1;
 
 /// A record with a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record<'a> {
+pub(crate) struct VerifiedRecord<'a> {
     pub(crate) version: u8,
     pub(crate) kind: u8,
     pub(crate) durable: u32,
@@ -80,7 +80,7 @@ pub(crate) struct RecordHeader {
     pub(crate) file: u64,
 }
 
-impl<'a> Record<'a> {
+impl<'a> VerifiedRecord<'a> {
     pub(crate) fn header(&self) -> RecordHeader {
         let Self { version, kind, durable, file, .. } = *self;
         RecordHeader { version, kind, durable, file }
@@ -140,7 +140,7 @@ pub(crate) fn record_length(envelope: &[u8]) -> u64 {
 }
 
 /// The record at the beginning of `bytes` and its whole length.
-pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordError> {
+pub(crate) fn read_record(bytes: &[u8]) -> Result<(VerifiedRecord<'_>, usize), RecordError> {
     let short = |_| RecordError::Invalid("the record is truncated");
     let mut reader = Reader::new(bytes);
     let head = reader.take(CRC_OFFSET).map_err(short)?;
@@ -163,7 +163,7 @@ pub(crate) fn read_record(bytes: &[u8]) -> Result<(Record<'_>, usize), RecordErr
         return Err(RecordError::Newer(version));
     }
     let sealed = flags & FLAG_SEALED != 0;
-    let record = Record { version, kind, durable, file, sealed, head, payload };
+    let record = VerifiedRecord { version, kind, durable, file, sealed, head, payload };
     Ok((record, ENVELOPE + payload.len()))
 }
 

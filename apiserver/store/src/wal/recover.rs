@@ -3,7 +3,7 @@
 //! [`scan`] only reads; [`ScannedLog::open`] changes files.
 
 use super::record::{
-    ENVELOPE, OpenError, Record, RecordError, VERSION, is_zero, latest_durable, read_record,
+    ENVELOPE, OpenError, RecordError, VERSION, VerifiedRecord, is_zero, latest_durable, read_record,
 };
 use super::{
     FullSegment, KIND_CLOSED, KIND_CONF_STATE, KIND_ENTRY, KIND_HARD_STATE, KIND_RESET,
@@ -242,7 +242,7 @@ struct PlacementCheck {
 impl PlacementCheck {
     /// True if the record may be at offset `at`: it states the offset of its write, and only the
     /// first one of a file is a head.
-    fn fits(&mut self, record: &Record<'_>, at: usize) -> bool {
+    fn fits(&mut self, record: &VerifiedRecord<'_>, at: usize) -> bool {
         let begins = record.durable as usize == at;
         if begins {
             *self = Self { write: record.durable, entry: None };
@@ -307,7 +307,7 @@ impl Scanner<'_> {
 
     fn head(
         &mut self,
-        record: &Record<'_>,
+        record: &VerifiedRecord<'_>,
         head: &Head,
         previous: Option<(u64, u64)>,
     ) -> Result<(), StoreError> {
@@ -407,7 +407,7 @@ impl Recovered {
 
     fn record(
         &mut self,
-        record: &Record<'_>,
+        record: &VerifiedRecord<'_>,
         cipher: Option<&Cipher>,
     ) -> Result<Option<Head>, Rejection> {
         let payload = record.open(cipher).map_err(|error| match error {
