@@ -61,15 +61,15 @@ impl Match {
                 (names.is_empty() || names.contains(&a.name)) && rule.covers(a.operation, kind, a)
             })
         };
-        let all =
-            || std::iter::once(a.kind).chain(others.iter().copied().filter(|_| self.equivalent));
+        let equivalent_kinds = if self.equivalent { others } else { &[] };
+        let candidates = || std::iter::once(a.kind).chain(equivalent_kinds.iter().copied());
         let fits = in_namespaces(readable(&self.namespaces)?, labels)
             && of_objects(readable(&self.objects)?, a)
-            && !all().any(|kind| covers(&self.excluded, kind));
+            && !candidates().any(|kind| covers(&self.excluded, kind));
         Ok(match (fits, self.rules.is_empty()) {
             (false, _) => None,
             (true, true) => Some(a.kind),
-            (true, false) => all().find(|kind| covers(&self.rules, kind)),
+            (true, false) => candidates().find(|kind| covers(&self.rules, kind)),
         })
     }
 }

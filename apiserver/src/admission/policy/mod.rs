@@ -8,10 +8,10 @@ pub use input::CelConditions;
 
 use super::attributes::Attributes;
 use super::chain::{Plugin, PluginFuture};
+use super::webhook::configuration::{ConfigurationCache, GROUP};
 use super::webhook::{EquivalentKinds, convert, converted_objects, namespace_object, replace};
 use crate::admission::PluginContext;
 use binding::{Binding, Expressions, Policy};
-use parking_lot::Mutex;
 use rkube_api::cel::policy::{Denial, Input, Mutating, Patch};
 use rkube_api::patch::{json, merge, structured};
 use rkube_api::registry::Kind;
@@ -20,19 +20,14 @@ use rkube_store::Scope;
 use serde_json::Value;
 use std::sync::Arc;
 
-const GROUP: &str = "admissionregistration.k8s.io";
 /// The audit annotation for bindings with the action `Audit`.
 const VALIDATION_FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
 /// The mutating or the validating policy plugin.
 pub struct Policies {
     mutating: bool,
-    /// The compiled policies and the revisions that they were compiled from.
-    cache: Mutex<Cache>,
+    cache: ConfigurationCache<Policy>,
 }
-
-/// The compiled policies, keyed by the names and revisions of all policies and bindings.
-type Cache = (Vec<(String, u64)>, Arc<Vec<Policy>>);
 
 /// A denied request: the policy, the binding if it is involved, and the reason.
 struct Rejection {
@@ -44,7 +39,7 @@ struct Rejection {
 impl Policies {
     /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool) -> Self {
-        Policies { mutating, cache: Mutex::default() }
+        Policies { mutating, cache: ConfigurationCache::default() }
     }
 
     /// All bound policies, ordered by name. They are recompiled when a policy or binding changes.
@@ -61,18 +56,11 @@ impl Policies {
         };
         let [policies, bindings] =
             resources.map(|resource| Vec::from_iter(view.range(&Scope::all(&resource), None)));
-        let seen: Vec<(String, u64)> = policies
-            .iter()
-            .chain(&bindings)
-            .map(|o| (o.key.name.to_string(), o.revision))
-            .collect();
-        let mut cache = self.cache.lock();
-        if cache.0 != seen {
+        self.cache.get_or_parse(policies.iter().chain(&bindings), || {
             let policies: Vec<_> = policies.iter().map(|o| &**o).collect();
             let bindings: Vec<_> = bindings.iter().map(|o| &**o).collect();
-            *cache = (seen, Arc::new(Policy::all(&policies, &bindings, self.mutating)));
-        }
-        Arc::clone(&cache.1)
+            Policy::all(&policies, &bindings, self.mutating)
+        })
     }
 
     async fn run_validating(
@@ -141,8 +129,8 @@ impl Policies {
         let namespace = namespace(context, a).await?;
         let labels = namespace.as_ref().map(|n| &n["metadata"]["labels"]);
         let forms = EquivalentKinds::default();
-        let own = a.kind;
-        let others = forms.others(context, own);
+        let requested_kind = a.kind;
+        let others = forms.others(context, requested_kind);
         for policy in policies.iter() {
             let Some(kind) = policy.matches.matching_kind(a, &others, labels)? else { continue };
             for binding in &policy.bindings {
@@ -231,7 +219,7 @@ async fn input_for(
     let (object, old) = converted_objects(context, a, kind).await?;
     let input = input::input(context, a, kind, (&object, &old));
     // A Namespace is not itself in a namespace.
-    let namespace = namespace.filter(|_| a.kind.namespaced);
+    let namespace = if a.kind.namespaced { namespace } else { None };
     Ok(Input { namespace: namespace.unwrap_or(&Value::Null).into(), ..input })
 }
 
@@ -358,10 +346,10 @@ async fn mutations(
             return Ok(());
         }
         let patch = expressions.patch(place, &input)?;
-        let own = a.object_kind.kind == a.kind.kind;
+        let is_resource_kind = a.object_kind.kind == a.kind.kind;
         let (object, _) = converted_objects(context, a, kind).await.map_err(|e| e.message)?;
         let mut object = patched(a, kind, object, patch)?;
-        if own {
+        if is_resource_kind {
             object = convert(context, kind, a.kind, object).await.map_err(|e| e.message)?;
         }
         replace(a, object).map_err(|e| e.message)?;

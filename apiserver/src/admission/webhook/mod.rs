@@ -4,11 +4,13 @@
 //! Validating webhooks are called in parallel. Webhook configurations and policies are never sent to a webhook, so that
 //! a bad one can always be removed.
 
+pub(super) mod configuration;
 pub(super) mod hook;
 pub(super) mod review;
 mod sandboxed;
 
 use anyhow::{Context as _, Result, anyhow};
+use configuration::{ConfigurationCache, GROUP};
 use hook::Hook;
 
 use super::attributes::{Attributes, Operation};
@@ -18,7 +20,6 @@ use crate::admission::PluginContext;
 use crate::crd::versions;
 use crate::outbound::webhook_client::CallError;
 use futures::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
 use review::{AdmissionResponse, denied, failed};
 use rkube_api::patch::{json, managed};
 use rkube_api::registry::Kind;
@@ -27,8 +28,6 @@ use rkube_api::{ApiError, Reason};
 use rkube_store::Scope;
 use serde_json::Value;
 use std::sync::{Arc, OnceLock};
-
-const GROUP: &str = "admissionregistration.k8s.io";
 
 /// Evaluates CEL match conditions.
 pub trait Conditions: Send + Sync {
@@ -50,12 +49,8 @@ pub trait Conditions: Send + Sync {
 pub struct Webhooks {
     mutating: bool,
     conditions: Arc<dyn Conditions>,
-    /// The parsed webhooks and the revisions that they were parsed from.
-    cache: Mutex<Cache>,
+    cache: ConfigurationCache<Hook>,
 }
-
-/// The parsed webhooks, keyed by the names and revisions of their configurations.
-type Cache = (Vec<(String, u64)>, Arc<Vec<Hook>>);
 
 /// A matching webhook, and the kind (API version) in which it receives the request.
 type Invocation<'h, 'k> = (&'h Hook, &'k Kind);
@@ -63,7 +58,7 @@ type Invocation<'h, 'k> = (&'h Hook, &'k Kind);
 impl Webhooks {
     /// Creates the mutating or the validating plugin.
     pub fn new(mutating: bool, conditions: Arc<dyn Conditions>) -> Self {
-        Webhooks { mutating, conditions, cache: Mutex::default() }
+        Webhooks { mutating, conditions, cache: ConfigurationCache::default() }
     }
 
     /// Returns all webhooks in call order. They are parsed again when a configuration has changed.
@@ -75,18 +70,13 @@ impl Webhooks {
         };
         let view = context.storage.view();
         let configs: Vec<_> = view.range(&Scope::all(resource), None).collect();
-        let seen: Vec<(String, u64)> =
-            configs.iter().map(|o| (o.key.name.to_string(), o.revision)).collect();
-        let mut cache = self.cache.lock();
-        if cache.0 != seen {
+        self.cache.get_or_parse(&configs, || {
             let hooks = configs.iter().flat_map(|config| match context.sandbox() {
                 Some(sandbox) => sandboxed::hooks(sandbox, config),
                 None => Hook::all(config),
             });
-            let hooks = hooks.collect();
-            *cache = (seen, Arc::new(hooks));
-        }
-        Arc::clone(&cache.1)
+            hooks.collect()
+        })
     }
 
     /// The kind in which to send the request to the webhook, or `None` if its rules or match conditions do not match.
@@ -131,8 +121,9 @@ impl Webhooks {
         let labels = namespace_labels(context, a, &hooks).await?;
         let forms = EquivalentKinds::default();
         for hook in hooks.iter() {
-            let wanted = self.match_hook(context, hook, (&*a, &forms), labels.as_ref()).await?;
-            let Some(kind) = wanted else { continue };
+            let matched_kind =
+                self.match_hook(context, hook, (&*a, &forms), labels.as_ref()).await?;
+            let Some(kind) = matched_kind else { continue };
             if !a.reinvocation.is_due(&hook.id) {
                 continue;
             }
@@ -162,15 +153,15 @@ impl Webhooks {
             return Ok(());
         }
         let labels = namespace_labels(context, a, &hooks).await?;
-        let mut wanted = Vec::new();
+        let mut invocations = Vec::new();
         let forms = EquivalentKinds::default();
         for hook in hooks.iter() {
             if let Some(kind) = self.match_hook(context, hook, (a, &forms), labels.as_ref()).await?
             {
-                wanted.push((hook, kind));
+                invocations.push((hook, kind));
             }
         }
-        let calls = wanted.into_iter().map(|invocation| call(context, a, invocation, false));
+        let calls = invocations.into_iter().map(|invocation| call(context, a, invocation, false));
         for result in join_all(calls).await {
             result?;
         }
