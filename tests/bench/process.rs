@@ -1,6 +1,8 @@
 //! Starts, measures and stops the processes under test.
 
 use crate::ports::free_port;
+use rkube_testing::process::{read_log, spawn_with_log, with_parent_death_signal};
+use rkube_testing::run::poll_until;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::LazyLock;
@@ -63,8 +65,8 @@ impl Server {
         let peer_port = free_port();
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
         let began = Instant::now();
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", rkube()])
+        let mut command = with_parent_death_signal("KILL", rkube());
+        command
             .args(["server", "--no-agent", "--log", "warn", "--advertise-address", "127.0.0.1"])
             .args(["--bind-address", "127.0.0.1", "--secure-port", &port.to_string()])
             .args(["--peer-port", &peer_port.to_string()])
@@ -72,18 +74,12 @@ impl Server {
             .args(["--cluster-cidr", "10.128.0.0/9"])
             .args(more)
             .arg("--data-dir")
-            .arg(dir.path())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("rkube server");
+            .arg(dir.path());
+        let child = spawn_with_log(&mut command, log);
         let server = Server { child, dir, url: format!("https://127.0.0.1:{port}") };
         let deadline = began + Duration::from_secs(120);
-        while !server.is_ready() {
-            assert!(Instant::now() < deadline, "the server is not ready: {}", server.log());
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let is_ready = poll_until(deadline, Duration::from_millis(1), || server.is_ready());
+        assert!(is_ready, "the server is not ready: {}", server.log());
         (server, began.elapsed())
     }
 
@@ -102,7 +98,7 @@ impl Server {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+        read_log(&self.dir.path().join("log"))
     }
 
     pub fn pid(&self) -> u32 {
@@ -162,8 +158,8 @@ pub fn block_on<T>(work: impl Future<Output = T>) -> T {
 
 /// Runs the load generator in a separate process and returns the numbers that it printed.
 pub fn load(kubeconfig: &Path, args: &[&str]) -> Vec<f64> {
-    let own = std::env::current_exe().expect("a path of this program");
-    let output = Command::new(own)
+    let program = std::env::current_exe().expect("a path of this program");
+    let output = Command::new(program)
         .arg("load")
         .arg(kubeconfig)
         .args(args)

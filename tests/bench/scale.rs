@@ -3,9 +3,10 @@
 use crate::connection::Credentials;
 use crate::process::{Server, block_on, cpu_all_us, cpu_us, load, memory_mb, resident_mb, rkube};
 use crate::{Measurement, Target};
+use rkube_testing::process::{kill_and_reap, with_parent_death_signal};
 use serde_json::Value;
 use std::os::unix::fs::FileExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 const NODES: usize = 1000;
@@ -158,8 +159,8 @@ pub struct HollowNodes(Child);
 impl HollowNodes {
     /// Returns once every node is registered and schedulable.
     pub fn start(server: &Server, count: usize) -> Self {
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", rkube(), "hollow", "--log", "warn"])
+        let child = with_parent_death_signal("KILL", rkube())
+            .args(["hollow", "--log", "warn"])
             .args(["--nodes", &count.to_string(), "--kubeconfig"])
             .arg(server.kubeconfig())
             .stdin(Stdio::null())
@@ -174,9 +175,7 @@ impl HollowNodes {
     }
 
     pub fn stop(mut self) {
-        // The PID of a child cannot be reused until it is reaped.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        kill_and_reap(&mut self.0);
     }
 }
 

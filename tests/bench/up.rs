@@ -3,8 +3,10 @@
 use crate::connection::Credentials;
 use crate::ports::free_port;
 use crate::process::rkube;
+use rkube_testing::namespaces::{ip, unshare};
+use rkube_testing::process::{read_log, send_signal, spawn_with_log};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 const INSIDE_ENV: &str = "RKUBE_BENCH_INSIDE";
@@ -16,9 +18,7 @@ pub fn is_isolated() -> bool {
 
 /// Runs one benchmark group in a new process and new namespaces, so that nothing is left behind.
 pub fn isolate(group: &str) {
-    let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private";
-    let status = Command::new("unshare")
-        .args(flags.split(' '))
+    let status = unshare()
         .arg(std::env::current_exe().expect("a path of this program"))
         .arg(group)
         .env(INSIDE_ENV, "1")
@@ -38,21 +38,17 @@ pub struct Up {
 impl Up {
     /// Starts `rkube up` and waits until its nodes are Ready.
     pub fn start(nodes: usize) -> Self {
-        let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
-        assert!(status.expect("ip").success(), "no loopback");
+        ip("link set lo up");
         let dir = tempfile::Builder::new().prefix("rkube-bench-").tempdir().expect("a directory");
         let log = std::fs::File::create(dir.path().join("up.log")).expect("a log");
-        let child = Command::new(rkube())
+        let mut command = Command::new(rkube());
+        command
             .args(["up", "--nodes", &nodes.to_string(), "--secure-port", &free_port().to_string()])
             .arg("--data-dir")
             .arg(dir.path().join("data"))
             .arg("--registry-images")
-            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("target/images"))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("rkube up");
+            .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("target/images"));
+        let child = spawn_with_log(&mut command, log);
         let mut up = Up { child, dir, ready_seconds: 0.0 };
         up.ready_seconds = up.wait();
         up
@@ -100,7 +96,7 @@ impl Up {
     }
 
     fn log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("up.log")).unwrap_or_default()
+        read_log(&self.dir.path().join("up.log"))
     }
 
     /// The agent's PID.
@@ -122,7 +118,7 @@ impl Up {
 
     /// Stops the cluster as Ctrl-C does.
     pub fn stop(mut self) {
-        let _ = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status();
+        send_signal(&self.child, "INT");
         let _ = self.child.wait();
     }
 }

@@ -1,9 +1,12 @@
 //! Test fixture that runs `rkube up`, with helpers to use the cluster.
 
-use crate::run::{CommandOutput, eventually, finish, run};
-use std::io::Read;
+use crate::leftovers::{assert_none, find_cgroups};
+use crate::process::{
+    print_log_tail, read_log, send_signal, spawn_with_log, with_parent_death_signal,
+};
+use crate::run::{CommandOutput, eventually, finish, poll_until, run};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -74,8 +77,9 @@ impl Cluster {
     /// Starts `rkube up` and waits for its `ready:` line.
     pub fn up(&self) {
         let log = std::fs::File::create(self.dir.path().join("up.log")).expect("a log");
-        let mut child = Command::new("setpriv")
-            .args(["--pdeathsig", "TERM", &program("rkube"), "up"])
+        let mut command = with_parent_death_signal("TERM", &program("rkube"));
+        command
+            .arg("up")
             .args(["--nodes", &self.nodes.to_string()])
             .arg("--data-dir")
             .arg(self.data_dir())
@@ -83,24 +87,23 @@ impl Cluster {
             .arg(&self.images)
             .args(["--node-monitor-grace-period", "15", "--default-toleration-seconds", "5"])
             .args(["--scheduler-config", SCHEDULER])
-            .envs(self.environment.iter().copied())
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("rkube up");
-        let started = Instant::now();
-        while !self.up_log().contains("\nready:") {
+            .envs(self.environment.iter().copied());
+        let mut child = spawn_with_log(&mut command, log);
+        let deadline = Instant::now() + Duration::from_secs(90);
+        let is_ready = poll_until(deadline, Duration::from_millis(20), || {
+            if self.up_log().contains("\nready:") {
+                return true;
+            }
             if let Some(status) = child.try_wait().expect("a child") {
                 self.show_logs();
                 panic!("rkube up ended ({status}):\n{}", self.up_log());
             }
-            if started.elapsed() > Duration::from_secs(90) {
-                self.show_logs();
-                let _ = child.kill();
-                panic!("rkube up is not ready:\n{}", self.up_log());
-            }
-            std::thread::sleep(Duration::from_millis(20));
+            false
+        });
+        if !is_ready {
+            self.show_logs();
+            let _ = child.kill();
+            panic!("rkube up is not ready:\n{}", self.up_log());
         }
         *self.up.lock().unwrap() = Some(child);
         // Fail once here, not in every test, if the machine is too full to run pods.
@@ -112,11 +115,7 @@ impl Cluster {
     }
 
     pub fn up_log(&self) -> String {
-        let mut text = String::new();
-        if let Ok(mut file) = std::fs::File::open(self.dir.path().join("up.log")) {
-            let _ = file.read_to_string(&mut text);
-        }
-        text
+        read_log(&self.dir.path().join("up.log"))
     }
 
     /// The suffix of the cluster's bridge and cgroup names.
@@ -184,7 +183,7 @@ impl Cluster {
     /// Sends SIGINT and asserts that everything is cleaned up.
     pub fn stop_and_check_cleanup(&self) {
         let Some(mut child) = self.up.lock().unwrap().take() else { return };
-        run("kill", &["-INT", &child.id().to_string()]).ok();
+        send_signal(&child, "INT").ok();
         let status = eventually("rkube up ends", 60, || child.try_wait().expect("a child"));
         assert!(status.success(), "{status}: {}", self.up_log());
         self.assert_nothing_left();
@@ -200,18 +199,16 @@ impl Cluster {
     /// Asserts that the cluster left no process, mount, namespace, bridge, rule or cgroup behind.
     pub fn assert_nothing_left(&self) {
         let dir = self.data_dir().display().to_string();
-        let none = |what: &str, found: String| assert!(found.trim().is_empty(), "{what}: {found}");
         // Ignore zombies that wait for this process, PID 1 of their namespace, to reap them.
         let alive = ["-r", "DRSt", "-af", &format!("containerd|{dir}")];
-        none("processes", run("pgrep", &alive).stdout);
-        none("links", run("ip", &["-o", "link", "show", "type", "bridge"]).stdout);
-        none("veth pairs", run("ip", &["-o", "link", "show", "type", "veth"]).stdout);
-        none("rules", run("nft", &["list", "ruleset"]).stdout);
+        assert_none("processes", run("pgrep", &alive).stdout);
+        assert_none("links", run("ip", &["-o", "link", "show", "type", "bridge"]).stdout);
+        assert_none("veth pairs", run("ip", &["-o", "link", "show", "type", "veth"]).stdout);
+        assert_none("rules", run("nft", &["list", "ruleset"]).stdout);
         let mounts = std::fs::read_to_string("/proc/mounts").expect("mounts");
-        none("mounts", mounts.lines().filter(|l| l.contains(&dir)).collect());
+        assert_none("mounts", mounts.lines().filter(|l| l.contains(&dir)).collect());
         // Match only this cluster's cgroups, because another cluster may be running.
-        let path = format!("*/rkube-{}*", self.id());
-        none("cgroups", run("find", &["/sys/fs/cgroup", "-type", "d", "-path", &path]).stdout);
+        assert_none("cgroups", find_cgroups(&format!("rkube-{}", self.id())));
     }
 
     /// Prints the tail of every log, for debugging a failure.
@@ -219,11 +216,7 @@ impl Cluster {
         eprintln!("--- rkube up\n{}", self.up_log());
         let logs = std::fs::read_dir(self.data_dir().join("logs")).into_iter().flatten().flatten();
         for entry in logs {
-            let text = std::fs::read(entry.path()).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let lines: Vec<&str> = text.lines().rev().take(40).collect();
-            eprintln!("--- {}", entry.path().display());
-            lines.iter().rev().for_each(|line| eprintln!("{line}"));
+            print_log_tail(&entry.path(), 40);
         }
     }
 }
@@ -232,7 +225,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Some(mut child) = self.up.lock().ok().and_then(|mut up| up.take()) {
-            run("kill", &["-INT", &child.id().to_string()]);
+            send_signal(&child, "INT");
             let _ = child.wait();
         }
     }

@@ -1,6 +1,7 @@
 //! Test fixture that runs `rkubectl console`.
 
 use crate::browser::Browser;
+use crate::process::kill_and_reap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -70,8 +71,7 @@ impl Console {
 
 impl Drop for Console {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        kill_and_reap(&mut self.process);
         let stderr = self.process.stderr.take().map(std::io::read_to_string);
         let stderr = stderr.and_then(Result::ok).unwrap_or_default();
         if std::thread::panicking() {

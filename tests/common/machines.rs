@@ -2,15 +2,16 @@
 //! `rkube up`, the members are nodes too. The caller must have a network namespace of its own.
 
 use crate::cluster::demo_images;
+use crate::leftovers::remove_cgroups;
+use crate::namespaces::{delete_link, ip, run_inside, script_prelude, unshare};
 use crate::run::{CommandOutput, eventually, run};
 use crate::traffic::Traffic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 const BRIDGE: &str = "machines";
-const NAMESPACES: [&str; 4] = ["--net", "--pid", "--mount", "--ipc"];
 
 /// One replica on each of three nodes, behind a load balancer on port 8000 and an Ingress.
 const SITE: &str = r#"{"apiVersion": "v1", "kind": "List", "items": [
@@ -96,8 +97,8 @@ impl Machines {
     /// Runs a script on a machine, with `PATH`, the data directory and the kubeconfig set.
     pub fn shell(&self, name: char, script: &str) -> CommandOutput {
         let script = self.with_environment(name, script);
-        let target = ["--target", &self.powered[&name].1];
-        run("nsenter", &[&target[..], &NAMESPACES, &["sh", "-ec", &script]].concat())
+        let (_, init) = &self.powered[&name];
+        run_inside(init, &["sh", "-ec", &script])
     }
 
     /// Runs a script outside all machines, where it can change the files of one that is off.
@@ -106,13 +107,9 @@ impl Machines {
     }
 
     fn with_environment(&self, name: char, script: &str) -> String {
-        format!(
-            "cd {}; export PATH={}:$PATH no_proxy='*' RKUBE_DATA_DIR=$PWD/{name} RKUBE_CGROUP_ROOT=/${{PWD##*/}}-{name} \
-             KUBECONFIG=$PWD/{name}/admin.kubeconfig\n{}\n{script}",
-            self.dir.path().display(),
-            self.programs.display(),
-            self.profile
-        )
+        let prelude =
+            script_prelude(self.dir.path(), &self.programs, &name.to_string(), &format!("-{name}"));
+        format!("{prelude} no_proxy='*'\n{}\n{script}", self.profile)
     }
 
     /// Repeats a script until it succeeds, and returns its output.
@@ -130,18 +127,8 @@ impl Machines {
     pub fn boot(&mut self, name: char) {
         let boot = "for dir in /run /var/lib/kubelet /var/lib/cni /var/log; do mount --mkdir -t tmpfs own $dir; done
             ip link set lo up; while :; do sleep 1000; done";
-        let child = Command::new("unshare")
-            .args(NAMESPACES)
-            .args([
-                "--fork",
-                "--kill-child",
-                "--mount-proc",
-                "--propagation",
-                "private",
-                "sh",
-                "-ec",
-                boot,
-            ])
+        let child = unshare()
+            .args(["sh", "-ec", boot])
             .stdin(Stdio::null())
             // It complains when its child is killed.
             .stderr(Stdio::null())
@@ -194,12 +181,12 @@ impl Machines {
 
     /// Connects or disconnects a machine's network cable.
     pub fn set_cable(&self, name: char, state: &str) {
-        run("ip", &["link", "set", &format!("cable-{name}"), state]).ok();
+        ip(&format!("link set cable-{name} {state}"));
     }
 
     /// Removes the cable first, so that no connection is closed in an orderly way.
     pub fn power_off(&mut self, name: char) {
-        run("ip", &["link", "delete", &format!("cable-{name}")]);
+        delete_link(&format!("cable-{name}"));
         if let Some((mut child, init)) = self.powered.remove(&name) {
             run("kill", &["-KILL", &init]);
             while matches!(child.try_wait(), Ok(None)) {
@@ -287,8 +274,7 @@ impl Drop for Machines {
             }
             self.power_off(name);
         }
-        run("ip", &["link", "delete", BRIDGE]);
-        let cgroups = format!("*/{}*", self.cgroup_prefix());
-        run("find", &["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &cgroups, "-delete"]);
+        delete_link(BRIDGE);
+        remove_cgroups(&self.cgroup_prefix());
     }
 }

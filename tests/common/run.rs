@@ -1,5 +1,6 @@
 //! Helpers for tests with real processes: namespace isolation, running commands, and polling for conditions.
 
+use crate::namespaces::unshare;
 use std::os::unix::process::CommandExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitCode, Stdio};
@@ -15,14 +16,9 @@ pub fn is_inside() -> bool {
 /// Re-executes this binary as PID 1 of new namespaces, so that the kernel kills all other processes in them when it
 /// exits for any reason. Returns only on failure.
 pub fn reexec_in_namespaces() -> ExitCode {
-    let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc --propagation private";
-    let own = std::env::current_exe().expect("a path of this program");
-    let error = Command::new("unshare")
-        .args(flags.split(' '))
-        .arg(own)
-        .args(std::env::args_os().skip(1))
-        .env(INSIDE_ENV, "1")
-        .exec();
+    let program = std::env::current_exe().expect("a path of this program");
+    let error =
+        unshare().arg(program).args(std::env::args_os().skip(1)).env(INSIDE_ENV, "1").exec();
     eprintln!("these tests need root and util-linux's unshare: {error}");
     ExitCode::FAILURE
 }
@@ -106,4 +102,22 @@ pub fn eventually<T>(what: &str, seconds: u64, mut condition: impl FnMut() -> Op
         let pause = (waited / 8).clamp(Duration::from_millis(20), Duration::from_millis(250));
         std::thread::sleep(pause);
     }
+}
+
+/// Polls at a fixed interval until `condition` holds, and returns false if `deadline` passes first.
+///
+/// Unlike [`eventually`], this lets the caller add a log to the failure, and bounds the error of a measured time.
+#[must_use]
+pub fn poll_until(
+    deadline: Instant,
+    interval: Duration,
+    mut condition: impl FnMut() -> bool,
+) -> bool {
+    while !condition() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(interval);
+    }
+    true
 }

@@ -3,11 +3,13 @@
 use crate::net::Net;
 use crate::run::{CommandOutput, eventually, run};
 use rkube_client::Endpoints;
+use rkube_testing::process::{
+    append_to_log, kill_and_reap, print_log_tail, read_log, send_signal, spawn_with_log,
+};
 use serde_json::Value;
-use std::fmt::Write;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -121,16 +123,14 @@ impl Cluster {
 
     fn start_process(&self, member: usize, mut command: Command) {
         let log = self.log_file(&self.name(member));
-        command.stdin(Stdio::null()).stdout(log.try_clone().expect("a log")).stderr(log);
-        let child = command.spawn().expect("rkube server");
+        let child = spawn_with_log(&mut command, log);
         let former = self.processes[member].lock().unwrap().replace(child);
         assert!(former.is_none(), "member {member} runs already");
     }
 
     /// A file `<name>.log` that is shown when a test fails.
     pub fn log_file(&self, name: &str) -> File {
-        let path = self.dir.path().join(format!("{name}.log"));
-        OpenOptions::new().create(true).append(true).open(path).expect("a log")
+        append_to_log(&self.dir.path().join(format!("{name}.log")))
     }
 
     /// Starts a server that is expected to exit, and waits for it.
@@ -145,8 +145,7 @@ impl Cluster {
 
     /// A member's complete log.
     pub fn log(&self, member: usize) -> String {
-        let path = self.dir.path().join(format!("{}.log", self.name(member)));
-        std::fs::read(path).map(|l| String::from_utf8_lossy(&l).into_owned()).unwrap_or_default()
+        read_log(&self.dir.path().join(format!("{}.log", self.name(member))))
     }
 
     /// Waits until a member's process exits.
@@ -167,8 +166,7 @@ impl Cluster {
 
     pub fn signal(&self, member: usize, signal: &str) {
         let process = self.processes[member].lock().unwrap();
-        let pid = process.as_ref().expect("a running member").id().to_string();
-        run("kill", &[&format!("-{signal}"), &pid]).ok();
+        send_signal(process.as_ref().expect("a running member"), signal).ok();
     }
 
     /// Kills a member with SIGKILL.
@@ -248,12 +246,12 @@ impl Cluster {
     pub fn await_ready(&self, member: usize) {
         let ready = || {
             assert!(self.runs(member), "{} ended:\n{}", self.name(member), self.log(member));
-            let ran = std::path::Path::new(&self.kubeconfig(member)).exists();
-            let response = ran.then(|| {
-                let client = self.client(member, &[member]);
-                self.get(&client, "/readyz", Duration::from_secs(1))
-            });
-            response.flatten().filter(|a| a.code == 200)
+            if !std::path::Path::new(&self.kubeconfig(member)).exists() {
+                return None;
+            }
+            let client = self.client(member, &[member]);
+            let response = self.get(&client, "/readyz", Duration::from_secs(1));
+            response.filter(|response| response.code == 200)
         };
         eventually("a member serves", TIMEOUT_SECS, ready);
     }
@@ -287,17 +285,9 @@ impl Cluster {
         let mut logs: Vec<PathBuf> = entries.map(|e| e.path()).collect();
         logs.retain(|path| path.extension().is_some_and(|e| e == "log"));
         logs.sort();
-        let mut shown = String::new();
         for path in logs {
-            let text = std::fs::read(&path).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let lines: Vec<&str> = text.lines().rev().take(60).collect();
-            let _ = writeln!(shown, "--- {}", path.display());
-            lines.iter().rev().for_each(|line| {
-                let _ = writeln!(shown, "{line}");
-            });
+            print_log_tail(&path, 60);
         }
-        eprint!("{shown}");
     }
 }
 
@@ -312,8 +302,7 @@ impl Drop for Cluster {
         for process in &self.processes {
             let child = process.lock().map(|mut process| process.take()).unwrap_or_default();
             if let Some(mut child) = child {
-                let _ = child.kill();
-                let _ = child.wait();
+                kill_and_reap(&mut child);
             }
         }
     }
@@ -344,7 +333,10 @@ fn settled(members: &[Value], voters: usize, lag: u64) -> Option<usize> {
         let lags = m["status"]["lag"].as_u64().is_none_or(|behind| behind > lag);
         m["spec"]["voter"] == true && m["status"]["health"] == "Ok" && !lags
     };
-    (members.len() == voters && members.iter().all(good)).then(|| leader_in(members)).flatten()
+    if members.len() != voters || !members.iter().all(good) {
+        return None;
+    }
+    leader_in(members)
 }
 
 fn leader_in(members: &[Value]) -> Option<usize> {

@@ -7,8 +7,9 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
+use rkube_testing::process::{KillOnDrop, spawn_with_log};
 use serde_json::json;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 pub const TESTS: &[Test] = &[
     ("nothing is created twice when the leader dies", nothing_is_created_twice),
@@ -75,29 +76,13 @@ fn nothing_is_created_twice() {
     assert!(scopes.iter().sum::<usize>() >= 2, "the leader scope did not move: {scopes:?}");
 }
 
-/// A process that is killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// A hollow node finds the other members through its kubeconfig.
 fn node_fails_over() {
     let cluster = Cluster::start(3);
     let log = cluster.log_file("hollow");
-    let _node = Running(
-        Command::new(RKUBE)
-            .args(["hollow", "--nodes", "1", "--kubeconfig", &cluster.kubeconfig(0)])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("rkube hollow"),
-    );
+    let mut command = Command::new(RKUBE);
+    command.args(["hollow", "--nodes", "1", "--kubeconfig", &cluster.kubeconfig(0)]);
+    let _node = KillOnDrop(spawn_with_log(&mut command, log));
     let client = cluster.client(1, &[1, 2]);
     let nodes: Api<Node> = Api::all(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client.clone());

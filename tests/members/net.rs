@@ -1,6 +1,7 @@
 //! The test network: a bridge, and a network namespace with a veth pair for each machine.
 
 use crate::run::run;
+use rkube_testing::namespaces::{delete_link, ip};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Each network takes the next /24.
@@ -70,18 +71,11 @@ impl Net {
     }
 }
 
-/// Runs `ip` with these space-separated arguments.
-#[track_caller]
-fn ip(words: &str) {
-    let args: Vec<&str> = words.split_whitespace().collect();
-    run("ip", &args).ok();
-}
-
 impl Drop for Net {
     fn drop(&mut self) {
         for machine in 0..self.machines {
             run("ip", &["netns", "delete", &self.namespace(machine)]);
         }
-        run("ip", &["link", "delete", &self.bridge()]);
+        delete_link(&self.bridge());
     }
 }

@@ -1,7 +1,8 @@
 //! A `rkube server --no-agent` on a free port, with a temporary directory.
 
 use crate::ports::free_port;
-use std::io::Read;
+use crate::run::poll_until;
+use rkube_testing::process::{kill_and_reap, spawn_with_log};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -72,12 +73,7 @@ impl Server {
         symlink(RKUBE, dir.path().join("bin/rkube")).expect("a link");
         let port = free_port();
         let log = std::fs::File::create(dir.path().join("log")).expect("a log");
-        let child = make(&dir.path().join("data"), port)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("rkube server");
+        let child = spawn_with_log(&mut make(&dir.path().join("data"), port), log);
         let mut server = Self { dir, child, port };
         server.wait_until_ready();
         server
@@ -87,13 +83,16 @@ impl Server {
     pub fn wait_until_ready(&mut self) {
         let first =
             ["get", "serviceaccount/default", "configmap/kube-root-ca.crt", "service/kubernetes"];
-        let started = Instant::now();
-        while !self.kubeconfig().exists() || !self.rkubectl(&first).status.success() {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        let is_ready = poll_until(deadline, Duration::from_millis(20), || {
+            if self.kubeconfig().exists() && self.rkubectl(&first).status.success() {
+                return true;
+            }
             let ended = self.child.try_wait().expect("a child");
             assert!(ended.is_none(), "rkube server ended: {}", self.log());
-            assert!(started.elapsed() < Duration::from_secs(30), "not ready: {}", self.log());
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            false
+        });
+        assert!(is_ready, "not ready: {}", self.log());
     }
 
     /// The PID of the spawned process.
@@ -149,10 +148,7 @@ impl Server {
 
     /// The server's log.
     pub fn log(&self) -> String {
-        let mut text = String::new();
-        let file = std::fs::File::open(self.dir.path().join("log"));
-        file.and_then(|mut f| f.read_to_string(&mut text)).expect("the server's log");
-        text
+        std::fs::read_to_string(self.dir.path().join("log")).expect("the server's log")
     }
 
     /// Panics if the spawned process has exited.
@@ -164,8 +160,7 @@ impl Server {
 
     /// Kills the process, as a power cut would, and restarts it normally.
     pub fn kill_and_start(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        kill_and_reap(&mut self.child);
         self.child = command(&self.data(), self.port)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -178,7 +173,6 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        kill_and_reap(&mut self.child);
     }
 }

@@ -11,10 +11,11 @@ use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use rkube_etcd_api::StatusResponse;
+use rkube_testing::process::{KillOnDrop, append_to_log, spawn_with_log};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -54,7 +55,7 @@ pub struct Address {
 
 struct Member {
     spec: Spec,
-    child: Option<Child>,
+    child: Option<KillOnDrop>,
     kind: Kind,
 }
 
@@ -103,21 +104,13 @@ impl Cluster {
     /// Starts a member with its existing data.
     pub fn spawn(&mut self, index: usize) {
         let member = &mut self.members[index];
-        let log = self.dir.path().join(format!("member-{index}.log"));
-        let log = std::fs::File::options().create(true).append(true).open(log).expect("a log");
-        let child = member
-            .command()
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a log"))
-            .stderr(log)
-            .spawn()
-            .expect("setpriv");
-        member.child = Some(child);
+        let log = append_to_log(&self.dir.path().join(format!("member-{index}.log")));
+        member.child = Some(KillOnDrop(spawn_with_log(&mut member.command(), log)));
     }
 
     /// Kills a member with SIGKILL and waits for it to exit.
     pub fn kill(&mut self, index: usize) {
-        self.members[index].kill();
+        self.members[index].child = None;
     }
 
     pub async fn connect(&self, index: usize) -> Result<Client, BoxError> {
@@ -168,7 +161,7 @@ impl Cluster {
     }
 
     fn pids(&self) -> impl Iterator<Item = u32> {
-        self.members.iter().filter_map(|member| member.child.as_ref()).map(Child::id)
+        self.members.iter().filter_map(|member| member.child.as_ref()).map(|child| child.id())
     }
 
     /// The total CPU time of all members since they started, in microseconds.
@@ -194,11 +187,13 @@ impl Cluster {
 /// The index of the leader, if all members agree on it.
 fn leader_of(statuses: &[StatusResponse]) -> Option<usize> {
     let leader = statuses.first()?.leader;
-    let agree = statuses.iter().all(|status| status.leader == leader);
-    let is_it = |status: &StatusResponse| {
+    if statuses.iter().any(|status| status.leader != leader) {
+        return None;
+    }
+    let is_leader = |status: &StatusResponse| {
         status.header.as_ref().is_some_and(|header| header.member_id == leader)
     };
-    statuses.iter().position(is_it).filter(|_| agree)
+    statuses.iter().position(is_leader)
 }
 
 impl Member {
@@ -215,19 +210,6 @@ impl Member {
             }
         }
         command
-    }
-
-    fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

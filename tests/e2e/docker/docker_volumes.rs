@@ -5,11 +5,12 @@ use crate::cluster::Cluster;
 use crate::run::eventually;
 use crate::storage::claims::{InNamespace, claim};
 use rkube_api::extensions::docker::{CONTAINER_OPTIONS, DIRECTORY_CLASS, directory_class};
+use rkube_testing::process::KillOnDrop;
 use serde_json::{Value, json};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("empty_volume_is_filled_once_from_the_image", population),
@@ -159,15 +160,6 @@ fn uploaded_bind(cluster: &Cluster) {
     assert!(!project.path("site/created").exists());
 }
 
-/// A process that is killed on drop.
-struct Background(Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 fn watch(cluster: &Cluster) {
     let rules = json!([
         {"action": "sync", "path": "src", "target": "/app", "ignore": ["*.log"], "initial_sync": true},
@@ -181,7 +173,7 @@ fn watch(cluster: &Cluster) {
     }
     let log = File::create(project.path("log")).unwrap();
     let _watch =
-        Background(project.command(&["watch"]).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        KillOnDrop(project.command(&["watch"]).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     let messages = || fs::read_to_string(project.path("log")).unwrap();
     let expect = |script: &str, expected: &str| {
         eventually(&format!("`{script}` prints {expected:?}"), 60, || {

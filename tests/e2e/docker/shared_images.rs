@@ -6,11 +6,12 @@ use crate::outages::lost_nodes::KilledNode;
 use crate::run::{CommandOutput, eventually, finish, run};
 use k8s_openapi::api::core::v1::ConfigMap;
 use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, copy_path};
+use rkube_testing::process::KillOnDrop;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("a_tag_means_the_latest_build_on_every_node_and_old_builds_expire", retagging),
@@ -249,43 +250,28 @@ fn lost_builder(cluster: &Cluster) {
 }
 
 /// A registry with TLS and a password, which stops when dropped.
-struct Registry(Child);
-
-impl Registry {
-    fn start(dir: &Path, address: &str) -> Self {
-        let host = address.rsplit_once(':').unwrap().0;
-        let own = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-        let config = json!({
-            "version": "0.1",
-            "storage": {"filesystem": {"rootdirectory": dir.join("registry")}},
-            "auth": {"htpasswd": {"realm": "test", "path": dir.join("htpasswd")}},
-            "http": {"addr": address, "tls": {"certificate": dir.join("tls.crt"), "key": dir.join("tls.key")}},
-        });
-        for (file, text) in [
-            ("tls.crt", own.cert.pem()),
-            ("tls.key", own.signing_key.serialize_pem()),
-            ("htpasswd", HTPASSWD.to_owned()),
-            ("registry.yml", config.to_string()),
-        ] {
-            std::fs::write(dir.join(file), text).unwrap();
-        }
-        let mut command = Command::new("docker-registry");
-        command
-            .arg("serve")
-            .arg(dir.join("registry.yml"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let registry = Self(command.spawn().unwrap());
-        eventually("the registry listens", 30, || TcpStream::connect(address).ok());
-        registry
+fn start_registry(dir: &Path, address: &str) -> KillOnDrop {
+    let host = address.rsplit_once(':').unwrap().0;
+    let own = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+    let config = json!({
+        "version": "0.1",
+        "storage": {"filesystem": {"rootdirectory": dir.join("registry")}},
+        "auth": {"htpasswd": {"realm": "test", "path": dir.join("htpasswd")}},
+        "http": {"addr": address, "tls": {"certificate": dir.join("tls.crt"), "key": dir.join("tls.key")}},
+    });
+    for (file, text) in [
+        ("tls.crt", own.cert.pem()),
+        ("tls.key", own.signing_key.serialize_pem()),
+        ("htpasswd", HTPASSWD.to_owned()),
+        ("registry.yml", config.to_string()),
+    ] {
+        std::fs::write(dir.join(file), text).unwrap();
     }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+    let mut command = Command::new("docker-registry");
+    command.arg("serve").arg(dir.join("registry.yml")).stdout(Stdio::null()).stderr(Stdio::null());
+    let registry = KillOnDrop(command.spawn().unwrap());
+    eventually("the registry listens", 30, || TcpStream::connect(address).ok());
+    registry
 }
 
 fn push(cluster: &Cluster) {
@@ -294,7 +280,7 @@ fn push(cluster: &Cluster) {
     let test = Fixture::new(cluster, "push", &format!("{address}/team/pushed:1"));
     let dir = test.dir.path();
     let builder = &test.nodes[0];
-    let _registry = Registry::start(dir, &address);
+    let _registry = start_registry(dir, &address);
     let push = || test.build(builder, "pushed", &["--push"]);
     assert!(push().fails().contains("certificate"));
 

@@ -3,8 +3,11 @@
 
 use crate::StandaloneTest;
 use crate::run::{CommandOutput, eventually, run};
+use rkube_testing::leftovers::remove_cgroups_when_empty;
+use rkube_testing::namespaces::unshare;
+use rkube_testing::process::{kill_and_reap, read_log, spawn_with_log};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 
 pub const TESTS: &[StandaloneTest] =
     &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
@@ -21,19 +24,13 @@ impl Machines {
         let dir = tempfile::Builder::new().prefix("rkube-subnets-").tempdir().unwrap();
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let image = format!("oci:{}:1", root.join("target/images/web_1").display());
-        let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc";
         let log = std::fs::File::create(dir.path().join("log")).unwrap();
-        let outer = Command::new("unshare")
-            .args(flags.split(' '))
-            .args(["--propagation", "private"])
+        let mut command = unshare();
+        command
             .arg(root.join("tests/e2e/network/subnets.sh"))
             .arg(dir.path())
-            .args([env!("CARGO_BIN_EXE_rkube"), &image])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .args([env!("CARGO_BIN_EXE_rkube"), &image]);
+        let outer = spawn_with_log(&mut command, log);
         let mut machines = Machines { dir, outer, init: String::new() };
         let parent = machines.outer.id().to_string();
         machines.init = eventually("the first process", 10, || {
@@ -70,19 +67,14 @@ impl Drop for Machines {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for name in ["log", "server.log", "n1.log", "n2.log", "n3.log"] {
-                let text = std::fs::read_to_string(self.path(name)).unwrap_or_default();
-                eprintln!("--- {name}\n{text}");
+                eprintln!("--- {name}\n{}", read_log(&self.path(name)));
             }
         }
-        let _ = self.outer.kill();
-        let _ = self.outer.wait();
-        // The cgroups are named after the directory, because other runs may be concurrent.
-        let own = self.dir.path().file_name().expect("a name").to_string_lossy();
-        let find = format!("find /sys/fs/cgroup -depth -type d -path '*/{own}*'");
-        let remove = format!("{find} -exec rmdir {{}} + 2>/dev/null; {find}");
-        eventually("its cgroups go", 20, || {
-            run("sh", &["-c", &remove]).stdout.is_empty().then_some(())
-        });
+        kill_and_reap(&mut self.outer);
+        // Killing `unshare` does not wait for the processes in its namespaces. `subnets.sh` names their cgroups after
+        // the directory.
+        let dir_name = self.dir.path().file_name().expect("a name").to_string_lossy();
+        remove_cgroups_when_empty(&dir_name);
     }
 }
 

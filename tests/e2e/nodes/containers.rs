@@ -5,8 +5,9 @@ use crate::Test;
 use crate::cluster::{Cluster, run_at_a_terminal};
 use crate::run::{eventually, run};
 use rkube_cri::Runtime;
+use rkube_testing::process::{KillOnDrop, with_parent_death_signal};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("a_terminal_has_a_size_and_an_exit_code", terminal),
@@ -261,18 +262,8 @@ fn deadlines(cluster: &Cluster) {
     eventually_is(cluster, ns, "never", "waiting.reason", "ErrImageNeverPull");
 }
 
-/// A process that is killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Starts a registry on the nodes' network that requires the user `user` with the password `sesame`.
-fn start_private_registry(dir: &Path, address: &str) -> Running {
+fn start_private_registry(dir: &Path, address: &str) -> KillOnDrop {
     let hash = "$2y$05$abcdefghijklmnopqrstuuKcS.CYWVYVaLiiCKrrc0A5s3mGesJ9O";
     std::fs::write(dir.join("htpasswd"), format!("user:{hash}\n")).unwrap();
     let config = format!(
@@ -281,10 +272,10 @@ fn start_private_registry(dir: &Path, address: &str) -> Running {
         d = dir.display()
     );
     std::fs::write(dir.join("config.yml"), config).unwrap();
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "docker-registry", "serve"]).arg(dir.join("config.yml"));
+    let mut command = with_parent_death_signal("KILL", "docker-registry");
+    command.arg("serve").arg(dir.join("config.yml"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let running = Running(command.spawn().unwrap());
+    let running = KillOnDrop(command.spawn().unwrap());
     eventually("the registry listens", 20, || std::net::TcpStream::connect(address).ok());
     running
 }

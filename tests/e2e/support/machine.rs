@@ -1,8 +1,11 @@
 //! A simulated host, made of Linux namespaces, on which rkube runs directly.
 
 use crate::run::{CommandOutput, eventually, run};
+use rkube_testing::leftovers::{assert_none, find_cgroups};
+use rkube_testing::namespaces::{nsenter, run_inside, script_prelude, unshare};
+use rkube_testing::process::{kill_and_reap, read_log, spawn_with_log};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Mutex;
 
 const POD: &str = r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"p"},"spec":{
@@ -28,10 +31,8 @@ impl Machine {
             ip link set lo up && ip link add eth9 type bridge && \
             ip addr add 10.9.0.1/24 dev eth9 && ip link set eth9 up && \
             iptables -P FORWARD DROP && iptables -A INPUT -i lo -j ACCEPT && echo ready && cat";
-        let flags = "--net --pid --mount --ipc --fork --kill-child --mount-proc";
-        let mut outer = Command::new("unshare")
-            .args(flags.split(' '))
-            .args(["--propagation", "private", "sh", "-c", network])
+        let mut outer = unshare()
+            .args(["sh", "-c", network])
             .stdin(Stdio::piped())
             .stdout(std::fs::File::create(dir.path().join("ready")).unwrap())
             .spawn()
@@ -50,18 +51,13 @@ impl Machine {
 
     /// Runs a command on the machine.
     pub fn run(&self, command: &[&str]) -> CommandOutput {
-        let enter = ["--target", &self.init, "--net", "--pid", "--mount", "--ipc"];
-        run("nsenter", &[&enter[..], command].concat())
+        run_inside(&self.init, command)
     }
 
     /// Runs a script on the machine, in its directory, with `PATH`, the data directory and the kubeconfig set.
     pub fn shell(&self, script: &str) -> CommandOutput {
-        let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().unwrap().display();
-        let prelude = format!(
-            "cd {}; export PATH={programs}:$PATH RKUBE_DATA_DIR=$PWD/data RKUBE_CGROUP_ROOT=/${{PWD##*/}} \
-             KUBECONFIG=$PWD/data/admin.kubeconfig",
-            self.dir.path().display()
-        );
+        let programs = Path::new(env!("CARGO_BIN_EXE_rkube")).parent().unwrap();
+        let prelude = script_prelude(self.dir.path(), programs, "data", "");
         self.run(&["sh", "-ec", &format!("{prelude}\n{script}")])
     }
 
@@ -75,26 +71,22 @@ impl Machine {
 
     /// The flags for every rkube here. The cgroup root is unique, since cgroups are shared with the real host.
     pub fn flags(&self) -> [String; 2] {
-        let own = self.dir.path().file_name().unwrap().to_string_lossy();
-        [format!("--data-dir={}", self.data().display()), format!("--cgroup-root=/{own}")]
+        let dir_name = self.dir.path().file_name().unwrap().to_string_lossy();
+        [format!("--data-dir={}", self.data().display()), format!("--cgroup-root=/{dir_name}")]
     }
 
     /// Starts a server with its node and creates the pod `p`.
     pub fn serve(&self, flags: &[&str]) {
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
-        let server = Command::new("nsenter")
-            .args(["--target", &self.init, "--net", "--pid", "--mount", "--ipc"])
+        let mut command = nsenter(&self.init);
+        command
             .args([env!("CARGO_BIN_EXE_rkube"), "server", "--node-ip=10.9.0.1", "--node-name=m"])
             .args(["--advertise-address=10.9.0.1"])
             .args(self.flags())
             .args(flags)
             .env_remove("SSL_CERT_FILE")
-            .env_remove("SSL_CERT_DIR")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap())
-            .stderr(log)
-            .spawn()
-            .unwrap();
+            .env_remove("SSL_CERT_DIR");
+        let server = spawn_with_log(&mut command, log);
         self.servers.lock().unwrap().push(server);
         self.apply_pod();
     }
@@ -132,34 +124,37 @@ impl Machine {
     }
 
     pub fn assert_nothing_left(&self) {
-        let none = |what: &str, found: String| assert!(found.trim().is_empty(), "{what}: {found}");
-        let own = self.dir.path().file_name().unwrap().to_string_lossy();
-        none(
+        let dir_name = self.dir.path().file_name().unwrap().to_string_lossy();
+        assert_none(
             "processes",
-            self.run(&["pgrep", "-r", "DRSt", "-af", &format!("{own}|/pause")]).stdout,
+            self.run(&["pgrep", "-r", "DRSt", "-af", &format!("{dir_name}|/pause")]).stdout,
         );
         assert_eq!(self.rules_now(), self.rules, "the firewall rules changed");
         let links = self.run(&["ip", "-brief", "link"]).ok();
         let of_pods = |link: &&str| ["cni0", "veth", "rkube"].iter().any(|n| link.starts_with(n));
-        none("devices", links.lines().filter(of_pods).collect());
-        none("routes", self.run(&["ip", "route", "show", "table", "all", "proto", "142"]).ok());
+        assert_none("devices", links.lines().filter(of_pods).collect());
+        assert_none(
+            "routes",
+            self.run(&["ip", "route", "show", "table", "all", "proto", "142"]).ok(),
+        );
         let mounts = self.run(&["cat", "/proc/mounts"]).ok();
-        none("mounts", mounts.lines().filter(|line| line.contains(&*own)).collect());
-        none("log mounts", mounts.lines().filter(|line| line.contains(" /var/log/")).collect());
-        let path = format!("*/{own}*");
-        none("cgroups", run("find", &["/sys/fs/cgroup", "-type", "d", "-path", &path]).stdout);
+        assert_none("mounts", mounts.lines().filter(|line| line.contains(&*dir_name)).collect());
+        assert_none(
+            "log mounts",
+            mounts.lines().filter(|line| line.contains(" /var/log/")).collect(),
+        );
+        assert_none("cgroups", find_cgroups(&dir_name));
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
+            let log = read_log(&self.dir.path().join("log"));
             eprintln!("--- the machine's rkube\n{log}");
             self.cleanup();
         }
-        let _ = self.outer.kill();
-        let _ = self.outer.wait();
+        kill_and_reap(&mut self.outer);
         for server in self.servers.get_mut().into_iter().flatten() {
             let _ = server.wait();
         }

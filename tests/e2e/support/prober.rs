@@ -3,10 +3,11 @@
 use crate::cluster::Cluster;
 use crate::run::run;
 use nix::sched::{CloneFlags, setns};
+use rkube_testing::process::KillOnDrop;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 
 /// The environment variable that selects the prober's role.
@@ -63,12 +64,12 @@ impl Net {
             .stdout(Stdio::piped())
             .spawn()
             .expect("nsenter");
-        Running(child)
+        Running(KillOnDrop(child))
     }
 }
 
 /// A running prober.
-pub struct Running(Child);
+pub struct Running(KillOnDrop);
 
 impl Running {
     /// Reads stdout until the prober exits.
@@ -86,13 +87,6 @@ impl Running {
 
     pub fn has_ended(&mut self) -> bool {
         self.0.try_wait().expect("a child").is_some()
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 
