@@ -63,6 +63,7 @@ fn run(server: &Server, kubectl: &Path, name: &str) -> Vec<CommandResult> {
         bash.args(["-c", command])
             .current_dir(dir.path())
             .env("HOME", dir.path())
+            .env("NAMESPACE", &namespace)
             .env("KUBECONFIG", dir.path().join("config"));
         within(COMMAND_TIMEOUT, &mut bash)
     };

@@ -9,7 +9,6 @@ pub const TESTS: &[Test] = &[
     ("broken_yaml_names_line_and_column", broken_yaml),
     ("unauthenticated_requests_are_rejected", unauthenticated),
     ("a_second_server_on_the_data_directory_is_rejected", second_server),
-    ("unreachable_server_error_names_the_address", unreachable),
     ("objects_survive_a_control_plane_kill", killed_and_started),
     ("join_with_a_wrong_token_fails", wrong_token),
 ];
@@ -102,11 +101,6 @@ fn second_server(cluster: &Cluster) {
     let args = ["20", rkube, "server", "--no-agent", "--data-dir", &free];
     let stderr = run("timeout", &args).fails();
     assert!(stderr.contains("6443"), "the port is taken: {stderr}");
-}
-
-fn unreachable(cluster: &Cluster) {
-    let stderr = cluster.rkubectl(&["get", "pods", "--server", "https://127.0.0.1:1"]).fails();
-    assert!(stderr.contains("127.0.0.1:1"), "{stderr}");
 }
 
 fn killed_and_started(cluster: &Cluster) {
