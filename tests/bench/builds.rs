@@ -168,7 +168,8 @@ pub fn on_two_nodes() -> Vec<Measurement> {
         let sharing = progress.split_once("share the image").and_then(|(_, rest)| {
             rest.split_once("DONE ")?.1.split_once('s')?.0.parse::<f64>().ok()
         });
-        copy.push(1000.0 * sharing.filter(|_| !progress.contains("only node-1")).expect(&progress));
+        assert!(!progress.contains("only node-1"), "{progress}");
+        copy.push(1000.0 * sharing.expect(&progress));
         tls.push(crate::requests::tls_transfer_ms(IMAGE_MB));
     }
     up.stop();

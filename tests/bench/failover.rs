@@ -25,7 +25,11 @@ pub fn power_failures() -> Vec<Measurement> {
     let outages = Vec::from_iter((0..FAILURES).map(|round| {
         let leader = machines.leader();
         let mut followers = Machines::ALL.into_iter().filter(|name| *name != leader);
-        let victim = followers.nth(round / 2 % 2).filter(|_| round % 2 == 1).unwrap_or(leader);
+        let victim = if round % 2 == 1 {
+            followers.nth(round / 2 % 2).expect("two followers")
+        } else {
+            leader
+        };
         let outage = machines.fail(victim);
         machines.power_on(victim);
         machines.await_health();

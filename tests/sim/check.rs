@@ -27,7 +27,7 @@ const WITH_GENERATION: [&str; 6] =
     ["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob"];
 
 /// The recorded history of a run.
-pub struct Record {
+pub struct Recording {
     /// In order of revision.
     pub events: Vec<Event>,
     pub acknowledged: Vec<Acknowledged>,
@@ -42,11 +42,11 @@ pub struct Record {
 }
 
 /// Returns the first 20 violations.
-pub fn check(record: &Record) -> Vec<String> {
-    let mut violations = record.watch_violations.clone();
-    violations.extend(lost_writes(record));
-    let mut walk = Checker::new(record);
-    for event in &record.events {
+pub fn check(recording: &Recording) -> Vec<String> {
+    let mut violations = recording.watch_violations.clone();
+    violations.extend(lost_writes(recording));
+    let mut walk = Checker::new(recording);
+    for event in &recording.events {
         walk.take(event);
     }
     violations.extend(walk.violations);
@@ -55,14 +55,14 @@ pub fn check(record: &Record) -> Vec<String> {
 }
 
 /// Each acknowledged write must be in the history.
-fn lost_writes(record: &Record) -> Vec<String> {
-    let observed: BTreeSet<(&str, u64)> = record
+fn lost_writes(recording: &Recording) -> Vec<String> {
+    let observed: BTreeSet<(&str, u64)> = recording
         .events
         .iter()
         .map(|e| (e.object["metadata"]["uid"].as_str().unwrap_or_default(), e.revision))
         .collect();
     let watched = |kind: &str| crate::history::KINDS.iter().any(|(k, _)| *k == kind);
-    let lost = record
+    let lost = recording
         .acknowledged
         .iter()
         .filter(|a| watched(&a.kind) && !observed.contains(&(&a.uid, a.revision)));
@@ -112,7 +112,7 @@ trait Invariant {
 
 /// Replays the events, tracking the state at each.
 struct Checker<'a> {
-    record: &'a Record,
+    recording: &'a Recording,
     objects: HashMap<&'static str, Objects>,
     bound: HashMap<String, String>,
     invariants: Vec<Box<dyn Invariant>>,
@@ -121,9 +121,9 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    fn new(record: &'a Record) -> Self {
+    fn new(recording: &'a Recording) -> Self {
         Checker {
-            record,
+            recording,
             objects: HashMap::new(),
             bound: HashMap::new(),
             invariants: vec![
@@ -146,12 +146,13 @@ impl<'a> Checker<'a> {
     }
 
     fn is_calm(&self, event: &Event) -> bool {
-        let calm = self.record.calm.is_some_and(|(a, b)| a < event.revision && event.revision <= b);
+        let calm =
+            self.recording.calm.is_some_and(|(a, b)| a < event.revision && event.revision <= b);
         calm && !self.calm_broken
     }
 
     fn is_drain(&self, event: &Event) -> bool {
-        self.record.drain.is_some_and(|from| from < event.revision) && !self.calm_broken
+        self.recording.drain.is_some_and(|from| from < event.revision) && !self.calm_broken
     }
 
     fn take(&mut self, event: &Event) {
@@ -198,7 +199,7 @@ impl<'a> Checker<'a> {
             let finalizers = o["metadata"]["finalizers"].as_array();
             finalizers.is_some_and(|f| f.iter().any(|f| f == USER_FINALIZER))
         };
-        let released = self.record.released.contains(uid(&event.object));
+        let released = self.recording.released.contains(uid(&event.object));
         if event.change == Change::Deleted && old.is_some_and(held) && !released {
             self.report(event, "gone though a finalizer held it");
         }

@@ -147,14 +147,14 @@ impl Sim {
         self.end_faults().await;
         if let Err(why) = self.converge_and_recreate().await {
             let why = why.into_iter().map(|w| format!("did not converge: {w}"));
-            return why.chain(check::check(&self.record(None).await)).collect();
+            return why.chain(check::check(&self.recording(None).await)).collect();
         }
         let calm = self.history.revision();
         let (rollouts, mut violations) = self.calm().await;
         let upto = self.history.revision();
         violations.extend(self.schedules_and_drain().await);
         violations.extend(self.history.compare(&self.wire.client("sim-user")).await);
-        violations.extend(check::check(&self.record(Some((calm, upto))).await));
+        violations.extend(check::check(&self.recording(Some((calm, upto))).await));
         let events = self.history.merged().len();
         println!(
             "seed {seed}: {chaos_actions} actions, {rollouts} calm changes, {events} events, {} \
@@ -177,11 +177,11 @@ impl Sim {
         path
     }
 
-    async fn record(&self, calm: Option<(u64, u64)>) -> check::Record {
+    async fn recording(&self, calm: Option<(u64, u64)>) -> check::Recording {
         let acknowledged = self.wire.acknowledged();
         // A write that never appears is reported as lost.
         history::wait_until(CONVERGE_TIMEOUT, || self.history.has_reached(&acknowledged)).await;
-        check::Record {
+        check::Recording {
             events: self.history.merged(),
             acknowledged,
             released: self.user.released.clone(),

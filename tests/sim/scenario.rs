@@ -37,13 +37,17 @@ pub struct Scenario {
 
 impl Scenario {
     pub fn draw(seed: u64, rng: &mut impl Rng) -> Self {
-        let all = [&APPS[..], &STATEFUL, &[DAEMON, JOB, CRON, CLAIMS, OUTSIDE]].concat();
+        let every_workload = [&APPS[..], &STATEFUL, &[DAEMON, JOB, CRON, CLAIMS, OUTSIDE]].concat();
         if seed % 100 == 1 {
-            return Scenario { workloads: all, namespaces: &NAMESPACES, steps: 120 };
+            return Scenario { workloads: every_workload, namespaces: &NAMESPACES, steps: 120 };
         }
         let leading = [&STATEFUL[..], &[APPS[0], SCALED, DAEMON, JOB, CRON]].concat();
         let mut workloads = vec![leading[seed as usize % leading.len()]];
-        workloads.extend(all.choose(rng).filter(|_| rng.random_bool(0.3)));
+        if let Some(extra) = every_workload.choose(rng)
+            && rng.random_bool(0.3)
+        {
+            workloads.push(*extra);
+        }
         Scenario { workloads, namespaces: &NAMESPACES[..1], steps: 30 }
     }
 

@@ -94,9 +94,10 @@ impl<'a> Generator<'a> {
         for _ in 0..self.rng.random_range(1..=4) {
             let verb = *verbs.choose(&mut self.rng).unwrap();
             let manager = MANAGERS[self.rng.random_range(0..4_usize).saturating_sub(1)];
-            let subresource = self.kind.subresources.choose(&mut self.rng);
-            let subresource = subresource.filter(|_| self.rng.random_bool(0.25));
-            let subresource = subresource.map_or("", String::as_str);
+            let subresource = match self.kind.subresources.choose(&mut self.rng) {
+                Some(name) if self.rng.random_bool(0.25) => name.as_str(),
+                _ => "",
+            };
             if subresource == "scale" {
                 let verb = *[MergePatch, Apply, ForceApply].choose(&mut self.rng).unwrap();
                 let spec = json!({"replicas": self.rng.random_range(0..3)});
@@ -184,8 +185,10 @@ impl<'a> Generator<'a> {
         for (i, item) in value.as_array().into_iter().flatten().enumerate() {
             self.fields(item, &schema["items"], &format!("{at}/{i}"), out);
         }
-        let properties = schema["properties"].as_object().filter(|_| value.is_object());
-        for (name, field) in properties.into_iter().flatten() {
+        if !value.is_object() {
+            return;
+        }
+        for (name, field) in schema["properties"].as_object().into_iter().flatten() {
             let pointer = format!("{at}/{}", escape(name));
             self.fields(&value[name], field, &pointer, out);
             if !is_identity(&pointer) && !self.known.excludes(type_name, name) {

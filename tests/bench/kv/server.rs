@@ -224,7 +224,8 @@ impl Kv for Served {
             view.range(&scope, None).filter(inside).collect()
         };
         let count = objects.len() as i64;
-        let kvs = objects.iter().filter(|_| !count_only).map(|o| key_value(o)).collect();
+        let kvs =
+            if count_only { Vec::new() } else { objects.iter().map(|o| key_value(o)).collect() };
         Ok(Response::new(RangeResponse { header: self.header(revision), kvs, count }))
     }
 }

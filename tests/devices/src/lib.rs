@@ -70,13 +70,15 @@ impl Widgets {
             host_path: dir.display().to_string(),
             read_only: true,
         };
-        let for_cdi = ids.iter().filter(|_| self.dir.is_none());
+        let cdi_device = |id: &String| CdiDevice { name: format!("{RESOURCE}={id}") };
+        let uses_cdi = self.dir.is_none();
+        let cdi_devices = if uses_cdi { ids.iter().map(cdi_device).collect() } else { Vec::new() };
         ContainerAllocateResponse {
             envs: [("WIDGETS".into(), ids.join(","))].into(),
             annotations: [(RESOURCE.into(), ids.join(","))].into(),
             mounts: self.dir.iter().map(mount).collect(),
             devices: ids.iter().filter_map(file).collect(),
-            cdi_devices: for_cdi.map(|id| CdiDevice { name: format!("{RESOURCE}={id}") }).collect(),
+            cdi_devices,
         }
     }
 }

@@ -52,12 +52,10 @@ impl<'a> Project<'a> {
         command
             .current_dir(self.dir.path())
             .env("KUBECONFIG", self.cluster.kubeconfig())
-            .envs(
-                [("RKUBE_COMPOSE_BINDS", self.binds)]
-                    .into_iter()
-                    .filter(|_| !self.binds.is_empty()),
-            )
             .stdin(Stdio::null());
+        if !self.binds.is_empty() {
+            command.env("RKUBE_COMPOSE_BINDS", self.binds);
+        }
         command
     }
 

@@ -156,7 +156,11 @@ fn start_with_two_backups() -> Machines {
 
 fn interrupt(machines: &Machines, interruptions: &[Interruption]) {
     for (operation, condition, always, in_soak) in interruptions {
-        for &victim in always.iter().chain(in_soak.iter().filter(|_| rounds() > 1)) {
+        let mut victims = always.to_vec();
+        if rounds() > 1 {
+            victims.extend_from_slice(in_soak);
+        }
+        for victim in victims {
             let holder: char = machines.until('a', "node left").parse().unwrap();
             let others = Vec::from_iter(Machines::ALL.into_iter().filter(|name| *name != holder));
             let (on, member) = match victim {

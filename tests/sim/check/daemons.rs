@@ -28,8 +28,11 @@ impl Invariant for Daemons {
         _: Option<&Value>,
         violations: &mut Vec<String>,
     ) {
+        if event.kind != "Pod" {
+            return;
+        }
         let pod = &*event.object;
-        let Some(set) = now.owner("DaemonSet", pod).filter(|_| event.kind == "Pod") else { return };
+        let Some(set) = now.owner("DaemonSet", pod) else { return };
         let rolls = !is_on_delete(set);
         let surge = rolls && set["spec"]["updateStrategy"]["rollingUpdate"]["maxSurge"] != 0;
         if event.change == Change::Added {

@@ -73,8 +73,10 @@ impl Deployments {
         if self.sizes.get(owner).is_some_and(|sizes| pods > sizes.most) {
             violations.push(format!("{pods} pods of its set"));
         }
-        let set = now.owner("ReplicaSet", pod).filter(|_| now.is_calm);
-        if let Some(deployment) = set.and_then(|set| now.owner("Deployment", set)) {
+        if now.is_calm
+            && let Some(set) = now.owner("ReplicaSet", pod)
+            && let Some(deployment) = now.owner("Deployment", set)
+        {
             violations.extend(self.rollout_violation(now, deployment));
         }
     }

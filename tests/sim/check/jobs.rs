@@ -153,7 +153,7 @@ impl Jobs {
             self.ends.entry(uid(pod).to_owned()).or_insert_with(|| TerminatedPod {
                 job: uid(job).to_owned(),
                 succeeded: pod["status"]["phase"] == "Succeeded",
-                index: index_of(pod).filter(|_| is_indexed(job)),
+                index: if is_indexed(job) { index_of(pod) } else { None },
             });
         }
     }
@@ -176,7 +176,10 @@ impl Jobs {
         if active().count() as i64 > most {
             return Some(format!("{} pods run, {most} at most wanted", active().count()));
         }
-        let index = index_of(pod).filter(|_| is_indexed(job))?;
+        if !is_indexed(job) {
+            return None;
+        }
+        let index = index_of(pod)?;
         let again = done(job).contains(&index);
         let twice = active().filter(|p| index_of(p) == Some(index)).count() > 1;
         (again || twice).then(|| format!("index {index} again: done {again}, runs {twice}"))

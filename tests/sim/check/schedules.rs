@@ -22,7 +22,10 @@ impl Invariant for Schedules {
     ) {
         let job = &*event.object;
         let comes_or_goes = event.kind == "Job" && event.change != Change::Modified;
-        let Some(cron) = now.owner("CronJob", job).filter(|_| comes_or_goes) else { return };
+        if !comes_or_goes {
+            return;
+        }
+        let Some(cron) = now.owner("CronJob", job) else { return };
         let time =
             &job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
         let run = (uid(cron).to_owned(), time.to_string());

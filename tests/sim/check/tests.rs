@@ -8,8 +8,8 @@ fn event(revision: u64, kind: &'static str, change: Change, mut object: Value) -
     Event { revision, kind, change, object: Arc::new(object) }
 }
 
-fn record(events: Vec<Event>) -> Record {
-    Record {
+fn recording(events: Vec<Event>) -> Recording {
+    Recording {
         events,
         acknowledged: Vec::new(),
         released: BTreeSet::new(),
@@ -44,7 +44,7 @@ fn part(name: &str, kind: &str, owner: &str) -> Value {
 }
 
 fn first(events: Vec<Event>) -> String {
-    check(&record(events)).into_iter().next().unwrap_or_default()
+    check(&recording(events)).into_iter().next().unwrap_or_default()
 }
 
 #[test]
@@ -69,19 +69,19 @@ fn detects_lost_writes_and_ignored_finalizers() {
     };
     let events = vec![held(1, Change::Added), held(2, Change::Deleted)];
     assert!(first(events.clone()).contains("finalizer"));
-    let mut record = record(events);
-    record.released.insert("a".into());
-    assert_eq!(check(&record), Vec::<String>::new());
+    let mut recording = recording(events);
+    recording.released.insert("a".into());
+    assert_eq!(check(&recording), Vec::<String>::new());
     let write = |revision| Acknowledged {
         what: String::new(),
         kind: "Pod".into(),
         uid: "a".into(),
         revision,
     };
-    record.acknowledged = vec![write(1)];
-    assert_eq!(check(&record), Vec::<String>::new());
-    record.events.remove(0);
-    assert!(check(&record)[0].contains("lost"));
+    recording.acknowledged = vec![write(1)];
+    assert_eq!(check(&recording), Vec::<String>::new());
+    recording.events.remove(0);
+    assert!(check(&recording)[0].contains("lost"));
 }
 
 #[test]

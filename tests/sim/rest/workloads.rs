@@ -64,7 +64,7 @@ fn claim_is_amiss(state: &State, set: &Value, pod: &Value) -> Option<String> {
     };
     let goes_along = set["spec"]["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] == "Delete";
     let has_templates = set["spec"]["volumeClaimTemplates"].is_array();
-    let owner = set["metadata"]["uid"].as_str().filter(|_| goes_along);
+    let owner = if goes_along { set["metadata"]["uid"].as_str() } else { None };
     let right = !has_templates || is_terminating(claim) || controller(claim) == owner;
     (!right).then(|| format!("{name:?} belongs to {:?}", controller(claim)))
 }
