@@ -32,14 +32,19 @@ impl Facts {
         // The container may have been resized since.
         self.limit = self.limit.map(|now| self.own.and_then(|own| own.limit).unwrap_or(now));
         let cause = self.cause();
-        let own = self.own.and_then(|own| own.peak).filter(|_| cause != OomCause::PodLimit);
+        let container_peak = if cause == OomCause::PodLimit {
+            None
+        } else {
+            self.own.and_then(|cgroup| cgroup.peak)
+        };
         // Without a cause, the pod's cgroup may be newer than the kill.
-        let of_pod = self.pod.and_then(|pod| pod.peak).filter(|_| cause != OomCause::Unknown);
+        let pod_peak =
+            if cause == OomCause::Unknown { None } else { self.pod.and_then(|cgroup| cgroup.peak) };
         OomKill {
             cause,
             limit_bytes: if cause == OomCause::PodLimit { self.pod_limit } else { self.limit },
-            peak_bytes: own.or(of_pod),
-            peak_is_of_pod: own.is_none() && of_pod.is_some(),
+            peak_bytes: container_peak.or(pod_peak),
+            peak_is_of_pod: container_peak.is_none() && pod_peak.is_some(),
         }
     }
 

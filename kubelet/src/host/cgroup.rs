@@ -167,12 +167,12 @@ impl Cgroups {
         if let Some(dir) = self.v1_dir("cpu", cgroup) {
             return fs::write(dir.join("cpu.shares"), shares.to_string());
         }
-        match self.v2.as_ref().filter(|_| self.v1.is_empty()) {
-            Some(root) => {
-                fs::write(below(root, cgroup).join("cpu.weight"), weight(shares).to_string())
-            }
-            None => Ok(()),
+        if self.v1.is_empty()
+            && let Some(root) = &self.v2
+        {
+            return fs::write(below(root, cgroup).join("cpu.weight"), weight(shares).to_string());
         }
+        Ok(())
     }
 
     /// Removes a cgroup from every hierarchy and kills any processes left in it.

@@ -59,7 +59,7 @@ impl Process {
     pub fn shim_of(&self, socket: &Path) -> Option<&str> {
         let is_shim = self.program().starts_with("containerd-shim");
         let is_ours = self.value_of("-address").map(Path::new) == Some(socket);
-        self.value_of("-id").filter(|_| is_shim && is_ours)
+        if is_shim && is_ours { self.value_of("-id") } else { None }
     }
 
     /// Whether this is the containerd with this configuration file.

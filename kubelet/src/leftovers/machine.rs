@@ -211,7 +211,7 @@ impl Machine {
         let runtime = ["runc", "crun"].into_iter().find(|name| process.program() == *name)?;
         let root = self.containerd.join("run").join(runtime).join("k8s.io");
         let is_ours = process.value_of("--root").map(Path::new) == Some(&root);
-        process.arguments.last().filter(|_| is_ours).cloned()
+        if is_ours { process.arguments.last().cloned() } else { None }
     }
 
     /// Network namespaces that contain no process.
@@ -273,8 +273,10 @@ fn unhidden(name: String) -> String {
 
 /// Parses a pod log directory name into namespace, name and UID.
 fn pod_of(dir_name: &str) -> Option<(&str, &str, &str)> {
-    let mut parts = dir_name.split('_');
-    Some((parts.next()?, parts.next()?, parts.next()?)).filter(|_| parts.next().is_none())
+    match Vec::from_iter(dir_name.split('_'))[..] {
+        [namespace, name, uid] => Some((namespace, name, uid)),
+        _ => None,
+    }
 }
 
 /// Whether a name is a container ID; the same directories contain other names.

@@ -23,7 +23,7 @@ const MAX_ENTRIES: usize = 256;
 const CURSOR_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Deserialize, Serialize)]
-struct Record {
+struct AddressCheckpoint {
     version: u32,
     /// Oldest first. No two have an address in common.
     entries: Vec<Entry>,
@@ -90,12 +90,13 @@ impl Addresses {
 
     /// A record that cannot be read is replaced, which only gives pods new addresses.
     fn entries(&self) -> Vec<Entry> {
-        let record = read_versioned::<Record>(&self.record, VERSION).inspect_err(|error| {
-            tracing::warn!(
-                error = format!("{error:#}"),
-                "failed to read the earlier addresses of pods"
-            );
-        });
+        let record =
+            read_versioned::<AddressCheckpoint>(&self.record, VERSION).inspect_err(|error| {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "failed to read the earlier addresses of pods"
+                );
+            });
         record.ok().flatten().map(|record| record.entries).unwrap_or_default()
     }
 
@@ -156,7 +157,10 @@ impl Addresses {
 
     /// Records the addresses of a pod's sandbox.
     pub async fn remember(&self, pod: &Pod, ips: Vec<IpAddr>) -> Result<()> {
-        let Some(name) = name_of(pod).filter(|_| !ips.is_empty()) else { return Ok(()) };
+        if ips.is_empty() {
+            return Ok(());
+        }
+        let Some(name) = name_of(pod) else { return Ok(()) };
         let new = Entry { name, uid: pod.uid().unwrap_or_default(), ips };
         let _writing = self.writing.lock().await;
         let mut entries = self.entries();
@@ -167,7 +171,7 @@ impl Addresses {
         entries.drain(..entries.len().saturating_sub(MAX_ENTRIES - 1));
         entries.push(new);
         let path = self.record.clone();
-        let text = serde_json::to_vec(&Record { version: VERSION, entries })?;
+        let text = serde_json::to_vec(&AddressCheckpoint { version: VERSION, entries })?;
         Ok(tokio::task::spawn_blocking(move || file::write(&path, &text, file::PUBLIC)).await??)
     }
 }

@@ -64,8 +64,10 @@ async fn review(context: &Context, token: &str) -> kube::Result<Option<Caller>> 
     let review = TokenReview { spec, ..TokenReview::default() };
     let reviews: Api<TokenReview> = Api::all(context.client.clone());
     let status = reviews.create(&PostParams::default(), &review).await?.status.unwrap_or_default();
-    let user = status.user.filter(|_| status.authenticated == Some(true));
-    Ok(user.map(|user| Caller {
+    if status.authenticated != Some(true) {
+        return Ok(None);
+    }
+    Ok(status.user.map(|user| Caller {
         user: user.username.unwrap_or_default(),
         groups: user.groups.unwrap_or_default(),
     }))

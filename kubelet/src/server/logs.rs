@@ -279,9 +279,11 @@ where
             if !copy(&mut reader, &mut partial, &mut filter, &to).await? {
                 return Ok(());
             }
-            let Some(active_watcher) = watcher.as_ref().filter(|_| segments.is_empty()) else {
+            let is_newest_segment = segments.is_empty();
+            if !is_newest_segment {
                 break;
-            };
+            }
+            let Some(active_watcher) = watcher.as_ref() else { break };
             if fs::symlink_metadata(log).is_ok_and(|newest| newest.ino() != inode) {
                 // A slow reader may be several rotations behind, and its file may have been removed.
                 segments = open(log, None).await?;

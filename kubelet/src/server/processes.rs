@@ -140,7 +140,15 @@ async fn exec(
     let [held, stdout, stderr] =
         paths.each_ref().map(|path| pipe::OpenOptions::new().open_receiver(path));
     let held = held?;
-    let outputs = [Some(stdout?), Some(stderr?).filter(|_| !tty)];
+    let stdout = stdout?;
+    let stderr = stderr?;
+    // A terminal merges the standard error into the standard output.
+    let outputs = if tty {
+        drop(stderr);
+        [Some(stdout), None]
+    } else {
+        [Some(stdout), Some(stderr)]
+    };
     let input = pipe::OpenOptions::new().open_sender(&paths[0])?;
     let fifos = [stdin.then_some(&*paths[0]), Some(&*paths[1]), (!tty).then_some(&*paths[2])];
     let options = ProcessOptions {

@@ -28,9 +28,10 @@ pub async fn run(context: Arc<Context>) {
             let is_on_disk = volume.usage.bytes.map(|bytes| bytes.used + bytes.free) == disk;
             let (percent, what) = (percent(volume.usage.bytes), "space")
                 .max((percent(volume.usage.inodes), "inodes"));
-            let Some(claim) = volume.claim.filter(|_| !is_on_disk && percent >= MAX_PERCENT) else {
+            if is_on_disk || percent < MAX_PERCENT {
                 continue;
-            };
+            }
+            let Some(claim) = volume.claim else { continue };
             reported.entry((volume.namespace, claim)).or_insert_with_key(|(namespace, claim)| {
                 let message = format!("{percent}% of its {what} is used");
                 context.recorder.claim_warning(namespace, claim, ALMOST_FULL_REASON, &message);

@@ -85,7 +85,8 @@ impl Day {
             let start = match earlier.get(&uid) {
                 Some(reading) => Some(*reading),
                 // A pod that has started since the last sample has used all its CPU time since then.
-                None => earlier.get("").map(|(time, _)| (*time, 0)).filter(|_| is_new),
+                None if is_new => earlier.get("").map(|(time, _)| (*time, 0)),
+                None => None,
             };
             if let Some((time, before)) = start {
                 let used = u128::from(usage.cpu_nanoseconds.saturating_sub(before));

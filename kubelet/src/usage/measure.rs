@@ -135,13 +135,16 @@ fn container(
     let running = running.get(&stats.container);
     let time = |nanoseconds: i64| Timestamp::from_nanosecond(nanoseconds.into());
     let has_timestamp = stats.timestamp > 0;
+    let measured_at = if has_timestamp { time(stats.timestamp).ok() } else { None };
     Container {
         name,
         id: stats.container.clone(),
         cgroup: names::of_container(pod_cgroup, &stats.container),
         image: image.unwrap_or_default(),
-        started_at: running.and_then(|one| time(one.created_at).ok()).unwrap_or_default(),
-        at: time(stats.timestamp).ok().filter(|_| has_timestamp).unwrap_or_else(Timestamp::now),
+        started_at: running
+            .and_then(|container| time(container.created_at).ok())
+            .unwrap_or_default(),
+        at: measured_at.unwrap_or_else(Timestamp::now),
         usage: Usage {
             cpu_nanoseconds: stats.cpu_nanoseconds,
             memory: stats.usage_bytes,

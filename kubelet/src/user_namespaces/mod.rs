@@ -77,7 +77,7 @@ impl IdRange {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Record {
+struct RangeCheckpoint {
     version: u32,
     first_id: u32,
 }
@@ -113,7 +113,8 @@ impl UserNamespaces {
         let range = pool::choose(&HostIds::read()?.ranges()?, &self.in_use()?, uid)?;
         let dir = self.pods_dir.join(uid);
         let write = || -> io::Result<()> {
-            let record = serde_json::to_vec(&Record { version: VERSION, first_id: range.first })?;
+            let record =
+                serde_json::to_vec(&RangeCheckpoint { version: VERSION, first_id: range.first })?;
             fs::create_dir_all(&dir)?;
             file::write(&dir.join(CHECKPOINT_FILE), &record, file::PUBLIC)
         };
@@ -151,7 +152,9 @@ impl UserNamespaces {
     fn read(&self, uid: &str) -> Result<Option<IdRange>> {
         let path = self.pods_dir.join(uid).join(CHECKPOINT_FILE);
         match read_versioned(&path, VERSION)? {
-            Some(Record { first_id, .. }) if first_id == 0 || first_id % IDS_PER_POD != 0 => {
+            Some(RangeCheckpoint { first_id, .. })
+                if first_id == 0 || first_id % IDS_PER_POD != 0 =>
+            {
                 Err(anyhow!("{}: {first_id} is not the first ID of a range", path.display()))
             }
             record => Ok(record.map(|record| IdRange { first: record.first_id })),

@@ -13,13 +13,13 @@ const CHECKPOINT_FILE: &str = "resource-claims.json";
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct PodCheckpoint {
     version: u32,
     boot: String,
     claims: Vec<Claim>,
 }
 
-impl Record {
+impl PodCheckpoint {
     /// A reboot undoes the preparation, but drivers may remember it, so both prepare and unprepare must still be
     /// called.
     fn claims_in(mut self, boot: &str) -> Vec<Claim> {
@@ -41,8 +41,9 @@ pub struct Records {
 impl Records {
     pub fn open(pods_dir: &Path, boot: &str) -> Self {
         let of_pod = |pod_dir: fs::DirEntry| {
-            let found = read_versioned::<Record>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
-                .transpose()?;
+            let found =
+                read_versioned::<PodCheckpoint>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
+                    .transpose()?;
             Some((pod_dir.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
         };
         let pod_dirs = fs::read_dir(pods_dir).into_iter().flatten().flatten();
@@ -112,7 +113,7 @@ impl Records {
 
     fn write(&mut self, pod: &str, claims: Vec<Claim>) -> Result<()> {
         let file = self.pods_dir.join(pod).join(CHECKPOINT_FILE);
-        let record = Record { version: VERSION, boot: self.boot.clone(), claims };
+        let record = PodCheckpoint { version: VERSION, boot: self.boot.clone(), claims };
         let write = || file::write(&file, &serde_json::to_vec(&record)?, file::PUBLIC);
         write().with_context(|| format!("failed to write {}", file.display()))?;
         self.pods.insert(pod.to_owned(), Ok(record.claims));

@@ -115,7 +115,7 @@ impl Csi {
         target: &Path,
         staging: Option<&Path>,
     ) {
-        let need = self.needs_expansion(wanted).filter(|_| driver.capabilities.expand);
+        let need = if driver.capabilities.expand { self.needs_expansion(wanted) } else { None };
         let grown = match (need, wanted.claim) {
             (Some(need), Some(claim)) => {
                 let grown = self.try_expand(driver, wanted, (claim, need), (target, staging)).await;

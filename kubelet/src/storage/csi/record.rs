@@ -25,7 +25,7 @@ pub struct Publication {
 /// The checkpoint of a volume that a driver may have staged or published on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct VolumeCheckpoint {
     version: u32,
     pub driver: String,
     pub handle: String,
@@ -41,7 +41,7 @@ pub struct Record {
     pub published: BTreeMap<String, Option<Publication>>,
 }
 
-impl Record {
+impl VolumeCheckpoint {
     pub fn new(driver: &str, handle: &str) -> Self {
         Self {
             version: VERSION,
@@ -75,7 +75,7 @@ impl Record {
 #[derive(Debug)]
 pub struct Records {
     dir: PathBuf,
-    all: BTreeMap<String, Record>,
+    all: BTreeMap<String, VolumeCheckpoint>,
 }
 
 impl Records {
@@ -86,7 +86,7 @@ impl Records {
         let files = files.filter(|file| file.extension().is_some_and(|end| end == "json"));
         let read = |file: PathBuf| {
             let id = file.file_stem()?.to_str()?.to_owned();
-            let record = Record::read(&file);
+            let record = VolumeCheckpoint::read(&file);
             let record = record.inspect_err(|error| {
                 let file = file.display();
                 tracing::error!(%file, error = format!("{error:#}"), "failed to read CSI volume record; unmount the volume manually");
@@ -96,17 +96,17 @@ impl Records {
         Self { all: files.filter_map(read).collect(), dir }
     }
 
-    pub fn get(&self, id: &str) -> Option<&Record> {
+    pub fn get(&self, id: &str) -> Option<&VolumeCheckpoint> {
         self.all.get(id)
     }
 
-    pub fn all(&self) -> impl Iterator<Item = (&String, &Record)> {
+    pub fn all(&self) -> impl Iterator<Item = (&String, &VolumeCheckpoint)> {
         self.all.iter()
     }
 
     /// The IDs of the volumes that may be published for a pod.
     pub fn of_pod(&self, uid: &str) -> Vec<String> {
-        let has = |(_, record): &(&String, &Record)| record.published.contains_key(uid);
+        let has = |(_, record): &(&String, &VolumeCheckpoint)| record.published.contains_key(uid);
         self.all.iter().filter(has).map(|(id, _)| id.clone()).collect()
     }
 
@@ -122,7 +122,7 @@ impl Records {
     }
 
     /// Writes a record atomically and durably. On error, nothing has changed.
-    pub fn put(&mut self, id: &str, record: Record) -> io::Result<()> {
+    pub fn put(&mut self, id: &str, record: VolumeCheckpoint) -> io::Result<()> {
         if self.all.get(id) == Some(&record) {
             return Ok(());
         }
@@ -152,14 +152,14 @@ mod tests {
     fn records_survive_an_agent_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut records = Records::open(dir.path());
-        let mut record = Record::new("d", "h");
+        let mut record = VolumeCheckpoint::new("d", "h");
         record.is_attached = true;
         record.staged = Some("/k/staged".into());
         let place = Publication { volume: "v".into(), path: "/k/u1".into() };
         record.published.insert("u1".into(), Some(place));
         record.published.insert("waits".into(), None);
         records.put("a", record.clone()).unwrap();
-        records.put("b", Record::new("d", "gone")).unwrap();
+        records.put("b", VolumeCheckpoint::new("d", "gone")).unwrap();
         records.remove("b").unwrap();
 
         fs::write(dir.path().join("volumes/c.json"), r#"{"version": 2}"#).unwrap();

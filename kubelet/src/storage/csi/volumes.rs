@@ -2,7 +2,7 @@
 
 use super::api_objects::StringMap;
 use super::driver::text;
-use super::record::{Publication, Record};
+use super::record::{Publication, VolumeCheckpoint};
 use super::volume::{FsGroupHandler, Volume};
 use super::{Csi, send_if_changed};
 use crate::host::mounts::kind_of;
@@ -63,12 +63,13 @@ impl Csi {
         let is_staged = driver.capabilities.stage && !volume.is_inline;
         let staging = is_staged.then(|| self.root.staging(volume));
         let group_by = volume.fs_group_handler(&driver.capabilities, &driver_spec);
-        let group = wanted.group.filter(|_| group_by == FsGroupHandler::Driver);
+        let group = if group_by == FsGroupHandler::Driver { wanted.group } else { None };
         let capability = volume.capability(&driver.capabilities, group);
 
         let _guard = self.locks.acquire(&id).await;
         let was_mounted = self.records.lock().get(&id).is_some_and(|r| r.paths().next().is_some());
-        let must_stage = staging.as_deref().filter(|_| !self.staged.lock().contains(&id));
+        let is_already_staged = self.staged.lock().contains(&id);
+        let must_stage = if is_already_staged { None } else { staging.as_deref() };
         let secrets = match must_stage {
             Some(_) => self.secret(volume.stage_secret.as_ref()).await?,
             None => StringMap::new(),
@@ -220,7 +221,7 @@ impl Csi {
 
     /// Tries once to unstage each unused volume. Returns whether all succeeded.
     pub async fn unstage_all(&self) -> bool {
-        let is_unused = |(_, record): &(&String, &Record)| record.published.is_empty();
+        let is_unused = |(_, record): &(&String, &VolumeCheckpoint)| record.published.is_empty();
         let unused: Vec<_> =
             self.records.lock().all().filter(is_unused).map(|(id, _)| id.clone()).collect();
         let mut is_done = true;
@@ -260,16 +261,17 @@ impl Csi {
     pub(super) fn checkpoint(
         &self,
         volume: &Volume,
-        update: impl FnOnce(&mut Record),
+        update: impl FnOnce(&mut VolumeCheckpoint),
     ) -> Result<()> {
         let id = volume.id();
         let known = self.records.lock().get(&id).cloned();
-        let mut record = known.unwrap_or_else(|| Record::new(&volume.driver, &volume.handle));
+        let mut record =
+            known.unwrap_or_else(|| VolumeCheckpoint::new(&volume.driver, &volume.handle));
         update(&mut record);
         self.put(&id, record)
     }
 
-    fn put(&self, id: &str, record: Record) -> Result<()> {
+    fn put(&self, id: &str, record: VolumeCheckpoint) -> Result<()> {
         let mut records = self.records.lock();
         let put = records.put(id, record);
         put.with_context(|| {

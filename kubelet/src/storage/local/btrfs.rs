@@ -9,7 +9,7 @@
 //! - `reading/ID`: what a backup or an export reads
 
 use super::image;
-use super::record::{BackendKind, Record};
+use super::record::{BackendKind, VolumeMetadata};
 use super::tools::{run, unmount};
 use super::{Backend, CreateError, Volumes, check_name, data};
 use crate::host::files::{names, try_names};
@@ -158,7 +158,7 @@ impl Volumes {
         self.complete_activation()?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        if Record::read(&home)?.is_none_or(|record| record.kept != BackendKind::Btrfs) {
+        if VolumeMetadata::read(&home)?.is_none_or(|record| record.kept != BackendKind::Btrfs) {
             return Ok(None);
         }
         Btrfs.open(&home).with_context(|| format!("failed to open volume {name}"))?;
@@ -169,7 +169,7 @@ impl Volumes {
     pub fn put_copy(&self, name: &str, bytes: u64) -> Result<Subvolumes> {
         check_name(name)?;
         let changing = self.changing.lock();
-        match Record::read(&self.dir.join(name))? {
+        match VolumeMetadata::read(&self.dir.join(name))? {
             None => {
                 self.capacity().check(name, image_size(bytes))?;
                 self.create_with(name, |dir| {

@@ -38,7 +38,7 @@ use directory::PlainDirectory;
 use image::Image;
 use parking_lot::Mutex;
 use quota::Quota;
-use record::{BackendKind, Record};
+use record::{BackendKind, VolumeMetadata};
 use rkube_process::file::sync_directory;
 use serde::Serialize;
 use std::collections::HashSet;
@@ -190,12 +190,14 @@ impl Volumes {
     pub fn put_unlimited(&self, name: &str) -> Result<Volume, VolumeError> {
         check_name(name)?;
         let _changing = self.changing.lock();
-        let record = match Record::read(&self.dir.join(name)).map_err(VolumeError::failed)? {
+        let record = match VolumeMetadata::read(&self.dir.join(name))
+            .map_err(VolumeError::failed)?
+        {
             Some(record) => record,
             None => self.create_with(name, |temp_dir| {
                 let created = discard(temp_dir).and_then(|()| create_data_dir_as(temp_dir, 0o755));
                 created.with_context(|| temp_dir.display().to_string())?;
-                Ok(Record::unlimited())
+                Ok(VolumeMetadata::unlimited())
             })?,
         };
         self.describe(name, &record)
@@ -210,7 +212,7 @@ impl Volumes {
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
         let bytes = bytes.max(MIN_VOLUME_BYTES);
-        let record = match Record::read(&home).map_err(VolumeError::failed)? {
+        let record = match VolumeMetadata::read(&home).map_err(VolumeError::failed)? {
             None => self.create(name, bytes, kinds)?,
             Some(record) if record.is_block() != kinds.contains(&BackendKind::Device) => {
                 let text = format!("volume {name} already exists with a different volumeMode");
@@ -229,13 +231,13 @@ impl Volumes {
         check_name(name)?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        let record = Record::read(&home).map_err(VolumeError::failed)?;
+        let record = VolumeMetadata::read(&home).map_err(VolumeError::failed)?;
         let record = record.ok_or_else(|| missing(name, &home))?;
         let record = self.grow(name, &record, bytes)?;
         self.describe(name, &record)
     }
 
-    fn describe(&self, name: &str, record: &Record) -> Result<Volume, VolumeError> {
+    fn describe(&self, name: &str, record: &VolumeMetadata) -> Result<Volume, VolumeError> {
         let path = self.open_as(name, record).map_err(VolumeError::failed)?;
         Ok(Volume { path, bytes: record.bytes, enforced: record.kept != BackendKind::Directory })
     }
@@ -249,7 +251,7 @@ impl Volumes {
         self.complete_activation()?;
         let _changing = self.changing.lock();
         let home = self.dir.join(name);
-        let record = Record::read(&home)?.ok_or_else(|| missing(name, &home))?;
+        let record = VolumeMetadata::read(&home)?.ok_or_else(|| missing(name, &home))?;
         if let Some(wanted) = record.wanted {
             // Whatever blocked the expansion may be over.
             let grown = self.enlarge(name, &record, wanted);
@@ -299,7 +301,7 @@ impl Volumes {
             _ => failed(error),
         })?;
         // An unreadable record must not prevent the removal.
-        if let Ok(Some(record)) = Record::read(&home) {
+        if let Ok(Some(record)) = VolumeMetadata::read(&home) {
             self.backend(record.kept).forget(&home).map_err(VolumeError::failed)?;
         }
         let gone = self.dir.join(REMOVING_DIR);
@@ -351,14 +353,20 @@ impl Volumes {
             names(&self.dir).filter(|name| !name.starts_with('.') && !replace::is_previous(name));
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
-            let record = Record::read(&home).ok()?.filter(|record| !record.is_unlimited())?;
+            let record =
+                VolumeMetadata::read(&home).ok()?.filter(|record| !record.is_unlimited())?;
             let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
             Some((record.bytes.max(image), self.backend(record.kept).used(&home)))
         });
         Capacity::of(free, disk_reserve(&self.config, size), volumes)
     }
 
-    fn create(&self, name: &str, bytes: u64, kinds: &[BackendKind]) -> Result<Record, VolumeError> {
+    fn create(
+        &self,
+        name: &str,
+        bytes: u64,
+        kinds: &[BackendKind],
+    ) -> Result<VolumeMetadata, VolumeError> {
         let sizes = kinds.iter().map(|kind| self.backend(*kind).size_for(bytes));
         self.capacity().check(name, sizes.max().unwrap_or(bytes))?;
         self.create_with(name, |temp_dir| self.create_in(temp_dir, bytes, kinds))
@@ -368,8 +376,8 @@ impl Volumes {
     fn create_with(
         &self,
         name: &str,
-        create: impl FnOnce(&Path) -> Result<Record>,
-    ) -> Result<Record, VolumeError> {
+        create: impl FnOnce(&Path) -> Result<VolumeMetadata>,
+    ) -> Result<VolumeMetadata, VolumeError> {
         let temp_dir = self.dir.join(CREATING_DIR).join(name);
         let made = create(&temp_dir).and_then(|record| {
             let whole = record.write(&temp_dir).and_then(|()| {
@@ -388,7 +396,12 @@ impl Volumes {
         made.map_err(|why| VolumeError::Failed(format!("failed to create volume {name}: {why:#}")))
     }
 
-    fn create_in(&self, temp_dir: &Path, bytes: u64, kinds: &[BackendKind]) -> Result<Record> {
+    fn create_in(
+        &self,
+        temp_dir: &Path,
+        bytes: u64,
+        kinds: &[BackendKind],
+    ) -> Result<VolumeMetadata> {
         let mut reasons = Vec::new();
         for &kept in kinds {
             let begun = discard(temp_dir).and_then(|()| fs::create_dir_all(temp_dir));
@@ -399,7 +412,7 @@ impl Volumes {
                         let why = reasons.join("; ");
                         tracing::warn!(why, path = %temp_dir.display(), "cannot enforce the size limit; creating the volume as a plain directory");
                     }
-                    return Ok(Record::new(bytes, kept));
+                    return Ok(VolumeMetadata::new(bytes, kept));
                 }
                 Err(CreateError::Unsupported(why)) => reasons.push(why),
                 Err(CreateError::Failed(why)) => bail!(why),
@@ -409,7 +422,12 @@ impl Volumes {
     }
 
     /// A volume never shrinks.
-    fn grow(&self, name: &str, record: &Record, bytes: u64) -> Result<Record, VolumeError> {
+    fn grow(
+        &self,
+        name: &str,
+        record: &VolumeMetadata,
+        bytes: u64,
+    ) -> Result<VolumeMetadata, VolumeError> {
         if record.bytes >= bytes || record.is_unlimited() {
             return Ok(record.clone());
         }
@@ -424,17 +442,17 @@ impl Volumes {
             return Err(failed(why));
         }
         self.changed.send_replace(());
-        Ok(Record::new(bytes, record.kept))
+        Ok(VolumeMetadata::new(bytes, record.kept))
     }
 
-    fn enlarge(&self, name: &str, record: &Record, bytes: u64) -> Result<()> {
+    fn enlarge(&self, name: &str, record: &VolumeMetadata, bytes: u64) -> Result<()> {
         let home = self.dir.join(name);
         self.backend(record.kept).open(&home)?;
         self.backend(record.kept).grow(&home, bytes)?;
-        Ok(Record::new(bytes, record.kept).write(&home)?)
+        Ok(VolumeMetadata::new(bytes, record.kept).write(&home)?)
     }
 
-    fn open_as(&self, name: &str, record: &Record) -> Result<PathBuf> {
+    fn open_as(&self, name: &str, record: &VolumeMetadata) -> Result<PathBuf> {
         let home = self.dir.join(name);
         let opened = self.backend(record.kept).open(&home);
         opened.with_context(|| format!("failed to open volume {name}"))?;

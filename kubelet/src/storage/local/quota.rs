@@ -44,7 +44,8 @@ impl Backend for Quota {
 
     fn forget(&self, home: &Path) -> Result<()> {
         // If quotas have been disabled since, or the directory is lost, there is no limit to remove.
-        disk(home).filter(|_| assigned_project(home).is_ok()).map_or(Ok(()), |_| set_limit(home, 0))
+        let has_limit = disk(home).is_some() && assigned_project(home).is_ok();
+        if has_limit { set_limit(home, 0) } else { Ok(()) }
     }
 }
 

@@ -32,7 +32,7 @@ pub enum BackendKind {
 
 /// A volume's size and backend.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct VolumeMetadata {
     version: u32,
     /// 0 for a plain directory that was requested without a size limit.
     pub bytes: u64,
@@ -42,7 +42,7 @@ pub struct Record {
     pub wanted: Option<u64>,
 }
 
-impl Record {
+impl VolumeMetadata {
     pub fn new(bytes: u64, kept: BackendKind) -> Self {
         let version = match kept {
             BackendKind::Device => BLOCK_VOLUME_VERSION,

@@ -1,9 +1,25 @@
 //! Replacements for the data of volumes, and the previous data, which stays for a day.
 //!
-//! A replacement is filled as the volume `NAME.incoming-TIME`. Replaced data is the volume `NAME.previous-TIME`. Nothing
-//! else is ever deleted without a request: a cluster that is restored from an older backup does not know all volumes.
+//! A replacement is filled as the volume `NAME.incoming-TIME`. Replaced data is the volume `NAME.previous-TIME`.
+//! [`super::activation`] performs the renames.
+//!
+//! # Guarantees
+//!
+//! - Filling a new replacement does not touch the volume. Dropping it before its activation deletes it, but recalled
+//!   previous data stays until it expires.
+//! - Replacing or retiring a volume renames its directory, and fails while a pod has the volume mounted.
+//! - [`Volumes::expire`] deletes only abandoned replacements, scratch directories and expired previous data, and skips
+//!   those that an operation holds. It never deletes a volume for being unknown, because a cluster that is restored from
+//!   an older backup does not know all volumes.
+//! - An interrupted activation is completed before a replacement or previous data is deleted.
+//!
+//! # Assumptions
+//!
+//! - One agent uses the directory. Holds are in its memory, so a restart abandons all uncommitted replacements.
+//! - No ordinary volume has a name of these forms.
+//! - The age of previous data is measured with the wall clock, so a clock that jumps ahead shortens the day.
 
-use super::record::{BackendKind, Record};
+use super::record::{BackendKind, VolumeMetadata};
 use super::{Volumes, check_name, tools, users};
 use crate::eviction::thresholds::disk_reserve;
 use crate::host::files::{names, remove_dir_if_exists, try_names};
@@ -73,7 +89,7 @@ impl Volumes {
     /// The space that a volume's files occupy.
     pub fn used_bytes(&self, name: &str) -> Option<u64> {
         let data = self.open(name).ok()?;
-        match Record::read(&self.dir.join(name)).ok()??.kept {
+        match VolumeMetadata::read(&self.dir.join(name)).ok()??.kept {
             BackendKind::Directory => Some(disk_usage(&data).bytes),
             BackendKind::Image | BackendKind::Quota | BackendKind::Btrfs => {
                 storage(&data).map(|(size, free)| size - free)
@@ -125,10 +141,10 @@ impl Volumes {
     /// When data of a volume was replaced or retired, the newest last.
     pub fn previous(&self, volume: &str) -> Result<Vec<Timestamp>> {
         self.complete_activation()?;
-        let time_of_own = |name: &String| {
+        let time_of_previous = |name: &String| {
             time_of(name, PREVIOUS).filter(|time| *name == previous_name(volume, *time))
         };
-        let mut times = Vec::from_iter(try_names(&self.dir)?.iter().filter_map(time_of_own));
+        let mut times = Vec::from_iter(try_names(&self.dir)?.iter().filter_map(time_of_previous));
         times.sort();
         Ok(times)
     }
@@ -140,10 +156,11 @@ impl Volumes {
         bytes: Option<u64>,
         time: Option<Timestamp>,
     ) -> Result<Replacement<'_>> {
-        let selected = self
-            .previous(volume)?
-            .into_iter()
-            .rfind(|other| time.is_none_or(|time| time == *other));
+        let times = self.previous(volume)?;
+        let selected = match time {
+            Some(time) => times.contains(&time).then_some(time),
+            None => times.last().copied(),
+        };
         let time = selected.context(
             "there is no previous data: it stays for a day after a restore, an import or a move",
         )?;

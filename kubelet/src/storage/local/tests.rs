@@ -88,7 +88,7 @@ fn quota_enforces_the_volume_size() {
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
         let other = volumes.put("pvc-2", 16 * MIB).unwrap();
         let home = config.data_dir.join("volumes/pvc-1");
-        assert_eq!(Record::read(&home).unwrap().unwrap().kept, BackendKind::Quota);
+        assert_eq!(VolumeMetadata::read(&home).unwrap().unwrap().kept, BackendKind::Quota);
         let size = nix::sys::statvfs::statvfs(&volume.path).unwrap();
         assert_eq!(size.blocks() * size.fragment_size(), 16 * MIB, "a pod sees its size");
         let error = fill_as_user(&volume.path.join("a"), 17);
@@ -116,7 +116,7 @@ fn full_volume_rejects_writes_until_it_is_expanded() {
         assert_eq!(volumes.put("pvc-1", 64 * MIB).unwrap().bytes, 64 * MIB);
         fill(&volume.path.join("b"), 32 * MIB).unwrap();
         assert_eq!(
-            Record::read(&config.data_dir.join("volumes/pvc-1")).unwrap().unwrap().bytes,
+            VolumeMetadata::read(&config.data_dir.join("volumes/pvc-1")).unwrap().unwrap().bytes,
             64 * MIB
         );
     });
@@ -257,7 +257,7 @@ fn plain_directory_volume_is_expanded_and_reports_lost_data() {
         let home = config.data_dir.join("volumes/pvc-1");
         fs::create_dir_all(&home).unwrap();
         assert!(volumes.directory.create(&home, MIB).is_ok());
-        Record::new(MIB, BackendKind::Directory).write(&home).unwrap();
+        VolumeMetadata::new(MIB, BackendKind::Directory).write(&home).unwrap();
         let volume = volumes.put("pvc-1", 8 * MIB).unwrap();
         assert_eq!((volume.bytes, volume.enforced), (8 * MIB, false));
         fs::remove_dir_all(&volume.path).unwrap();
