@@ -1,4 +1,18 @@
 //! Creates backups and exports.
+//!
+//! # Guarantees
+//!
+//! - A backup is one [`Operation`] on all volumes of a set, so no restore, move or verification uses them meanwhile.
+//!   A promotion does not wait for a backup, but aborts it.
+//! - A claim's status records a backup only after the node has reported one for every volume of the set.
+//! - A failure is recorded beside the last backup, and does not replace it. A cancellation by the user is not recorded.
+//! - A restored cluster writes to no repository until one of its members has published the settings again.
+//!
+//! # Assumptions
+//!
+//! - The node reports success only if all snapshots are complete. It also selects and deletes the obsolete ones.
+//! - The statuses are written one by one after the operation, so they may lack a backup that exists. A restore therefore
+//!   reads the repositories, through [`crate::catalog`].
 
 use crate::cluster::{ClaimId, Cluster, describe};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
@@ -99,17 +113,19 @@ pub fn shortened(message: &str) -> String {
 
 impl SetBackup<'_> {
     fn companions(&self, local: LocalClaim) -> Vec<String> {
-        let names = self.set.iter().map(|other| other.name());
+        let names = self.set.iter().map(|member| member.name());
         names.filter(|name| *name != local.name()).map(String::from).collect()
     }
 
     fn target(&self, local: LocalClaim, now: Timestamp) -> Target {
         let ClaimId { namespace, name, uid } = ClaimId::of(local.claim);
-        let mut tags =
-            Vec::from_iter(Template::of_claim(&json!(local.claim)).iter().flat_map(Template::tags));
-        tags.extend(
-            self.companions(local).iter().map(|claim| Snapshot::tag(Snapshot::WITH, claim)),
-        );
+        let mut tags = Vec::new();
+        if let Some(template) = Template::of_claim(&json!(local.claim)) {
+            tags.extend(template.tags());
+        }
+        for companion in self.companions(local) {
+            tags.push(Snapshot::tag(Snapshot::WITH, &companion));
+        }
         Target {
             subject: subject(local),
             command: local.claim.annotations().get(COMMAND).cloned(),

@@ -23,8 +23,8 @@ pub struct Part {
 
 /// A claim's snapshot, with those that other claims have of the same moment.
 pub struct Set {
-    pub own: Part,
-    pub others: Vec<Part>,
+    pub requested: Part,
+    pub counterparts: Vec<Part>,
 }
 
 /// The backups in one namespace.
@@ -56,8 +56,8 @@ impl<'a> Catalog<'a> {
     /// A claim's own node, or else any that is ready.
     pub async fn connect(&self, claim: &str) -> Result<Node<'a>> {
         let inventory = self.inventory;
-        let own = inventory.local(claim).map(LocalClaim::node);
-        let mut nodes = own.into_iter().chain(inventory.nodes.keys().map(String::as_str));
+        let node_of_claim = inventory.local(claim).map(LocalClaim::node);
+        let mut nodes = node_of_claim.into_iter().chain(inventory.nodes.keys().map(String::as_str));
         let node = nodes.find(|node| inventory.is_ready(node)).context("no node is ready")?;
         Ok(Node::connect(self.cluster, node).await?)
     }
@@ -87,11 +87,12 @@ impl<'a> Catalog<'a> {
 
     /// The snapshots of other claims of this name, in no order. They may belong to another tenant.
     pub async fn of_namesakes(&self, claim: &str) -> Result<Vec<Part>> {
+        let path = [self.inventory.namespace.as_str(), claim];
+        let uids = settings::list(self.cluster, &self.settings, &path).await?;
         let mut parts = Vec::new();
-        for uid in settings::list(self.cluster, &self.settings, &[&self.inventory.namespace, claim])
-            .await?
-        {
-            if is_object_name(&uid) && self.current_uid(claim) != Some(&uid) {
+        for uid in uids {
+            let is_present_claim = self.current_uid(claim) == Some(&uid);
+            if is_object_name(&uid) && !is_present_claim {
                 parts.extend(self.read(claim, &uid).await?);
             }
         }
@@ -126,13 +127,14 @@ impl<'a> Catalog<'a> {
 
     /// For a snapshot of an earlier version: the claims that belong with its claim now, and already existed then.
     fn presumed_companions(&self, part: &Part) -> BTreeSet<String> {
-        let Ok(own) = self.inventory.local(&part.claim) else { return BTreeSet::new() };
+        let Ok(local) = self.inventory.local(&part.claim) else { return BTreeSet::new() };
         let mut companions = BTreeSet::new();
-        for other in self.inventory.set_of(own) {
-            let created = other.claim.metadata.creation_timestamp.as_ref();
+        for member in self.inventory.set_of(local) {
+            let created = member.claim.metadata.creation_timestamp.as_ref();
             let existed = created.is_some_and(|created| created.0 < part.backup.time);
-            if other.name() != own.name() && existed && mode(other.claim) != Mode::None {
-                companions.insert(other.name().to_owned());
+            let is_backed_up = mode(member.claim) != Mode::None;
+            if member.name() != local.name() && existed && is_backed_up {
+                companions.insert(member.name().to_owned());
             }
         }
         companions
@@ -150,10 +152,11 @@ impl<'a> Catalog<'a> {
             );
             self.cluster.warn(warning).await?;
         }
-        let mut others = BTreeMap::new();
-        for companion in BTreeSet::from_iter(parts.iter().flat_map(|part| self.companions(part))) {
+        let companions = BTreeSet::from_iter(parts.iter().flat_map(|part| self.companions(part)));
+        let mut parts_by_companion = BTreeMap::new();
+        for companion in companions {
             match self.parts(&companion, with_namesakes).await {
-                Ok(parts) => _ = others.insert(companion, parts),
+                Ok(parts) => _ = parts_by_companion.insert(companion, parts),
                 // Its parts count as missing, so this claim can still be restored alone.
                 Err(error) => {
                     let warning = format!(
@@ -164,19 +167,19 @@ impl<'a> Catalog<'a> {
                 }
             }
         }
-        Ok(parts.into_iter().map(|part| self.complete(part, &others)).collect())
+        Ok(parts.into_iter().map(|part| self.complete(part, &parts_by_companion)).collect())
     }
 
-    fn complete(&self, own: Part, candidates: &BTreeMap<String, Vec<Part>>) -> Set {
-        let mut set = Set { own, others: Vec::new() };
-        for claim in self.companions(&set.own) {
-            let backup = &mut set.own.backup;
+    fn complete(&self, requested: Part, candidates: &BTreeMap<String, Vec<Part>>) -> Set {
+        let mut set = Set { requested, counterparts: Vec::new() };
+        for claim in self.companions(&set.requested) {
+            let backup = &mut set.requested.backup;
             let mut parts = candidates.get(&claim).into_iter().flatten();
             match parts.find(|part| part.backup.time == backup.time) {
                 Some(part) => {
                     backup.incomplete |= part.backup.incomplete;
                     backup.with.push(Counterpart { claim, template: part.backup.template.clone() });
-                    set.others.push(part.clone());
+                    set.counterparts.push(part.clone());
                 }
                 None => backup.lacks.push(claim),
             }
@@ -187,12 +190,14 @@ impl<'a> Catalog<'a> {
 
 /// The backups that the user may restore into a claim, the newest last.
 pub async fn list(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<Vec<Backup>> {
-    let sets =
-        Catalog::open(cluster, inventory).await?.sets(claim, cluster.is_administrator()).await?;
+    let catalog = Catalog::open(cluster, inventory).await?;
+    let with_namesakes = cluster.is_administrator();
+    let sets = catalog.sets(claim, with_namesakes).await?;
     if sets.is_empty() {
+        // A name with neither backups nor a claim is an error.
         inventory.claim(claim)?;
     }
-    Ok(sets.into_iter().map(|set| set.own.backup).collect())
+    Ok(sets.into_iter().map(|set| set.requested.backup).collect())
 }
 
 /// The names that have a repository and no claim. Only an administrator may restore these.

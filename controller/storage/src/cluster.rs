@@ -146,7 +146,10 @@ impl Cluster {
     ) -> Result<()> {
         let patch = |claim: &PersistentVolumeClaim| {
             let is_same_claim = ClaimId::of(claim).uid == id.uid;
-            Ok(is_same_claim.then(|| json!({"metadata": {"annotations": {key: value(claim)}}})))
+            if !is_same_claim {
+                return Ok(None);
+            }
+            Ok(Some(json!({"metadata": {"annotations": {key: value(claim)}}})))
         };
         update(&self.claims(id.namespace), id.name, patch).await?;
         Ok(())

@@ -54,7 +54,8 @@ pub async fn set_class(
     let present_size = replacement::size(local)?;
     let is_unlimited = claims::is_unlimited(definition);
     // The request of an unlimited claim says nothing about its data.
-    let gets_limit = !is_unlimited && inventory.class(local.claim).is_ok_and(claims::is_unlimited);
+    let was_unlimited = inventory.class(local.claim).is_ok_and(claims::is_unlimited);
+    let gets_limit = was_unlimited && !is_unlimited;
     ensure!(
         size.is_some() || !gets_limit,
         "claim {name} has no size limit, and the class {class} needs one; add --size"

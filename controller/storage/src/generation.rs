@@ -38,8 +38,8 @@ pub fn foreign_writer<'a>(
     let successors = &lineage[..position];
     let had_successor = repository
         .iter()
-        .filter(|other| other.time <= snapshot.time)
-        .filter_map(|other| other.hostname.as_ref())
+        .filter(|candidate| candidate.time <= snapshot.time)
+        .filter_map(|earlier| earlier.hostname.as_ref())
         .any(|host| successors.contains(host));
     had_successor.then_some(writer)
 }
@@ -78,8 +78,9 @@ mod tests {
             (&["grandchild", "child", "parent"], ["1", "2"]),
         ] {
             let lineage = Vec::from_iter(lineage.iter().map(|host| host.to_string()));
-            let is_own = |one: &&Snapshot| foreign_writer(one, &repository, &lineage).is_none();
-            let ids = Vec::from_iter(repository.iter().filter(is_own).map(|one| &one.id));
+            let is_own =
+                |snapshot: &&Snapshot| foreign_writer(snapshot, &repository, &lineage).is_none();
+            let ids = Vec::from_iter(repository.iter().filter(is_own).map(|snapshot| &snapshot.id));
             assert_eq!(ids, expected, "{lineage:?}");
         }
     }

@@ -157,9 +157,8 @@ impl Inventory {
             if let Some(volume) = cached_volumes.named("", claims::volume_name(claim)) {
                 volumes.insert(volume.name_any(), volume);
             }
-            for pod in
-                cached_pods.by_index(Index::Claim, &ObjectKey::of(&claim.metadata).to_string())
-            {
+            let claim_key = ObjectKey::of(&claim.metadata).to_string();
+            for pod in cached_pods.by_index(Index::Claim, &claim_key) {
                 if !is_finished(pod.status.as_ref()) {
                     pods.insert(pod.metadata.name.clone(), pod);
                 }
@@ -295,13 +294,13 @@ impl Inventory {
             return self.group(local);
         }
         self.locals()
-            .filter(|other| names.contains(other.name()) && other.node() == local.node())
+            .filter(|member| names.contains(member.name()) && member.node() == local.node())
             .collect()
     }
 
     /// The claims of [`Self::tied`] that are on this one's node, sorted by name.
     pub fn group(&self, local: LocalClaim) -> Vec<LocalClaim<'_>> {
         let tied = self.tied(local.name()).into_iter().filter_map(|name| self.local(&name).ok());
-        tied.filter(|other| other.node() == local.node()).collect()
+        tied.filter(|member| member.node() == local.node()).collect()
     }
 }

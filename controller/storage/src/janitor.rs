@@ -1,4 +1,17 @@
 //! Settles the operations of members that have died, and retires the copies that moves leave on other nodes.
+//!
+//! # Guarantees
+//!
+//! - The janitor settles an operation only if its Lease is missing, or has not changed for [`LEASE_TIMEOUT`] on this
+//!   member's monotonic clock. The clocks of different members are never compared.
+//! - The janitor retires a stale copy only after the volume's own node has confirmed that it has the volume.
+//! - Retiring runs as an [`Operation`], which fails if the volume has changed its node since that confirmation.
+//! - The janitor deletes no data. A retired copy becomes previous data, which its node keeps for a day.
+//!
+//! # Assumptions
+//!
+//! - Settling an operation that is still running makes it fail, and endangers no data; see [`crate::operation`].
+//! - A node that has the volume's directory has its current data. The content is not examined.
 
 use crate::cluster::Cluster;
 use crate::node::Node;
@@ -34,7 +47,7 @@ struct Janitor {
 struct View {
     volume: Arc<PersistentVolume>,
     /// A ready node with a stale copy.
-    holder: Option<String>,
+    node_to_clean: Option<String>,
 }
 
 #[derive(Debug)]
@@ -62,7 +75,9 @@ impl Reconcile for Janitor {
             plan.push(Action::Observe(id.into()));
             plan.recheck(OBSERVE_DELAY);
         } else if !stale_copies(&view.volume).is_empty() {
-            plan.actions.extend(view.holder.clone().map(Action::Retire));
+            if let Some(node) = &view.node_to_clean {
+                plan.push(Action::Retire(node.clone()));
+            }
             plan.recheck(RETIRE_RETRY_DELAY);
         }
         plan
@@ -86,8 +101,8 @@ impl Controller for Janitor {
         let volume = self.volumes.named("", name)?;
         let is_up =
             |name: &&str| self.nodes.named("", name).is_some_and(|node| is_node_ready(&node));
-        let holder = stale_copies(&volume).into_iter().find(is_up).map(String::from);
-        Some(View { volume, holder })
+        let node_to_clean = stale_copies(&volume).into_iter().find(is_up).map(String::from);
+        Some(View { volume, node_to_clean })
     }
 
     async fn act(&self, name: &String, view: &View, action: Action) -> Result<(), ActError> {
@@ -103,10 +118,11 @@ impl Janitor {
     async fn settle_if_abandoned(&self, id: &str, volume: &str) -> Result<()> {
         let leases = operation::leases(&self.cluster);
         let start = Instant::now();
-        let first = leases.get_opt(id).await?;
-        while first.is_some() && start.elapsed() < LEASE_TIMEOUT {
+        let first_seen = leases.get_opt(id).await?;
+        // An operation creates its Lease before it marks a volume, so one without a Lease has ended.
+        while first_seen.is_some() && start.elapsed() < LEASE_TIMEOUT {
             sleep(LEASE_POLL_INTERVAL).await;
-            let has_changed = leases.get_opt(id).await? != first;
+            let has_changed = leases.get_opt(id).await? != first_seen;
             if has_changed {
                 return Ok(());
             }
@@ -116,8 +132,8 @@ impl Janitor {
 
     async fn retire_stale_copy(&self, volume: &PersistentVolume, node: &str) -> Result<()> {
         // In a cluster that was restored from an older backup, the stale copy may be the only one.
-        let mut current =
-            Node::connect(&self.cluster, annotation(&volume.metadata, LOCAL_NODE)).await?;
+        let current_node = annotation(&volume.metadata, LOCAL_NODE);
+        let mut current = Node::connect(&self.cluster, current_node).await?;
         let has_current_data: bool = current.run(Task::Find { volume: volume.name_any() }).await?;
         if !has_current_data {
             return Ok(());
@@ -141,7 +157,8 @@ pub async fn retire(
 ) -> Result<()> {
     for volume in volumes {
         let has_current_data = node.name == annotation(&volume.metadata, LOCAL_NODE);
-        if !has_current_data && stale_copies(volume).contains(&*node.name) {
+        let has_stale_copy = stale_copies(volume).contains(&*node.name);
+        if has_stale_copy && !has_current_data {
             node.run::<()>(Task::Retire { volume: volume.name_any() }).await?;
         }
     }

@@ -93,8 +93,8 @@ async fn measured(
 ) -> Row {
     let Ok(local) = inventory.classify(claim) else { return row };
     if inventory.is_ready(local.node()) {
-        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure(cluster, inventory, local, &mut row))
-            .await;
+        let measurement = measure(cluster, inventory, local, &mut row);
+        let _ = tokio::time::timeout(MEASURE_TIMEOUT, measurement).await;
     }
     row
 }

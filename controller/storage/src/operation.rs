@@ -118,12 +118,16 @@ pub fn with_copies(
     let mut nodes = stale_copies(volume);
     nodes.extend(added);
     nodes.remove(removed);
-    (!nodes.is_empty()).then(|| Vec::from_iter(nodes).join(","))
+    if nodes.is_empty() {
+        return None;
+    }
+    Some(Vec::from_iter(nodes).join(","))
 }
 
 /// The ID of the operation that has marked a volume.
 pub fn holder(volume: &PersistentVolume) -> Option<&str> {
-    Some(annotation(&volume.metadata, OPERATION)).filter(|id| !id.is_empty())
+    let id = annotation(&volume.metadata, OPERATION);
+    if id.is_empty() { None } else { Some(id) }
 }
 
 impl<'a> Operation<'a> {
@@ -229,10 +233,11 @@ impl<'a> Operation<'a> {
         let was_moved =
             annotation(&current.metadata, LOCAL_NODE) != annotation(&assumed.metadata, LOCAL_NODE);
         let was_expanded = self.depends_on_size && capacity(current) != capacity(assumed);
-        let was_deleted = claim_uid(current) != claim_uid(assumed)
-            || current.metadata.deletion_timestamp != assumed.metadata.deletion_timestamp;
+        let has_other_claim = claim_uid(current) != claim_uid(assumed);
+        let was_deleted =
+            current.metadata.deletion_timestamp != assumed.metadata.deletion_timestamp;
         ensure!(
-            !was_moved && !was_expanded && !was_deleted,
+            !was_moved && !was_expanded && !has_other_claim && !was_deleted,
             "the volume was moved, expanded or deleted meanwhile; try again"
         );
         Ok(())
@@ -346,7 +351,7 @@ fn released(
     let former = annotation(&volume.metadata, LOCAL_NODE);
     let former_becomes_standby = roles.is_some() && former != decision.node;
     let is_retired = decision.retires_former && !former_becomes_standby;
-    let retired = is_retired.then_some(former);
+    let retired = if is_retired { Some(former) } else { None };
     let path = decision.paths.get(&volume.name_any());
     let mut patch = json!({
         "metadata": {"annotations": {

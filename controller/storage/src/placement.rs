@@ -59,7 +59,10 @@ pub fn obstacle(inventory: &Inventory, claims: &BTreeSet<String>, name: &str) ->
 /// Why a node cannot store volumes of a class with standby copies.
 pub fn obstacle_to_standby(node: &Node) -> Option<String> {
     let has_btrfs = node.labels().contains_key(NODE_LABEL);
-    (!has_btrfs).then(|| format!("node {} has no btrfs; run `rkube doctor` there", node.name_any()))
+    if has_btrfs {
+        return None;
+    }
+    Some(format!("node {} has no btrfs; run `rkube doctor` there", node.name_any()))
 }
 
 fn obstacle_of_pod(inventory: &Inventory, pod: &Pod, node: &Node) -> Option<String> {

@@ -21,7 +21,7 @@ pub struct PreviousSet {
     /// When the data of the claim for which it was listed was replaced.
     pub time: Timestamp,
     /// That time for each of the other claims.
-    pub others: BTreeMap<String, Timestamp>,
+    pub companions: BTreeMap<String, Timestamp>,
     /// The claims whose pods would have to follow to the node, and which have no previous data there.
     pub lacks: Vec<String>,
 }
@@ -39,7 +39,7 @@ impl PreviousSet {
 pub async fn on_node(
     cluster: &Cluster,
     inventory: &Inventory,
-    own: LocalClaim<'_>,
+    requested: LocalClaim<'_>,
     node: &str,
 ) -> Result<Option<Vec<PreviousSet>>> {
     let task =
@@ -48,42 +48,47 @@ pub async fn on_node(
         return Ok(None);
     };
     let mut times = BTreeMap::from_iter(inventory.locals().map(LocalClaim::name).zip(times));
-    let own_times = times.remove(own.name()).context("the node did not report every volume")?;
-    let set = |time: Timestamp| {
+    let requested_times =
+        times.remove(requested.name()).context("the node did not report every volume")?;
+    let changes_node = node != requested.node();
+    let mut sets = Vec::new();
+    for time in requested_times {
         let mut set =
-            PreviousSet { node: node.into(), time, others: BTreeMap::new(), lacks: Vec::new() };
+            PreviousSet { node: node.into(), time, companions: BTreeMap::new(), lacks: Vec::new() };
         // Volumes that were replaced together have the same time.
-        for (claim, _) in times.iter().filter(|(_, times)| times.contains(&time)) {
-            set.others.insert(claim.to_string(), time);
+        for (claim, times_of_claim) in &times {
+            if times_of_claim.contains(&time) {
+                set.companions.insert(claim.to_string(), time);
+            }
         }
         // Those that were moved away together were retired one by one, and must return together.
-        let changes_node = node != own.node();
-        for other in inventory.set_of(own) {
-            if !changes_node || other.name() == own.name() {
+        for member in inventory.set_of(requested) {
+            if !changes_node || member.name() == requested.name() {
                 continue;
             }
-            let candidates = times.get(other.name()).into_iter().flatten();
+            let candidates = times.get(member.name()).into_iter().flatten();
             match candidates.min_by_key(|candidate| candidate.duration_since(time).abs()) {
-                Some(nearest) => _ = set.others.insert(other.name().into(), *nearest),
-                None => set.lacks.push(other.name().into()),
+                Some(nearest) => _ = set.companions.insert(member.name().into(), *nearest),
+                None => set.lacks.push(member.name().into()),
             }
         }
-        set
-    };
-    Ok(Some(own_times.into_iter().map(set).collect()))
+        sets.push(set);
+    }
+    Ok(Some(sets))
 }
 
 /// The sets on all nodes that are ready, the newest last. The user gets a warning for a node that does not respond.
 pub async fn sets(
     cluster: &Cluster,
     inventory: &Inventory,
-    own: LocalClaim<'_>,
+    requested: LocalClaim<'_>,
 ) -> Result<Vec<PreviousSet>> {
     let mut queries = Vec::new();
     for node in inventory.nodes.keys().filter(|node| inventory.is_ready(node)) {
         queries.push(async move {
             let result =
-                tokio::time::timeout(QUERY_TIMEOUT, on_node(cluster, inventory, own, node)).await;
+                tokio::time::timeout(QUERY_TIMEOUT, on_node(cluster, inventory, requested, node))
+                    .await;
             (node, result.context("timed out").flatten())
         });
     }
@@ -93,12 +98,9 @@ pub async fn sets(
         match result {
             Ok(found) => sets.extend(found.into_iter().flatten()),
             Err(error) => {
-                cluster
-                    .warn(format!(
-                        "failed to list the previous data on node {node}: {}",
-                        describe(&error)
-                    ))
-                    .await?;
+                let cause = describe(&error);
+                let warning = format!("failed to list the previous data on node {node}: {cause}");
+                cluster.warn(warning).await?;
             }
         }
     }
@@ -108,15 +110,19 @@ pub async fn sets(
 
 /// A claim without a built-in volume has no previous data.
 pub async fn list(cluster: &Cluster, inventory: &Inventory, claim: &str) -> Result<Vec<Backup>> {
-    let Ok(own) = inventory.local(claim) else { return Ok(Vec::new()) };
-    let describe = |set: PreviousSet| Backup {
+    let Ok(requested) = inventory.local(claim) else { return Ok(Vec::new()) };
+    let to_backup = |set: PreviousSet| Backup {
         id: set.id(),
         time: set.time,
-        claim_uid: own.claim.metadata.uid.clone().unwrap_or_default(),
-        with: set.others.into_keys().map(|claim| Counterpart { claim, template: None }).collect(),
+        claim_uid: requested.claim.metadata.uid.clone().unwrap_or_default(),
+        with: set
+            .companions
+            .into_keys()
+            .map(|claim| Counterpart { claim, template: None })
+            .collect(),
         lacks: set.lacks,
         previous_on: Some(set.node),
         ..Backup::default()
     };
-    Ok(sets(cluster, inventory, own).await?.into_iter().map(describe).collect())
+    Ok(sets(cluster, inventory, requested).await?.into_iter().map(to_backup).collect())
 }

@@ -26,12 +26,12 @@ pub async fn relocate(
     let mut replicated = Group::of(inventory, requested);
     let suitable_standby =
         replicated.standby().filter(|node| placement::obstacle(inventory, &tied, node).is_none());
-    let to = &match to.as_deref().or(suitable_standby) {
-        Some(node) => node.to_owned(),
-        None => {
-            placement::choose_node(inventory, requested.claim, Some(requested.node()))?.to_owned()
-        }
+    let to = match to.as_deref().or(suitable_standby) {
+        Some(node) => node,
+        None => placement::choose_node(inventory, requested.claim, Some(requested.node()))?,
     };
+    // The name may be borrowed from the roles, which the move changes.
+    let to = &to.to_owned();
     if to == requested.node() {
         return Ok(vec![format!("persistentvolumeclaim/{name} is already on node {to}")]);
     }

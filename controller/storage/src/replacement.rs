@@ -36,16 +36,12 @@ pub async fn has_small_blocks(cluster: &Cluster, local: LocalClaim<'_>) -> Resul
 /// The task that creates an empty replacement. `had_small_blocks` describes the volume whose files it gets.
 pub fn prepare(local: LocalClaim, limit: Option<u64>, had_small_blocks: bool) -> Task {
     let volume = local.volume_name();
-    match limit {
-        Some(bytes) if local.roles().is_some() => Task::PrepareReplicated { volume, bytes },
-        _ => {
-            let would_get_large_blocks =
-                limit.is_some_and(|bytes| bytes >= SMALL_BLOCKS_BELOW_BYTES);
-            Task::Prepare {
-                volume,
-                bytes: limit,
-                small_blocks: had_small_blocks && would_get_large_blocks,
-            }
-        }
+    if let Some(bytes) = limit
+        && local.roles().is_some()
+    {
+        return Task::PrepareReplicated { volume, bytes };
     }
+    let would_get_large_blocks = limit.is_some_and(|bytes| bytes >= SMALL_BLOCKS_BELOW_BYTES);
+    let small_blocks = had_small_blocks && would_get_large_blocks;
+    Task::Prepare { volume, bytes: limit, small_blocks }
 }

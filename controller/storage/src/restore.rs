@@ -1,4 +1,19 @@
 //! Restores and imports: fills replacements on one node, stops the pods, and switches all volumes at once.
+//!
+//! # Guarantees
+//!
+//! - No pod is stopped before all replacements are filled. A failure until then leaves the present data in use.
+//! - All claims of the selection get their new data or none does, and replaced data is kept; see [`crate::switch`].
+//! - [`Source::BackupIfLost`] replaces nothing unless the data of every claim in the set is lost. A volume that exists and
+//!   cannot be opened is not lost, and neither is one whose node does not respond.
+//! - A restore is rejected if the target node is known to have diverged data of a claim, which would be replaced too.
+//! - If any volume was lost or damaged, the outcome is [`Outcome::Recovered`]. A standby then sets its copy aside, because
+//!   that copy may be newer than the backup.
+//!
+//! # Assumptions
+//!
+//! - A user deletes a Node only if its data is lost. Should that machine return, its data is not retired.
+//! - [`crate::selection`] decides which backups the user may read, and which claims the user has agreed to replace.
 
 use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
@@ -120,11 +135,11 @@ async fn find_origin<'a>(
         }
     }
     let anchor = present.first().copied().unwrap_or(requested);
-    if let Some(other) = present.iter().find(|other| other.node() != anchor.node()) {
+    if let Some(elsewhere) = present.iter().find(|local| local.node() != anchor.node()) {
         bail!(
             "claims {} and {} belong together, but are on different nodes; move one of them, or restore each with --only",
             anchor.name(),
-            other.name()
+            elsewhere.name()
         );
     }
     items.sort_by_key(|item| item.local.node() != anchor.node());
@@ -137,12 +152,13 @@ async fn warn_of_other_claims(
     requested: LocalClaim<'_>,
     selection: &Selection,
 ) -> Result<()> {
-    for other in inventory.set_of(requested) {
-        let is_restored = selection.contents.contains_key(other.name());
-        if !is_restored && mode(other.claim) != Mode::None {
+    for member in inventory.set_of(requested) {
+        let is_restored = selection.contents.contains_key(member.name());
+        let is_backed_up = mode(member.claim) != Mode::None;
+        if is_backed_up && !is_restored {
             let warning = format!(
                 "claim {} belongs to the same pods and is not part of this restore, so its data is from another moment",
-                other.name()
+                member.name()
             );
             cluster.warn(warning).await?;
         }
@@ -208,9 +224,10 @@ impl Item<'_> {
         let is_same_claim = part.backup.claim_uid == ClaimId::of(self.local.claim).uid;
         let template = part.backup.template.as_ref()?;
         let has_same_class = claims::class_of_claim(self.local.claim) == Some(&template.class);
-        let then = Quantity::parse(&template.size).ok()?;
-        let has_shrunk = claims::requested(self.local.claim).is_some_and(|now| now < then);
-        (is_same_claim && has_same_class && has_shrunk).then_some(then)
+        let size_at_backup = Quantity::parse(&template.size).ok()?;
+        let has_shrunk =
+            claims::requested(self.local.claim).is_some_and(|request| request < size_at_backup);
+        (is_same_claim && has_same_class && has_shrunk).then_some(size_at_backup)
     }
 
     /// Notes in the claim's status which backup it has got. The restore has succeeded, so a failure is only a warning.
@@ -224,14 +241,11 @@ impl Item<'_> {
         let annotation = |latest: &PersistentVolumeClaim| {
             json!(Status { restored: Some(restored.clone()), ..backup_status(latest) }).to_string()
         };
-        let Err(error) = cluster.annotate(ClaimId::of(self.local.claim), STATUS, annotation).await
-        else {
-            return Ok(());
-        };
+        let result = cluster.annotate(ClaimId::of(self.local.claim), STATUS, annotation).await;
+        let Err(error) = result else { return Ok(()) };
         let name = self.local.name();
-        cluster
-            .warn(format!("failed to record the restore of claim {name}: {}", describe(&error)))
-            .await
+        let cause = describe(&error);
+        cluster.warn(format!("failed to record the restore of claim {name}: {cause}")).await
     }
 
     /// The restore has succeeded, so a failure is only a warning.
@@ -299,7 +313,10 @@ impl Restore<'_> {
             // This fails before the download, if the pods cannot be stopped.
             self.switch.pods(self.inventory)?;
         }
-        if self.items.iter().any(|item| matches!(item.content, Content::Previous(_))) {
+        let restores_previous_data =
+            self.items.iter().any(|item| matches!(item.content, Content::Previous(_)));
+        if restores_previous_data {
+            // The copy that a move has left on the target counts as previous data only once it is retired.
             let volumes = Vec::from_iter(self.items.iter().map(|item| item.local.volume));
             janitor::retire(&self.switch.operation, target, &volumes).await?;
         }
@@ -337,7 +354,8 @@ impl Restore<'_> {
             // Previous data on another node can be restored while the volume's own node is down.
             return Ok(Condition::Present { has_small_blocks: false });
         }
-        if !target.run::<bool>(Task::Find { volume: local.volume_name() }).await? {
+        let exists: bool = target.run(Task::Find { volume: local.volume_name() }).await?;
+        if !exists {
             return Ok(Condition::Lost);
         }
         Ok(match replacement::inspect(self.cluster, local).await? {
@@ -370,13 +388,9 @@ impl Restore<'_> {
                 let had_small_blocks =
                     part.snapshot.has_tag(Snapshot::SMALL_BLOCKS) || has_small_blocks;
                 target.run::<()>(replacement::prepare(local, limit, had_small_blocks)).await?;
-                target
-                    .run(Task::Restore {
-                        volume,
-                        repository: repository.clone(),
-                        id: part.backup.id.clone(),
-                    })
-                    .await
+                let repository = repository.clone();
+                let id = part.backup.id.clone();
+                target.run(Task::Restore { volume, repository, id }).await
             }
             Content::Archive => {
                 target.run::<()>(replacement::prepare(local, limit, has_small_blocks)).await?;

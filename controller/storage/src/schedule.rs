@@ -86,10 +86,10 @@ struct View {
     part_interval: Option<SignedDuration>,
 }
 
-/// Each has the index of a claim.
+/// Each has the index of a claim. A backup precedes a verification that is due at the same time.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Action {
-    Record(usize),
+    UpdateStatus(usize),
     Backup(usize),
     Verify(usize),
 }
@@ -106,9 +106,9 @@ impl View {
         let has_backups = self.schedule.is_some()
             && status.destination == self.destination
             && status.last.is_some();
-        let latest = self.part_interval.and_then(|interval| now.checked_add(interval).ok());
+        let latest_due = self.part_interval.and_then(|interval| now.checked_add(interval).ok());
         let verification = &mut status.verification;
-        match latest {
+        match latest_due {
             // A time that is further in the future stems from a longer interval, or from a clock that was ahead.
             Some(latest) if has_backups => {
                 verification.due = Some(verification.due.map_or(latest, |due| due.min(latest)))
@@ -123,9 +123,9 @@ impl View {
 
     fn with_next_backup(&self, claim: &PersistentVolumeClaim, now: Timestamp) -> Status {
         let is_excluded = mode(claim) == Mode::None;
-        let schedule = if is_excluded { None } else { self.schedule.as_ref() };
-        let Some(schedule) = schedule else {
-            return Status { due: None, ..backup_status(claim) };
+        let schedule = match &self.schedule {
+            Some(schedule) if !is_excluded => schedule,
+            _ => return Status { due: None, ..backup_status(claim) },
         };
         let status = status_at(claim, &self.destination);
         let is_plausible = |time: Timestamp| time.duration_since(now) < MAX_CLOCK_SKEW;
@@ -161,7 +161,7 @@ impl Reconcile for Reconciler {
         for (index, claim) in view.claims.iter().enumerate() {
             let planned = view.planned(claim, now);
             if planned != backup_status(claim) {
-                plan.push(Action::Record(index));
+                plan.push(Action::UpdateStatus(index));
             }
             attempts.extend(planned.due.map(|due| (due, Action::Backup(index))));
             attempts.extend(planned.verification.due.map(|due| (due, Action::Verify(index))));
@@ -206,7 +206,7 @@ impl Controller for Scheduler {
     async fn act(&self, _node: &String, view: &View, action: Action) -> Result<(), ActError> {
         let now = Timestamp::now();
         match action {
-            Action::Record(index) => {
+            Action::UpdateStatus(index) => {
                 let value = |claim: &_| json!(view.planned(claim, now)).to_string();
                 self.cluster.annotate(ClaimId::of(&view.claims[index]), STATUS, value).await?;
             }

@@ -45,7 +45,7 @@ impl Selection {
     }
 
     fn of_set(catalog: &Catalog, set: Set) -> Self {
-        let parts = std::iter::once(set.own).chain(set.others);
+        let parts = std::iter::once(set.requested).chain(set.counterparts);
         Self::of_backups(catalog, parts.map(|part| (part.claim.clone(), part)))
     }
 
@@ -109,18 +109,19 @@ async fn backup_set(
 ) -> Result<Selection> {
     let catalog = Catalog::open(cluster, inventory).await?;
     let sets = catalog.sets(name, cluster.is_administrator()).await?;
-    let set = sets.into_iter().find(|set| set.own.backup.id == id);
+    let set = sets.into_iter().find(|set| set.requested.backup.id == id);
     let set = set.with_context(|| format!("claim {name} has no backup {id}"))?;
-    ensure!(set.own.backup.companions() == confirmed, CHANGED);
-    warn_of_caveat(cluster, &set.own.backup).await?;
+    ensure!(set.requested.backup.companions() == confirmed, CHANGED);
+    warn_of_caveat(cluster, &set.requested.backup).await?;
     Ok(Selection::of_set(&catalog, set))
 }
 
 /// The newest moment of which all claims of a set have a complete backup, unless anything newer may exist.
 async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Result<Selection> {
     let catalog = Catalog::open(cluster, inventory).await?;
-    let sets = catalog.sets(name, false).await?;
-    let backups = Vec::from_iter(sets.iter().map(|set| &set.own.backup));
+    let with_namesakes = false;
+    let sets = catalog.sets(name, with_namesakes).await?;
+    let backups = Vec::from_iter(sets.iter().map(|set| &set.requested.backup));
     let (newest, warning) = Backup::newest(&backups);
     if let Some(warning) = warning {
         cluster.warn(format!("{}/{name}: {warning}", inventory.namespace)).await?;
@@ -138,7 +139,7 @@ async fn newest_set(cluster: &Cluster, inventory: &Inventory, name: &str) -> Res
         check_no_standby_copy(cluster, inventory, &companion, Some(newest.time)).await?;
         check_no_later_claim(cluster, inventory, &catalog, &companion, newest.time).await?;
     }
-    let set = sets.into_iter().find(|set| set.own.backup.id == newest.id).context(CHANGED)?;
+    let set = sets.into_iter().find(|set| set.requested.backup.id == newest.id).context(CHANGED)?;
     Ok(Selection::of_set(&catalog, set))
 }
 
@@ -178,9 +179,8 @@ async fn check_no_later_claim(
         Ok(namesakes) => namesakes,
         Err(error) => {
             let cause = describe(&error);
-            return cluster
-                .warn(format!("failed to look for a later claim named {name}: {cause}"))
-                .await;
+            let warning = format!("failed to look for a later claim named {name}: {cause}");
+            return cluster.warn(warning).await;
         }
     };
     let backups = namesakes.into_iter().map(|part| part.backup);
@@ -205,34 +205,32 @@ async fn newest_previous(
     inventory: &Inventory,
     name: &str,
 ) -> Result<Selection> {
-    let own = inventory.local(name)?;
-    let node = own.volume.annotations().get(PREVIOUS_NODE).map_or(own.node(), String::as_str);
-    if node != own.node() {
+    let requested = inventory.local(name)?;
+    let previous_node = requested.volume.annotations().get(PREVIOUS_NODE);
+    let node = previous_node.map_or(requested.node(), String::as_str);
+    let changes_node = node != requested.node();
+    if changes_node {
         // The node may not have retired its copies yet, so they cannot be listed.
-        let set = inventory.set_of(own);
-        for other in &set {
+        let mut times = Vec::new();
+        for member in inventory.set_of(requested) {
+            let previous_node = member.volume.annotations().get(PREVIOUS_NODE);
+            let has_same_origin = previous_node.is_some_and(|previous| previous == node);
             ensure!(
-                other
-                    .volume
-                    .annotations()
-                    .get(PREVIOUS_NODE)
-                    .is_some_and(|previous| previous == node),
+                has_same_origin,
                 "claim {} belongs to the same pods, and has no previous data on node {node}; see `rkubectl volume \
                  backups {name}`",
-                other.name()
+                member.name()
             );
+            times.push((member.name().to_owned(), None));
         }
-        return Ok(Selection::of_previous(
-            node,
-            set.iter().map(|other| (other.name().into(), None)),
-        ));
+        return Ok(Selection::of_previous(node, times));
     }
     let mut times = vec![(name.to_owned(), None)];
     if inventory.is_ready(node)
-        && let Some(mut sets) = previous::on_node(cluster, inventory, own, node).await?
+        && let Some(mut sets) = previous::on_node(cluster, inventory, requested, node).await?
         && let Some(newest) = sets.pop()
     {
-        times.extend(newest.others.into_iter().map(|(claim, time)| (claim, Some(time))));
+        times.extend(newest.companions.into_iter().map(|(claim, time)| (claim, Some(time))));
     }
     Ok(Selection::of_previous(node, times))
 }
@@ -250,7 +248,8 @@ async fn previous_set(
     let set = set.with_context(|| format!("claim {name} has no previous data {id}"))?;
     let mut times = vec![(name.to_owned(), Some(set.time))];
     for claim in confirmed {
-        times.push((claim.clone(), Some(*set.others.get(claim).context(CHANGED)?)));
+        let time = set.companions.get(claim).context(CHANGED)?;
+        times.push((claim.clone(), Some(*time)));
     }
     Ok(Selection::of_previous(&set.node, times))
 }

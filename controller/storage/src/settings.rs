@@ -138,7 +138,10 @@ async fn enable(cluster: &Cluster, mut settings: Settings) -> Result<()> {
     settings.cluster = Some(cluster.id());
     settings.lineage = stored.next_lineage();
     // If the known marker is missing, the directory is not mounted. A new one would direct backups to this machine's disk.
-    let known_marker = old.filter(|old| old.root == settings.root).and_then(|old| old.marker);
+    let known_marker = match old {
+        Some(old) if old.root == settings.root => old.marker,
+        _ => None,
+    };
     if known_marker.is_some() {
         settings.marker = known_marker;
     } else if settings.is_directory() {
@@ -166,7 +169,8 @@ async fn find_or_create_marker(cluster: &Cluster, settings: &Settings) -> Result
 
 async fn end_schedule(cluster: &Cluster, member: &str) -> Result<()> {
     let Some(old) = read(cluster).await? else { return Ok(()) };
-    if old.member != member || old.schedule.is_none() {
+    let has_published_schedule = old.member == member && old.schedule.is_some();
+    if !has_published_schedule {
         return Ok(());
     }
     tracing::warn!("volumes are no longer backed up, because --backup-volumes is not set");

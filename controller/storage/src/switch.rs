@@ -29,6 +29,7 @@ use rkube_api::claims::{self, SWITCHING};
 use rkube_api::extensions::standby::Roles;
 use rkube_api::object::typed::{controller_of, is_finished};
 use rkube_runtime::{Caches, EventType, ObjectKey};
+use rkube_wire::volumes::previous_data_remark;
 use rkube_wire::volumes::tasks::{Activated, Task};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,7 +56,7 @@ pub struct Switch<'a> {
 }
 
 /// Deletes only this pod, and no successor of the same name.
-fn only(pod: &Pod) -> DeleteParams {
+fn deletion_of(pod: &Pod) -> DeleteParams {
     DeleteParams::default().preconditions(Preconditions { uid: pod.uid(), resource_version: None })
 }
 
@@ -113,8 +114,8 @@ impl<'a> Switch<'a> {
         let mut warnings = Vec::new();
         for pod in latest.users(&self.claims) {
             let Some(bound_to) = node_of(pod) else { continue };
-            let is_replaced = controller_of(&pod.metadata).is_some();
-            if bound_to == node || !is_replaced {
+            let has_controller = controller_of(&pod.metadata).is_some();
+            if bound_to == node || !has_controller {
                 continue;
             }
             self.evict(pod, Budgets::Ignore).await?;
@@ -152,9 +153,9 @@ impl<'a> Switch<'a> {
         let mut pods = inventory.users(&self.claims);
         pods.retain(|pod| node_of(pod).is_some());
         for pod in &pods {
-            let is_replaced = controller_of(&pod.metadata).is_some();
+            let has_controller = controller_of(&pod.metadata).is_some();
             let is_deleted = pod.metadata.deletion_timestamp.is_some();
-            if !is_replaced && !is_deleted {
+            if !has_controller && !is_deleted {
                 bail!(
                     "pod {} uses the volume, and no controller would create it again; delete it first",
                     pod.name_any()
@@ -218,7 +219,7 @@ impl<'a> Switch<'a> {
             Timestamp::now(),
         );
         self.api().patch_status(&name, &PatchParams::default(), &failed).await?;
-        self.api().delete(&name, &only(pod).grace_period(0)).await?;
+        self.api().delete(&name, &deletion_of(pod).grace_period(0)).await?;
         Ok(())
     }
 
@@ -230,8 +231,10 @@ impl<'a> Switch<'a> {
     async fn evict(&self, pod: &Pod, budgets: Budgets) -> Result<()> {
         match budgets {
             Budgets::Obey => {
-                let params =
-                    EvictParams { delete_options: Some(only(pod)), ..EvictParams::default() };
+                let params = EvictParams {
+                    delete_options: Some(deletion_of(pod)),
+                    ..EvictParams::default()
+                };
                 match self.api().evict(&pod.name_any(), &params).await {
                     Err(kube::Error::Api(status)) if status.code == 404 => {}
                     result => _ = result?,
@@ -275,23 +278,27 @@ impl<'a> Switch<'a> {
         };
         ensure!(activated.len() == volumes.len(), "node {node} did not report every volume");
         let activated = BTreeMap::from_iter(volumes.into_iter().zip(activated));
-        paths.extend(
-            activated.iter().map(|(volume, activated)| (volume.clone(), activated.path.clone())),
-        );
+        for (volume, replacement) in &activated {
+            paths.insert(volume.clone(), replacement.path.clone());
+        }
         self.decide(&node, paths, outcome).await?;
 
         let origin_keeps_data = node != self.origin() && self.inventory.has_node(self.origin());
-        let remark = |local: &LocalClaim| {
-            let Some(activated) = activated.get(&local.volume_name()) else { return String::new() };
-            let keepers =
-                [origin_keeps_data.then(|| self.origin()), activated.replaced.then_some(&*node)];
-            keepers
-                .iter()
-                .flatten()
-                .map(|node| rkube_wire::volumes::previous_data_remark(node))
-                .collect()
-        };
-        Ok(self.group.iter().map(remark).collect())
+        let mut remarks = Vec::new();
+        for local in &self.group {
+            let mut remark = String::new();
+            // A volume that has switched to its standby copy leaves no previous data.
+            if let Some(replacement) = activated.get(&local.volume_name()) {
+                if origin_keeps_data {
+                    remark += &previous_data_remark(self.origin());
+                }
+                if replacement.replaced {
+                    remark += &previous_data_remark(&node);
+                }
+            }
+            remarks.push(remark);
+        }
+        Ok(remarks)
     }
 
     /// On the volumes' own node, the activation takes effect whether or not the operation commits.

@@ -46,7 +46,7 @@ pub async fn test_restore(
     let local = inventory.local(name)?;
     let catalog = Catalog::open(cluster, inventory).await?;
     let sets = catalog.sets(name, false).await?;
-    let backups = Vec::from_iter(sets.iter().map(|set| &set.own.backup));
+    let backups = Vec::from_iter(sets.iter().map(|set| &set.requested.backup));
     let (newest, warning) = Backup::newest(&backups);
     let backup = match &id {
         Some(id) => backups
@@ -73,7 +73,8 @@ pub async fn test_restore(
     };
     let failure = outcome.as_ref().err();
     // The status describes the backup on which a recovery would depend.
-    if newest.is_some_and(|newest| newest.id == backup.id) {
+    let is_newest = newest.is_some_and(|newest| newest.id == backup.id);
+    if is_newest {
         let record = |status: &mut Status| {
             status.verification.restore_failure = failure.map(|failure| shortened(failure));
             if failure.is_none() {
@@ -124,10 +125,12 @@ pub async fn read_next_part(
         let verification = &mut status.verification;
         verification.due = Some(due);
         verification.read_failure = failure.clone();
-        if failure.is_none() {
-            verification.parts_read = part % Verification::PARTS;
+        if failure.is_some() {
+            return;
         }
-        if failure.is_none() && part == Verification::PARTS {
+        verification.parts_read = part % Verification::PARTS;
+        let has_read_all_parts = part == Verification::PARTS;
+        if has_read_all_parts {
             verification.verified = Some(now);
         }
     };

@@ -1,8 +1,22 @@
 //! The leader's part of the rules: decides on the roles of the volumes that a pod uses together, and describes their
 //! state.
 //!
-//! A decision may rest on outdated reports. It takes effect only if the roles are unchanged, and a promotion only after
-//! the standby is sealed.
+//! # Guarantees
+//!
+//! - [`decide`] returns a promotion only if no roles need a change, and if all of this holds for every volume:
+//!   - The primary has not reported, and its standby has had no contact with it for [`PROMOTION_TIMEOUT`], or for
+//!     `AGENT_TIMEOUT` if its machine may be up.
+//!   - The class fails over automatically, and the roles are armed.
+//!   - The standby is that of the other volumes, and has a copy of the present epoch that is within `maxDataLoss`.
+//! - There is no promotion if the view has an obstacle, or has a shared volume while the primary's machine may be up.
+//! - The rules arm a volume only after its standby has received a copy in the present epoch. Arming starts a new epoch.
+//! - Roles change only if the primary has reported that its data is not lost, or if a node knows a later epoch.
+//!
+//! # Assumptions
+//!
+//! - Reports may be outdated. So the caller applies an action only if the roles are unchanged, and commits a promotion only
+//!   after the standby is sealed.
+//! - A missing report means that the node's state is unknown, and not that the node has stopped.
 
 use crate::replica::PROMOTION_TIMEOUT;
 use rkube_api::extensions::standby::{Policy, Roles};
@@ -30,7 +44,7 @@ pub struct Observed {
 pub struct View {
     pub volumes: Vec<Observed>,
     /// The node that all should have as their standby. Without one, each keeps its own.
-    pub wanted: Option<String>,
+    pub desired_standby: Option<String>,
     /// Whether the primary's node is marked as unreachable, and fails the standby's probes.
     pub is_machine_down: bool,
     /// Why the pods could not run on the standby, or why there is none.
@@ -105,8 +119,8 @@ impl Observed {
     /// The roles that suit a primary which works.
     fn next_roles(&self, primary: &Report, view: &View) -> Roles {
         let roles = &self.roles;
-        let wanted = view.wanted.as_deref().or(roles.standby.as_deref());
-        let keeps_standby = wanted == roles.standby.as_deref();
+        let desired_standby = view.desired_standby.as_deref().or(roles.standby.as_deref());
+        let keeps_standby = desired_standby == roles.standby.as_deref();
         // Only a new epoch opens a standby that an aborted promotion has sealed.
         let is_sealed = self.standby().is_some_and(|standby| standby.sealed);
         let can_fail_over = self.policy.automatic && !view.is_pinned;
@@ -115,9 +129,9 @@ impl Observed {
         let armed = can_fail_over && reaches_standby && has_copy;
 
         let mut next = if !keeps_standby || is_sealed {
-            roles.with_roles(&roles.primary, wanted)
+            roles.with_roles(&roles.primary, desired_standby)
         } else if armed != roles.armed {
-            Roles { armed, ..roles.with_roles(&roles.primary, wanted) }
+            Roles { armed, ..roles.with_roles(&roles.primary, desired_standby) }
         } else {
             roles.clone()
         };
@@ -150,10 +164,9 @@ impl Observed {
     /// Why this volume would not be promoted to `node` without the user.
     fn blocker(&self, node: Option<&String>) -> Option<&'static str> {
         let has_same_standby = self.roles.standby.as_ref() == node;
-        let Some(standby) =
-            self.standby().filter(|standby| has_same_standby && standby.copy.is_some())
-        else {
-            return Some("no standby with a copy responds");
+        let standby = match self.standby() {
+            Some(standby) if has_same_standby && standby.copy.is_some() => standby,
+            _ => return Some("no standby with a copy responds"),
         };
         if !self.policy.automatic {
             return Some("its class has failover: manual");
@@ -176,11 +189,12 @@ impl View {
 
     /// Why the standby would not be promoted without the user.
     fn blocker(&self) -> Option<String> {
-        let of_volume = self.volumes.iter().find_map(|volume| volume.blocker(self.standby()));
-        of_volume
-            .map(String::from)
-            .or_else(|| self.obstacle.clone())
-            .or_else(|| self.second_writer())
+        for volume in &self.volumes {
+            if let Some(blocker) = volume.blocker(self.standby()) {
+                return Some(blocker.into());
+            }
+        }
+        self.obstacle.clone().or_else(|| self.second_writer())
     }
 
     /// If only the agent is down, its containers continue. Their writes to the replicated volumes would be set aside,

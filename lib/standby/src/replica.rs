@@ -1,4 +1,21 @@
 //! A node's part of the rules. `now` is the time since the machine started.
+//!
+//! # Guarantees
+//!
+//! - The epoch never decreases, because an assignment of an earlier epoch is ignored.
+//! - A sealed standby accepts no heartbeat and no data until it gets a later epoch, so its silence only grows. A restart
+//!   sets the silence to zero, which delays a promotion.
+//! - While the roles are armed, [`Replica::may_run`] is false after [`FENCE_TIMEOUT`] of silence.
+//! - While the roles are armed, [`Replica::may_start`] also needs a contact since the agent started and since the nodes got
+//!   these roles. Containers that are already running get one [`FENCE_TIMEOUT`] for that contact.
+//! - A copy from before a recovery becomes [`Replica::superseded`], and no longer counts as a copy of the volume.
+//!
+//! # Assumptions
+//!
+//! - `now` never decreases, and continues while the machine is suspended.
+//! - The primary passes the time at which it sent a heartbeat to [`Replica::confirm`], and not that of the response. So its
+//!   silence since a heartbeat is never shorter than the standby's.
+//! - The node persists its state as [`Replica`] describes, and kills the pods that may not run.
 
 use rkube_api::extensions::standby::Roles;
 use rkube_wire::volumes::standby::{Assignment, Checkpoint};
@@ -34,8 +51,8 @@ pub struct Replica {
     contact: Option<Duration>,
 }
 
-fn has_same_nodes(one: &Roles, other: &Roles) -> bool {
-    one.primary == other.primary && one.standby == other.standby
+fn has_same_nodes(old: &Roles, new: &Roles) -> bool {
+    old.primary == new.primary && old.standby == new.standby
 }
 
 impl Replica {

@@ -143,8 +143,11 @@ impl World {
         let clock = self.clock(node);
         let is_up = self.is_up(node);
         let machine = &mut self.machines[node];
-        machine.replica.iter_mut().filter(|_| !is_up).for_each(|replica| replica.restart(clock));
-        (machine.is_off, machine.is_agent_down) = (false, false);
+        if !is_up && let Some(replica) = &mut machine.replica {
+            replica.restart(clock);
+        }
+        machine.is_off = false;
+        machine.is_agent_down = false;
     }
 
     fn run_node(&mut self, node: usize) {
@@ -209,7 +212,7 @@ impl World {
         let mut view = self.view();
         let other = NODES[self.rng.random_range(0..API)];
         let is_replaced = self.now < FAULTY_SECONDS && self.rng.random_ratio(1, 40);
-        view.wanted = (other != self.roles.primary
+        view.desired_standby = (other != self.roles.primary
             && (is_replaced || self.roles.standby.is_none()))
         .then(|| other.into());
         view.is_machine_down = self.rng.random_ratio(9, 10);
@@ -224,7 +227,10 @@ impl World {
     }
 
     fn replica(&mut self, from: usize, to: usize) -> Option<(&mut Replica, Duration)> {
-        let clock = Some(self.clock(to)).filter(|_| self.reaches(from, to))?;
+        if !self.reaches(from, to) {
+            return None;
+        }
+        let clock = self.clock(to);
         Some((self.machines[to].replica.as_mut()?, clock))
     }
 
@@ -272,7 +278,10 @@ impl World {
     }
 
     fn assign(&mut self, node: usize, roles: Roles) -> Option<()> {
-        let clock = Some(self.clock(node)).filter(|_| self.reaches(API, node))?;
+        if !self.reaches(API, node) {
+            return None;
+        }
+        let clock = self.clock(node);
         let volume = String::new();
         let group = String::new();
         let epoch = roles.epoch;

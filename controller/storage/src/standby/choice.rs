@@ -63,7 +63,7 @@ pub fn new_standby(
     volumes: &[Observed],
 ) -> Result<String> {
     let roles = &group.first().roles;
-    let needed =
+    let needed_bytes =
         group.volumes.iter().map(|volume| image_size(volume.bytes())).fold(0, u64::saturating_add);
     let mut candidates = Vec::new();
     let mut obstacles = Vec::new();
@@ -75,9 +75,9 @@ pub fn new_standby(
         let has_earlier_copy = roles.former.contains(name) && volumes[0].reports.contains_key(name);
         if let Some(obstacle) = placement::obstacle(inventory, claims, name) {
             obstacles.push(obstacle);
-        } else if free_bytes < needed && !has_earlier_copy {
-            obstacles
-                .push(format!("node {name} lacks {} for the copy", size_text(needed - free_bytes)));
+        } else if free_bytes < needed_bytes && !has_earlier_copy {
+            let missing = size_text(needed_bytes - free_bytes);
+            obstacles.push(format!("node {name} lacks {missing} for the copy"));
         } else {
             candidates.push(Candidate { has_earlier_copy, free_bytes, name });
         }

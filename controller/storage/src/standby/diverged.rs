@@ -55,7 +55,10 @@ pub async fn discard(cluster: &Cluster, inventory: &Inventory, name: &str) -> Re
 /// Settles a failover whose former primary has not returned. Returns the line for the user.
 async fn accept_loss(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Option<String>> {
     let failover = standby_status(local.claim).and_then(|status| status.failover);
-    let Some(failover) = failover.filter(|failover| failover.is_unsettled) else { return Ok(None) };
+    let Some(failover) = failover else { return Ok(None) };
+    if !failover.is_unsettled {
+        return Ok(None);
+    }
     let settle = |status: &mut Status| {
         if let Some(recorded) = &mut status.failover
             && recorded.time == failover.time

@@ -78,19 +78,19 @@ impl<'a> Group<'a> {
     /// These assignments release no former holder.
     pub fn assignments(&self, cluster: &Cluster) -> Vec<Assignment> {
         let Some(group) = self.names().into_iter().min() else { return Vec::new() };
-        let assignment = |volume: &Replicated| Assignment {
-            volume: volume.name(),
-            roles: volume.roles.clone(),
-            bytes: volume.bytes(),
-            address: volume
-                .roles
-                .standby
-                .as_ref()
-                .and_then(|node| cluster.member.kubelet_address(node)),
-            group: group.clone(),
-            release: false,
-        };
-        self.volumes.iter().map(assignment).collect()
+        let mut assignments = Vec::new();
+        for volume in &self.volumes {
+            let standby = volume.roles.standby.as_ref();
+            assignments.push(Assignment {
+                volume: volume.name(),
+                roles: volume.roles.clone(),
+                bytes: volume.bytes(),
+                address: standby.and_then(|node| cluster.member.kubelet_address(node)),
+                group: group.clone(),
+                release: false,
+            });
+        }
+        assignments
     }
 
     pub async fn observe(&self, cluster: &Cluster, inventory: &Inventory) -> Vec<Observed> {
@@ -129,7 +129,7 @@ impl<'a> Group<'a> {
     ) -> Result<()> {
         let change = |old: Roles| {
             let is_standby = old.standby.as_deref() == Some(node);
-            (!is_standby).then(|| old.with_roles(&old.primary, Some(node)))
+            if is_standby { None } else { Some(old.with_roles(&old.primary, Some(node))) }
         };
         for volume in &mut self.volumes {
             update_roles(cluster, &volume.name(), change).await?;
@@ -146,13 +146,15 @@ impl<'a> Group<'a> {
         inventory: &Inventory,
         node: &str,
     ) -> Result<BTreeMap<String, String>> {
+        let observed = self.observe(cluster, inventory).await;
         let mut paths = BTreeMap::new();
-        for (name, volume) in self.names().into_iter().zip(self.observe(cluster, inventory).await) {
+        for (name, volume) in self.names().into_iter().zip(observed) {
             let sent = volume.primary().and_then(|primary| primary.copy.as_ref());
             let received = volume.copy_on(node);
-            let has_last_copy = sent
-                .zip(received)
-                .is_some_and(|(sent, received)| sent.snapshot == received.snapshot);
+            let has_last_copy = match (sent, received) {
+                (Some(sent), Some(received)) => sent.snapshot == received.snapshot,
+                _ => false,
+            };
             ensure!(has_last_copy, "node {node} did not confirm the last copy");
             paths.insert(name, volume.reports[node].path.clone());
         }

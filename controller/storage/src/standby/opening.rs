@@ -56,6 +56,9 @@ pub async fn failure(
     local: LocalClaim<'_>,
 ) -> Option<String> {
     let observed = Group::observe_volume(cluster, inventory, local).await?;
-    let report = observed.primary().filter(|report| report.lost)?;
+    let report = observed.primary()?;
+    if !report.lost {
+        return None;
+    }
     Some(report.error.clone().unwrap_or_else(|| "the data is missing".into()))
 }

@@ -64,9 +64,9 @@ impl Changes {
         let weak = Arc::downgrade(&changes);
         caches.store().on_change(move |change: &Change<PersistentVolumeClaim>| {
             let Some(changes) = weak.upgrade() else { return false };
-            let [old, new] =
-                [&change.old, &change.new].map(|claim| claim.as_ref().map(|claim| &claim.spec));
-            if old != new {
+            let old_spec = change.old.as_ref().map(|claim| &claim.spec);
+            let new_spec = change.new.as_ref().map(|claim| &claim.spec);
+            if old_spec != new_spec {
                 changes.add(&change.key.namespace);
             }
             true
@@ -156,12 +156,9 @@ impl Poller<'_> {
         let mut assignments =
             Vec::from_iter(groups.iter().flat_map(|group| group.assignments(self.cluster)));
         for assignment in &mut assignments {
-            let confirmed_epoch = self
-                .memory
-                .lock()
-                .get(&assignment.volume)
-                .and_then(|memory| memory.confirmed_epoch);
-            assignment.release = confirmed_epoch == Some(assignment.roles.epoch);
+            // Former holders may delete their copies once the standby has one of this epoch.
+            assignment.release =
+                self.confirmed_epoch(&assignment.volume) == Some(assignment.roles.epoch);
         }
         let mut reports = assign(self.cluster, &inventory, &assignments).await;
         let mut work = Vec::new();
@@ -190,7 +187,9 @@ impl Poller<'_> {
             match action {
                 Action::Update(index, next) => {
                     let volume = &group.volumes[*index];
-                    let if_unchanged = |current| (current == volume.roles).then(|| next.clone());
+                    let if_unchanged = |current| {
+                        if current == volume.roles { Some(next.clone()) } else { None }
+                    };
                     update_roles(cluster, &volume.name(), if_unchanged).await?;
                 }
                 Action::Promote(node, min_silence) => {
@@ -211,6 +210,10 @@ impl Poller<'_> {
         Ok(())
     }
 
+    fn confirmed_epoch(&self, volume: &str) -> Option<u64> {
+        self.memory.lock().get(volume)?.confirmed_epoch
+    }
+
     fn remember_confirmed_copies(&self, group: &Group, volumes: &[Observed]) {
         for (name, volume) in group.names().into_iter().zip(volumes) {
             if volume.is_confirmed() {
@@ -224,11 +227,16 @@ impl Poller<'_> {
     fn is_given_up(&self, group: &Group, standby: &str, is_useless: bool) -> bool {
         let mut memory = self.memory.lock();
         let known = &mut memory.entry(group.first().name()).or_default().useless_standby;
-        match known {
-            _ if !is_useless => *known = None,
-            Some((node, since)) if node == standby => return since.elapsed() >= REPLACEMENT_DELAY,
-            _ => *known = Some((standby.into(), Instant::now())),
+        if !is_useless {
+            *known = None;
+            return false;
         }
+        if let Some((node, since)) = known
+            && node == standby
+        {
+            return since.elapsed() >= REPLACEMENT_DELAY;
+        }
+        *known = Some((standby.into(), Instant::now()));
         false
     }
 
@@ -242,10 +250,10 @@ impl Poller<'_> {
             Some(node) => self.is_given_up(group, node, is_useless) || !inventory.has_node(node),
             None => true,
         };
-        let mut wanted = standby.map(String::from);
+        let mut desired_standby = standby.map(String::from);
         if needs_new_standby {
             match choice::new_standby(inventory, group, &tied, &volumes) {
-                Ok(node) => wanted = Some(node),
+                Ok(node) => desired_standby = Some(node),
                 Err(error) if standby.is_none() => obstacle = Some(error.to_string()),
                 // The present standby may recover, and its trouble is reported.
                 Err(_) => {}
@@ -253,12 +261,12 @@ impl Poller<'_> {
         }
         // A move makes its target the standby.
         if group.locals().any(|local| is_held_by(local.volume, MOVE)) {
-            wanted = None;
+            desired_standby = None;
         }
         let pinned = choice::why_pinned(inventory, &tied);
         View {
             volumes,
-            wanted,
+            desired_standby,
             is_machine_down: is_machine_down(inventory, group),
             shared_volume: choice::shared_volume(inventory, &tied),
             is_pinned: pinned.is_some(),
@@ -302,7 +310,8 @@ fn groups(inventory: &Inventory) -> Vec<Group<'_>> {
 fn is_machine_down(inventory: &Inventory, group: &Group) -> bool {
     let primary = &group.first().roles.primary;
     let standby = group.standby().and_then(|node| inventory.nodes.get(node));
-    let fails_probes = standby.is_some_and(|node| reported_by(node).any(|other| other == primary));
+    let fails_probes =
+        standby.is_some_and(|node| reported_by(node).any(|reported| reported == primary));
     inventory.is_silent(primary) && fails_probes
 }
 

@@ -50,9 +50,14 @@ pub async fn plan(cluster: &Cluster, inventory: &Inventory, name: &str) -> Resul
         has_failed,
         "node {from} has the current data and responds; `rkubectl volume move {name}` switches without loss"
     );
-    let responding = volumes.iter().flat_map(|volume| volume.reports.keys());
-    let newest =
-        responding.filter_map(|node| Some((copied_at(&volumes, node)?, node.clone()))).max();
+    let mut candidates = Vec::new();
+    for node in volumes.iter().flat_map(|volume| volume.reports.keys()) {
+        if let Some(time) = copied_at(&volumes, node) {
+            candidates.push((time, node.clone()));
+        }
+    }
+    // Tuples are ordered by their first element, so the node's name only breaks a tie.
+    let newest = candidates.into_iter().max();
     let (copied_at, to) = newest.context(
         "no node that responds has a copy; start the nodes, or restore a backup with `rkubectl volume restore`",
     )?;
@@ -126,6 +131,7 @@ async fn seal(
         let report: Report = standby.run(task).await?;
         ensure!(report.sealed, "the primary responds again");
         let remaining = PROMOTION_TIMEOUT.saturating_sub(report.silence);
+        // A primary that is not armed never stops its pods, so waiting for it would gain nothing.
         if remaining.is_zero() || !volume.roles.armed {
             return Ok(report);
         }
@@ -169,7 +175,8 @@ pub async fn follow(cluster: &Cluster, inventory: &Inventory, group: &Group<'_>)
     for volume in group.volumes.iter().filter(|volume| !volume.is_on_primary()) {
         let primary = &volume.roles.primary;
         let observed = Group { volumes: vec![volume.clone()] }.observe(cluster, inventory).await;
-        let report = observed[0].primary().or(observed[0].standby()).context("no node responds")?;
+        let observed = &observed[0];
+        let report = observed.primary().or(observed.standby()).context("no node responds")?;
         let paths = BTreeMap::from([(volume.name(), report.path.clone())]);
         let switch = Switch::new(cluster, inventory, PROMOTION, vec![volume.local]);
         let work = async {

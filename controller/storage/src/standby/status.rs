@@ -67,9 +67,9 @@ fn apply_reports(status: &mut Status, inventory: &Inventory, volume: &Observed) 
     let expired = Timestamp::now() - DIVERGED_TTL;
     status.diverged.retain(|old| is_unreachable(&old.node) && old.time > expired);
     for (node, report) in reports {
-        status.diverged.extend(
-            report.diverged.iter().map(|time| Diverged { time: *time, node: node.clone() }),
-        );
+        for time in &report.diverged {
+            status.diverged.push(Diverged { time: *time, node: node.clone() });
+        }
     }
     status.diverged.sort();
 
@@ -112,15 +112,15 @@ pub async fn record(
             State::Stranded => warn("PromotionRequired", &new.message),
         }
     }
-    for Diverged { node, .. } in
-        new.diverged.iter().filter(|diverged| !old.diverged.contains(diverged))
-    {
-        warn(
-            "Diverged",
-            &format!(
-                "Node {node} keeps its former data, with writes that were not copied, for 7 days"
-            ),
+    for diverged in &new.diverged {
+        if old.diverged.contains(diverged) {
+            continue;
+        }
+        let node = &diverged.node;
+        let message = format!(
+            "Node {node} keeps its former data, with writes that were not copied, for 7 days"
         );
+        warn("Diverged", &message);
     }
     update(cluster, claim, change).await
 }
