@@ -145,8 +145,9 @@ impl Transfer<'_> {
                     let subvolumes = copies.get(index).context("there is no such volume")?;
                     let exit = self.receive(subvolumes, from)?;
                     let is_incremental = bases[index].is_some();
-                    let needs_full_copy =
-                        is_incremental && !exit.is_success() && !self.to.closed.is_cancelled();
+                    // A stream that a lost connection has cut off says nothing about its base.
+                    let was_rejected = !exit.is_success() && !self.to.closed.is_cancelled();
+                    let needs_full_copy = is_incremental && was_rejected;
                     self.context.replicas.with(&self.volumes[index], |entry| {
                         entry.needs_full_copy = needs_full_copy
                     });

@@ -17,12 +17,12 @@ pub fn settle(context: &Context, lock: &VolumeLock) -> Result<()> {
         let result = if is_primary {
             as_primary(context, volume, &replica)
         } else {
-            as_other(context, volume, &replica)
+            as_copy_holder(context, volume, &replica)
         };
         replicas.with(volume, |entry| {
             // A new role interrupts the lock while it holds the entry, so this outcome is never recorded for that role.
             if !lock.interrupted.is_cancelled() {
-                record(entry, is_primary, &result);
+                record_settlement(entry, is_primary, &result);
             }
         });
         result?;
@@ -31,7 +31,7 @@ pub fn settle(context: &Context, lock: &VolumeLock) -> Result<()> {
     replicas.save()
 }
 
-fn record(entry: &mut Entry, is_primary: bool, result: &Result<()>) {
+fn record_settlement(entry: &mut Entry, is_primary: bool, result: &Result<()>) {
     match result {
         Ok(()) => {
             // The error of a volume that was already settled is that of its last transfer.
@@ -72,7 +72,7 @@ fn as_primary(context: &Context, volume: &str, replica: &Replica) -> Result<()> 
 }
 
 /// As the standby, or as a former holder.
-fn as_other(context: &Context, volume: &str, replica: &Replica) -> Result<()> {
+fn as_copy_holder(context: &Context, volume: &str, replica: &Replica) -> Result<()> {
     let replicas = &context.replicas;
     let is_released = replica.is_released(&replicas.node);
     let subvolumes = context.volumes.subvolumes(volume)?;

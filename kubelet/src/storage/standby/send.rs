@@ -83,16 +83,18 @@ fn transfer(context: &Context, lock: &VolumeLock, runtime: &tokio::runtime::Hand
     for (source, offered) in sources.iter_mut().zip(offers) {
         source.choose_base(offered)?;
     }
-    let mut moment = now();
+    // Each time is read before the volumes are examined, so the copy's age is never understated.
+    let mut content_time = now();
     let snapshots = match unchanged_bases(&sources)? {
         Some(bases) => bases,
         None => {
-            moment = now();
+            content_time = now();
             let id = send_new_snapshots(context, lock, &sources, &mut standby)?;
             vec![id; sources.len()]
         }
     };
-    let time = standby.commit(&sources, &snapshots, now() - moment)?;
+    let age = now() - content_time;
+    let time = standby.commit(&sources, &snapshots, age)?;
 
     for (source, snapshot) in sources.iter().zip(&snapshots) {
         let epoch = source.replica.roles().epoch;
@@ -128,7 +130,8 @@ fn unchanged_bases(sources: &[Source]) -> Result<Option<Vec<String>>> {
             bases.push(base.clone());
         }
     }
-    Ok((bases.len() == sources.len()).then_some(bases))
+    let are_all_unchanged = bases.len() == sources.len();
+    Ok(are_all_unchanged.then_some(bases))
 }
 
 /// Returns the ID that all new snapshots have.

@@ -191,10 +191,10 @@ impl Replicas {
         let Some(entry) = entries.get(volume) else { return Report::default() };
         let replica = &entry.replica;
         // If the clock was set back, the age is uncertain by at least that much.
-        let age = replica
-            .copy
-            .as_ref()
-            .map(|copy| Timestamp::now().duration_since(copy.time).unsigned_abs());
+        let age = match &replica.copy {
+            Some(copy) => Timestamp::now().duration_since(copy.time).unsigned_abs(),
+            None => Duration::ZERO,
+        };
         Report {
             roles: Some(replica.roles().clone()),
             path: crate::storage::local::data(&self.volumes_dir.join(volume)).display().to_string(),
@@ -202,7 +202,7 @@ impl Replicas {
             sealed: replica.sealed,
             lost: entry.is_lost,
             copy: replica.copy.clone(),
-            age: age.unwrap_or(Duration::ZERO),
+            age,
             error: entry.error.clone(),
             diverged: entry.diverged.clone(),
         }
@@ -211,8 +211,10 @@ impl Replicas {
     /// Checks that a pod may mount a volume.
     pub fn check_mount(&self, volume: &str) -> Result<()> {
         let entries = self.entries();
-        let entry = entries.get(volume).filter(|entry| entry.replica.is_primary(&self.node));
-        let entry = entry.context("this node has not been made its primary yet")?;
+        let entry = match entries.get(volume) {
+            Some(entry) if entry.replica.is_primary(&self.node) => entry,
+            _ => bail!("this node has not been made its primary yet"),
+        };
         if !entry.is_settled {
             bail!("{}", entry.error.as_deref().unwrap_or("it is being opened"));
         }

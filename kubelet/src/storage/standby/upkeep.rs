@@ -41,8 +41,9 @@ pub async fn run(context: Arc<Context>) {
         let peers = Vec::from_iter(batches.iter().filter_map(|batch| batch.peer.as_ref()));
         heartbeats.retain(|peer, _| peers.contains(&peer));
         for peer in peers {
-            let start_heartbeats =
-                || AbortOnDropHandle::new(tokio::spawn(beat(context.clone(), peer.clone())));
+            let start_heartbeats = || {
+                AbortOnDropHandle::new(tokio::spawn(send_heartbeats(context.clone(), peer.clone())))
+            };
             heartbeats.entry(peer.clone()).or_insert_with(start_heartbeats);
         }
         for batch in batches.iter().filter(|batch| is_due(&context, batch)) {
@@ -72,19 +73,20 @@ pub async fn flush(context: &Arc<Context>) {
 /// The volumes of a group that go to the same standby form one batch. Any other volume has its own.
 fn batches(context: &Context) -> Vec<Batch> {
     let mut batches = Vec::new();
-    let mut sent = BTreeMap::<(String, Peer), Vec<String>>::new();
+    let mut by_destination = BTreeMap::<(String, Peer), Vec<String>>::new();
     for (name, entry) in context.replicas.entries().iter() {
         let assignment = &entry.replica.assignment;
         if entry.replica.is_primary(&context.replicas.node)
             && let Some(peer) = Peer::of(assignment)
         {
-            sent.entry((assignment.group.clone(), peer)).or_default().push(name.clone());
+            by_destination.entry((assignment.group.clone(), peer)).or_default().push(name.clone());
         } else {
             batches.push(Batch { volumes: vec![name.clone()], peer: None });
         }
     }
-    batches
-        .extend(sent.into_iter().map(|((_, peer), volumes)| Batch { volumes, peer: Some(peer) }));
+    for ((_group, peer), volumes) in by_destination {
+        batches.push(Batch { volumes, peer: Some(peer) });
+    }
     batches
 }
 
@@ -126,7 +128,7 @@ fn start(context: &Arc<Context>, batch: &Batch, lock: VolumeLock) -> oneshot::Re
     finished
 }
 
-async fn beat(context: Arc<Context>, peer: Peer) {
+async fn send_heartbeats(context: Arc<Context>, peer: Peer) {
     loop {
         let Err(error) = exchange_heartbeats(&context, &peer).await;
         tracing::debug!(error = format!("{error:#}"), peer.node, "failed to send heartbeat");

@@ -30,7 +30,8 @@ pub fn export(session: &Session, subject: &Subject) -> Result<()> {
     let lock = session.lock(&subject.namespace)?;
     staging::copy(session, &mut stages)?;
     drop(lock);
-    create(session, &stages[0].dir.path.join(staging::DATA), stages[0].view(), subject.live)
+    let stage = &stages[0];
+    create(session, &stage.dir.path.join(staging::DATA), stage.view(), subject.live)
 }
 
 /// Exports a directory that no pod uses.
@@ -96,7 +97,8 @@ fn ends_with_trailer(output: impl BufRead) -> bool {
             _ => {}
         }
     }
-    matches!((zero_blocks, end), ([Some(first), Some(_)], Some(end)) if first + 2 == end)
+    let [Some(trailer_start), Some(_)] = zero_blocks else { return false };
+    end == Some(trailer_start + 2)
 }
 
 #[cfg(test)]
@@ -111,12 +113,13 @@ mod tests {
         std::fs::write(files.path().join("1-zeros"), [0; 3 * BLOCK]).unwrap();
         std::fs::write(files.path().join("2-orders"), "text").unwrap();
         let create = ["--create", "--format=gnu", "--blocking-factor=1", "1-zeros", "2-orders"];
-        let one = Command::new("tar").args(create).current_dir(&files).output().unwrap().stdout;
-        let two = [&one[..], &one[..]].concat();
+        let archive = Command::new("tar").args(create).current_dir(&files).output().unwrap().stdout;
+        let concatenated = [&archive[..], &archive[..]].concat();
         let is_accepted = |blocks: &usize| {
             let target = tempfile::tempdir().unwrap();
-            import(&CancellationToken::new(), target.path(), &two[..blocks * BLOCK]).is_ok()
+            import(&CancellationToken::new(), target.path(), &concatenated[..blocks * BLOCK])
+                .is_ok()
         };
-        assert_eq!(Vec::from_iter((0..=two.len() / BLOCK).filter(is_accepted)), [8, 16]);
+        assert_eq!(Vec::from_iter((0..=concatenated.len() / BLOCK).filter(is_accepted)), [8, 16]);
     }
 }

@@ -37,9 +37,11 @@ pub fn create(
     keep: usize,
 ) -> Result<Vec<Saved>> {
     let first = targets.first().context("there is no volume")?;
-    let clock_offset = first
-        .requested_at
-        .map_or(SignedDuration::ZERO, |time| time.duration_since(Timestamp::now()));
+    // Snapshots are ordered by their times, so these follow the member's clock, whichever node writes them.
+    let clock_offset = match first.requested_at {
+        Some(member_time) => member_time.duration_since(Timestamp::now()),
+        None => SignedDuration::ZERO,
+    };
     let _lock = session.lock(&first.subject.namespace)?;
     let destinations = targets.iter().map(|target| Destination::open(session, target));
     let destinations = destinations.collect::<Result<Vec<_>>>()?;
@@ -51,8 +53,8 @@ pub fn create(
     let scan_time = Timestamp::now();
     let subjects = Vec::from_iter(targets.iter().map(|target| &target.subject));
     let mut stages = Stage::scan(session, &subjects)?;
-    if let Some(saved) = confirm_last(&destinations, &stages, scan_time.checked_add(clock_offset)?)
-    {
+    let confirmation_time = scan_time.checked_add(clock_offset)?;
+    if let Some(saved) = confirm_last(&destinations, &stages, confirmation_time) {
         session.progress("nothing has changed since the last backup")?;
         return Ok(saved);
     }
@@ -61,15 +63,19 @@ pub fn create(
     let (mut saved, defects) = upload(&destinations, stages, time, scheduled)?;
 
     let is_complete = defects.is_empty();
-    let set = BTreeMap::from_iter(destinations.iter().map(|destination| {
-        (destination.target.subject.claim.as_str(), &destination.snapshots[..])
-    }));
+    let mut snapshots_by_claim = BTreeMap::new();
+    for destination in &destinations {
+        let claim = destination.target.subject.claim.as_str();
+        snapshots_by_claim.insert(claim, &destination.snapshots[..]);
+    }
     for (destination, saved) in zip(&destinations, &mut saved) {
         let host = &destination.target.repository.host;
         let retention = Retention { host, is_scheduled: scheduled, is_complete, keep };
-        let earlier = retention::mark_partial_sets(&destination.snapshots, &set);
-        let problem = destination.tidy(&retention.obsolete(&earlier))?;
-        saved.problem = problem.or(saved.problem.take());
+        let earlier = retention::mark_partial_sets(&destination.snapshots, &snapshots_by_claim);
+        let obsolete = retention.obsolete(&earlier);
+        if let Some(problem) = destination.prune(&obsolete)? {
+            saved.problem = Some(problem);
+        }
         if let Some(problem) = &saved.problem {
             session.warn(format!("claim {}: {problem}", destination.target.subject.claim))?;
         }
@@ -103,7 +109,8 @@ fn confirm_last(
         moments.insert(newest.time);
         saved.push(Saved { time, ..last });
     }
-    (moments.len() == 1).then_some(saved)
+    let are_of_one_moment = moments.len() == 1;
+    are_of_one_moment.then_some(saved)
 }
 
 /// Returns the new backups, and why they are incomplete.
@@ -120,6 +127,7 @@ fn upload(
         let created = destination.upload(&stage, time, scheduled)?;
         defects.extend(defect(destination.session, &destination.target.subject, &created)?);
         unmarked.push((destination, created.id.clone()));
+        // The snapshots are restored together, so one defect makes all of them incomplete, including the earlier uploads.
         if let Some(defect) = defects.first() {
             for (destination, id) in unmarked.drain(..) {
                 let failed = || format!("{defect}, and marking backup {id} as incomplete failed");
@@ -155,12 +163,13 @@ impl<'a> Destination<'a> {
         let restic = Restic::new(session, &target.repository)?;
         // restic does not upload data that its index lists, so a new snapshot would also lack what the repository has lost.
         // The check runs beside the listing, because each of them first derives the key, which takes most of their time.
-        let needless = session.to.closed.child_token();
+        let cancel_check = session.to.closed.child_token();
         let (snapshots, check) = std::thread::scope(|scope| {
-            let check = scope.spawn(|| restic.check(&[], &needless));
+            let check = scope.spawn(|| restic.check(&[], &cancel_check));
             let snapshots = restic.snapshots();
-            if !matches!(snapshots, Ok(Some(_))) {
-                needless.cancel();
+            let has_repository = matches!(snapshots, Ok(Some(_)));
+            if !has_repository {
+                cancel_check.cancel();
             }
             (snapshots, check.join())
         });
@@ -218,7 +227,8 @@ impl<'a> Destination<'a> {
     /// Reports holes that this node could not restore.
     fn why_unrestorable(&self, stage: &Stage, created: &Created) -> Result<Option<String>> {
         let holes = created.bytes.saturating_sub(stage.pass.bytes);
-        if holes <= self.session.context.volumes.spare_bytes() || self.restic.restores_holes()? {
+        let do_holes_fit = holes <= self.session.context.volumes.spare_bytes();
+        if do_holes_fit || self.restic.restores_holes()? {
             return Ok(None);
         }
         Ok(Some(format!(
@@ -229,7 +239,7 @@ impl<'a> Destination<'a> {
     }
 
     /// Deletes snapshots, and returns what remains wrong with the repository.
-    fn tidy(&self, obsolete: &[&str]) -> Result<Option<String>> {
+    fn prune(&self, obsolete: &[&str]) -> Result<Option<String>> {
         let forgotten = if obsolete.is_empty() { Ok(()) } else { self.restic.forget(obsolete) };
         if self.was_damaged {
             let check = self.restic.check(&[], &self.session.to.closed)?;

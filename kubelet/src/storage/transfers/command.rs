@@ -12,7 +12,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub fn run(session: &Session, subject: &Subject, command: &str) -> Result<()> {
     let claim = &subject.claim;
-    let Some(id) = session.context.known.all().iter().find_map(|pod| writer(pod, subject)) else {
+    let container =
+        session.context.known.all().iter().find_map(|pod| writing_container(pod, subject));
+    let Some(id) = container else {
         let warning =
             format!("skipped the backup command of {claim}: no running container can write to it");
         return Ok(session.warn(warning)?);
@@ -26,7 +28,7 @@ pub fn run(session: &Session, subject: &Subject, command: &str) -> Result<()> {
 }
 
 /// The ID of the pod's first running container that can write to the claim.
-fn writer(pod: &Pod, subject: &Subject) -> Option<String> {
+fn writing_container(pod: &Pod, subject: &Subject) -> Option<String> {
     if pod.metadata.namespace.as_ref() != Some(&subject.namespace) {
         return None;
     }

@@ -86,10 +86,11 @@ fn is_locked(exit: &Exit) -> bool {
 impl<'a> Restic<'a> {
     pub fn new(session: &'a Session, repository: &'a Repository) -> Result<Self> {
         if let Some(marker) = &repository.marker {
+            let is_mounted = Path::new(marker)
+                .try_exists()
+                .with_context(|| format!("failed to read {marker}"))?;
             ensure!(
-                Path::new(marker)
-                    .try_exists()
-                    .with_context(|| format!("failed to read {marker}"))?,
+                is_mounted,
                 "{marker} does not exist here; mount the same backup directory on every node, or use a bucket. If the \
                  directory has lost its content, create that file to start again"
             );
@@ -151,7 +152,8 @@ impl<'a> Restic<'a> {
 
     fn query(&self, arguments: &[&str]) -> Result<String> {
         let (exit, output) = self.try_query(arguments)?;
-        exit.check().map(|()| output)
+        exit.check()?;
+        Ok(output)
     }
 
     /// Runs a command that locks the repository.
@@ -203,8 +205,10 @@ impl<'a> Restic<'a> {
         if !exit.is_success() {
             self.check_version()?;
         }
-        let has = |text| exit.message.contains(text);
-        if has("unable to open config file") && (has("does not exist") || has("no such file")) {
+        let reports = |text| exit.message.contains(text);
+        let lacks_config = reports("unable to open config file");
+        let is_not_found = reports("does not exist") || reports("no such file");
+        if lacks_config && is_not_found {
             return Ok(None);
         }
         exit.check()?;

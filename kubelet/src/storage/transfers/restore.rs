@@ -24,7 +24,7 @@ pub fn restore(
     let target = data.parent().context("the volume has no directory")?;
     let restic = Restic::new(session, repository)?;
     let result = restic.restore(id, target);
-    // Before any further step follows a path in it.
+    // Even a failed restore may have created links, and the next steps follow paths in the target.
     check_layout(target, id)?;
     match result {
         Ok(()) => {}

@@ -11,10 +11,11 @@ pub fn mark_partial_sets(
 ) -> Vec<Snapshot> {
     let mut snapshots = snapshots.to_vec();
     for snapshot in &mut snapshots {
+        let has_same_time = |candidate: &Snapshot| candidate.time == snapshot.time;
         let lacks_counterpart = snapshot
             .values(Snapshot::WITH)
             .filter_map(|claim| set.get(claim))
-            .any(|others| others.iter().all(|other| other.time != snapshot.time));
+            .any(|of_companion| !of_companion.iter().any(has_same_time));
         if lacks_counterpart {
             snapshot.tags.push(Snapshot::INCOMPLETE.into());
         }

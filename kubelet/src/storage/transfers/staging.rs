@@ -57,7 +57,8 @@ impl<'a> Stage<'a> {
         Ok(Stage { subject, source, root, walker, dir, pass, snapshot })
     }
 
-    /// Otherwise programs read a live volume or a snapshot, through [`Self::view`].
+    /// Whether the files are copied into [`Self::dir`]. Programs read a live volume or a snapshot in place instead, through
+    /// [`Self::view`].
     fn is_copied(&self) -> bool {
         !self.subject.live && self.snapshot.is_none()
     }
@@ -103,7 +104,7 @@ fn snapshots(context: &Context, names: &[String]) -> Result<Vec<Reading>> {
         }
         volumes.push(subvolumes);
     }
-    // This shortens the pause.
+    // A snapshot first writes the pending changes to the disk, so doing that now shortens the pause.
     volumes.iter().try_for_each(Subvolumes::sync)?;
     at_one_moment(context, names, || volumes.iter().map(Subvolumes::read).collect())
 }
@@ -157,7 +158,7 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
     if !has_changed {
         return Ok(Some(end_of_copies));
     }
-    // The second pass shortens the pause.
+    // The paused pass copies only what has changed since the previous one, so a second pass shortens the pause.
     for stage in &mut stages {
         stage.walker.sync(&stage.root)?;
         stage.update(|change| meter.count(change))?;

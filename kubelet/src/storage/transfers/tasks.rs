@@ -101,10 +101,8 @@ impl<'a> Tasks<'a> {
             }
             Task::Replicate { volumes, last } => json!(self.replicate(&volumes, last)?),
             Task::ExportDiverged { volume, time } => {
-                json!(archive::export_directory(
-                    session,
-                    &self.subvolumes(&volume)?.diverged_path(time)
-                )?)
+                let dir = self.subvolumes(&volume)?.diverged_path(time);
+                json!(archive::export_directory(session, &dir)?)
             }
             Task::DiscardDiverged { volume } => json!(self.discard_diverged(&volume)?),
         })
@@ -127,13 +125,16 @@ impl<'a> Tasks<'a> {
         let volumes = &session.context.volumes;
         let previous = volumes.recall(volume, bytes, time)?;
         let has_role = session.context.replicas.entries().contains_key(volume);
-        if !has_role || volumes.subvolumes(&previous.name)?.is_some() {
+        let needs_conversion = has_role && volumes.subvolumes(&previous.name)?.is_none();
+        if !needs_conversion {
             return Ok(previous);
         }
         let converted =
             volumes.prepare_replicated(volume, bytes.context("the volume has no size")?)?;
         let mut meter = session.meter("copying");
-        for (from, to) in self.trees(&previous.name)?.iter().zip(self.trees(&converted.name)?) {
+        let sources = self.trees(&previous.name)?;
+        let targets = self.trees(&converted.name)?;
+        for (from, to) in sources.iter().zip(targets) {
             let mut mirror = Mirror::new(to);
             Walker::default().pass(from, &mut |change, content| {
                 meter.count(&change)?;
@@ -211,7 +212,7 @@ impl<'a> Tasks<'a> {
             let mut mirror = Mirror::new(root.try_clone()?);
             wire::read(&mut from, &mut mirror).context("failed to write the copy")?;
             ensure!(!mirror.lacks_attributes, LACKS_ATTRIBUTES);
-            // Otherwise everything would be synced while the pods are stopped.
+            // The activation syncs while the pods are stopped. Syncing after each pass leaves it little to write.
             root.sync_file_system()?;
         }
         ensure!(from.fill_buf()?.is_empty(), "received data after the end of the copy");

@@ -1,7 +1,23 @@
 //! Copies a tree of files that containers may change meanwhile, and later only its differences.
 //!
 //! A [`Walker`] describes the tree as [`Change`]s, and a [`Mirror`] applies them, directly or after [`wire`] has carried
-//! them to another node. Both use [`crate::host::rooted`], so neither follows a link.
+//! them to another node.
+//!
+//! # Guarantees
+//!
+//! - Both use [`crate::host::rooted`], so neither follows a link. Changes from another node cannot reach outside the
+//!   mirror's root.
+//! - If the tree was at rest during a pass, the mirror then has the same names, content, hard links, owners, modes and
+//!   modification times. After any other pass, it may have a mixture of several moments.
+//! - An entry is skipped only if it cannot have changed since the previous pass; [`walker`] has the argument.
+//! - A truncated stream is an error.
+//!
+//! # Assumptions
+//!
+//! - The mirror has applied every change of the walker's earlier passes, and nothing else writes to it. A walker remembers
+//!   an entry before its sink has accepted it, so it must not be used again after a failed pass.
+//! - The wall clock, from which the kernel takes each ctime, is not set back.
+//! - The caller checks [`Mirror::lacks_attributes`], and syncs the mirror if that must be durable.
 
 mod mirror;
 #[cfg(test)]
