@@ -3,6 +3,7 @@
 
 pub(super) mod actions;
 pub(crate) mod build_sandbox;
+mod cgroup;
 pub(super) mod cleanup;
 pub(crate) mod layer;
 pub mod lifecycle;
@@ -11,6 +12,9 @@ pub(super) mod network;
 pub(super) mod options;
 pub(super) mod predecessors;
 pub(crate) mod runtime_queries;
+mod sandbox;
+mod start;
+mod stop;
 pub(super) mod stray_task;
 pub(super) mod users;
 pub(super) mod views;
