@@ -4,6 +4,19 @@
 //! The annotation [`key`] holds a container's [`Control`], and makes all containers of the pod kept ones. The agent
 //! reports each in a pod condition of the same name, which is `False` while the container is at [`Rest`]. Once the pod
 //! is terminating, these conditions no longer change.
+//!
+//! # Guarantees
+//!
+//! - A pod is at rest only if it has a condition with the [`PREFIX`], and each such condition has the reason of a
+//!   [`Rest`]. So an unknown reason counts as running.
+//! - The controls of a workload reach its new pods through [`inherit`], without a change of the template.
+//!
+//! # Assumptions
+//!
+//! - The API server rejects a malformed control. [`controls`] would read one as the default, which does not stop the
+//!   container.
+//! - The agent reports the conditions of all kept containers of a pod together. A container without a condition does
+//!   not keep its pod from being at rest.
 
 use crate::object::{condition, is_default, list, text};
 use k8s_openapi::api::core::v1::PodStatus;
@@ -66,27 +79,32 @@ impl Control {
     }
 }
 
-fn annotations(metadata: &ObjectMeta) -> impl Iterator<Item = (&String, &String)> {
+fn control_annotations(metadata: &ObjectMeta) -> impl Iterator<Item = (&String, &String)> {
     metadata.annotations.iter().flatten().filter(|(key, _)| key.starts_with(PREFIX))
 }
 
 /// The controls of a pod by container name. The API server rejects a malformed one.
 pub fn controls(pod: &ObjectMeta) -> BTreeMap<String, Control> {
-    let parse = |text: &str| Control::parse(text).unwrap_or_default();
-    annotations(pod).map(|(key, text)| (key[PREFIX.len()..].to_owned(), parse(text))).collect()
+    let mut controls = BTreeMap::new();
+    for (key, text) in control_annotations(pod) {
+        let container = key[PREFIX.len()..].to_owned();
+        controls.insert(container, Control::parse(text).unwrap_or_default());
+    }
+    controls
 }
 
 /// `NAMESPACE/CONTAINER`, which a pod with kept containers has in common with its predecessors. The scheduler gives it
 /// their node, and the agent their address.
 pub fn lineage(pod: &ObjectMeta, first_container: &str) -> Option<String> {
-    annotations(pod).next()?;
-    Some(format!("{}/{first_container}", pod.namespace.as_ref()?))
+    let has_kept_containers = control_annotations(pod).next().is_some();
+    let namespace = pod.namespace.as_ref()?;
+    has_kept_containers.then(|| format!("{namespace}/{first_container}"))
 }
 
-/// The annotations of a new pod: those of its template, and the controls of its owner. They are not in the template,
-/// because a stop must not start a rollout.
+/// The annotations of a new pod: those of its template, and the controls of its owner. The controls are not in the
+/// template, because a stop must not start a rollout.
 pub fn inherit(mut of_template: Option<Annotations>, owner: &ObjectMeta) -> Option<Annotations> {
-    for (key, value) in annotations(owner) {
+    for (key, value) in control_annotations(owner) {
         of_template.get_or_insert_default().insert(key.clone(), value.clone());
     }
     of_template
@@ -115,12 +133,14 @@ impl Rest {
 
     /// Parses the reason in a condition.
     pub fn parse(reason: &str) -> Option<Self> {
-        [Rest::Completed, Rest::Stopped, Rest::Failed].into_iter().find(|r| r.as_str() == reason)
+        let states = [Rest::Completed, Rest::Stopped, Rest::Failed];
+        states.into_iter().find(|state| state.as_str() == reason)
     }
 
-    /// `None` if there is no state, or one that is not at rest.
+    /// The greatest of the states. `None` if there is no state, or one that is not at rest.
     pub fn of_all(states: impl IntoIterator<Item = Option<Rest>>) -> Option<Self> {
-        states.into_iter().reduce(|all, one| Some(all?.max(one?)))?
+        let states: Option<Vec<Rest>> = states.into_iter().collect();
+        states?.into_iter().max()
     }
 
     /// Whether the state is no failure.
@@ -130,10 +150,11 @@ impl Rest {
 
     /// Like [`Rest::of_pod`], given the type and the reason of each of the pod's conditions.
     pub fn of_conditions<'a>(conditions: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Self> {
-        let own = conditions.filter(|(kind, _)| kind.starts_with(PREFIX));
-        Rest::of_all(own.map(|(_, reason)| Rest::parse(reason)))
+        let of_containers = conditions.filter(|(kind, _)| kind.starts_with(PREFIX));
+        Rest::of_all(of_containers.map(|(_, reason)| Rest::parse(reason)))
     }
 
+    /// The state that the agent reports for one container of a pod.
     pub fn of_container(pod: &Value, container: &str) -> Option<Self> {
         Rest::parse(text(&condition(pod, &key(container))["reason"]))
     }
@@ -147,10 +168,13 @@ impl Rest {
     /// The state of a workload whose controls stop all its containers, or of a Job whose pods are all at rest.
     pub fn of_workload(workload: &Value) -> Option<Self> {
         let containers = list(&workload["spec"]["template"]["spec"]["containers"]).iter();
-        let stopped = containers.map(|container| {
-            Control::of(workload, text(&container["name"]))?.stopped.then_some(Rest::Stopped)
+        let states = containers.map(|container| {
+            let control = Control::of(workload, text(&container["name"]))?;
+            control.stopped.then_some(Rest::Stopped)
         });
-        Rest::of_all(stopped).or(Rest::parse(text(&condition(workload, JOB_EXITED)["reason"])))
+        let by_controls = Rest::of_all(states);
+        let by_job_condition = Rest::parse(text(&condition(workload, JOB_EXITED)["reason"]));
+        by_controls.or(by_job_condition)
     }
 
     /// Like [`Rest::of_pod`].

@@ -3,6 +3,22 @@
 //!
 //! A lease cannot distinguish a failed machine from a stopped agent or a slow control plane, so its grace period is
 //! long. The other nodes' probes can, because the machine's kernel responds to them.
+//!
+//! # Guarantees
+//!
+//! - Evidence needs at least two witnesses, and a majority of all nodes that probe the node. So one broken path, or one
+//!   isolated node, is no evidence against another node.
+//! - A report counts only while its node is ready and has a current lease.
+//! - Among the nodes that have the taint, the times of replacement are at least [`REPLACEMENT_INTERVAL`] apart. They
+//!   follow from the stored taints alone, so a new leader computes the same times.
+//! - [`is_replaceable`] rejects a pod with a volume that outlives it, a fixed node, a toleration for the taint other
+//!   than the default, or the strategy `Recreate` outside of Compose.
+//!
+//! # Assumptions
+//!
+//! - The agents select the nodes to probe from the same ring as [`reachability::witnesses`].
+//! - Evidence does not prove that the machine has stopped: behind a partition, its pods still run. So a replaceable pod
+//!   must tolerate running twice.
 
 use super::taint::{UNREACHABLE, condition};
 use crate::common::{after, name};
@@ -41,25 +57,27 @@ impl Evidence {
     /// against that majority, so nothing is decided early once most of a small cluster has failed.
     pub fn about(
         node: &str,
-        all: &[Arc<Node>],
+        nodes: &[Arc<Node>],
         is_current: impl Fn(&Node) -> bool,
     ) -> Option<Self> {
-        let in_ring = all.iter().filter(|other| reachability::is_in_ring(other));
-        let mut ring = Vec::from_iter(in_ring.map(|other| name(&other.metadata)));
+        let in_ring = nodes.iter().filter(|peer| reachability::is_in_ring(peer));
+        let mut ring = Vec::from_iter(in_ring.map(|peer| name(&peer.metadata)));
         ring.sort_unstable();
         let probing = reachability::witnesses(&ring, node);
-        let agreeing = all.iter().filter(|other| {
-            reachability::reported_by(other).any(|reported| reported == node)
-                && probing.contains(&name(&other.metadata))
-                && condition(other, "Ready") == "True"
-                && is_current(other)
+        let agreeing = nodes.iter().filter(|peer| {
+            reachability::reported_by(peer).any(|reported| reported == node)
+                && probing.contains(&name(&peer.metadata))
+                && condition(peer, "Ready") == "True"
+                && is_current(peer)
         });
-        let witnesses = BTreeSet::from_iter(agreeing.map(|other| name(&other.metadata).to_owned()));
-        (witnesses.len() >= MIN_WITNESSES && witnesses.len() * 2 > probing.len()).then(|| {
-            Evidence {
-                witnesses: witnesses.into_iter().collect(),
-                replace_at: replacement_time(node, all),
-            }
+        let witnesses = BTreeSet::from_iter(agreeing.map(|peer| name(&peer.metadata).to_owned()));
+        let is_majority = witnesses.len() * 2 > probing.len();
+        if witnesses.len() < MIN_WITNESSES || !is_majority {
+            return None;
+        }
+        Some(Evidence {
+            witnesses: witnesses.into_iter().collect(),
+            replace_at: replacement_time(node, nodes),
         })
     }
 
@@ -70,18 +88,21 @@ impl Evidence {
 }
 
 /// Unreachable nodes take turns in the order of their taints, which a new leader sees too.
-fn replacement_time(node: &str, all: &[Arc<Node>]) -> Option<Timestamp> {
-    let tainted = all.iter().filter_map(|other| {
-        let mut taints = other.spec.as_ref()?.taints.iter().flatten();
+fn replacement_time(node: &str, nodes: &[Arc<Node>]) -> Option<Timestamp> {
+    let tainted = nodes.iter().filter_map(|candidate| {
+        let mut taints = candidate.spec.as_ref()?.taints.iter().flatten();
         let taint = taints.find(|t| t.key == UNREACHABLE && t.effect == "NoExecute")?;
-        Some((taint.time_added.as_ref()?.0, name(&other.metadata)))
+        Some((taint.time_added.as_ref()?.0, name(&candidate.metadata)))
     });
-    let mut free = Timestamp::MIN;
-    BTreeSet::from_iter(tainted).into_iter().find_map(|(since, other)| {
-        let turn = after(since, REPLACEMENT_DELAY).max(free);
-        free = after(turn, REPLACEMENT_INTERVAL);
-        (other == node).then_some(turn)
-    })
+    let mut next_turn = Timestamp::MIN;
+    for (tainted_at, tainted_node) in BTreeSet::from_iter(tainted) {
+        let turn = after(tainted_at, REPLACEMENT_DELAY).max(next_turn);
+        if tainted_node == node {
+            return Some(turn);
+        }
+        next_turn = after(turn, REPLACEMENT_INTERVAL);
+    }
+    None
 }
 
 /// Whether a pod may run twice, can run elsewhere, and has only the default toleration for an unreachable node.
@@ -89,8 +110,9 @@ pub fn is_replaceable(pod: &Pod, owner: &ReplicaSet, deployment: Option<&Deploym
     let template = owner.spec.template.as_ref().and_then(|template| template.spec.as_ref());
     let Some((spec, template)) = pod.spec.as_ref().zip(template) else { return false };
     let taint = Taint { key: UNREACHABLE.into(), effect: "NoExecute".into(), ..Taint::default() };
-    let seconds = |all: &Option<Vec<Toleration>>| {
-        let matching = all.iter().flatten().filter(|toleration| tolerates(toleration, &taint));
+    let seconds = |tolerations: &Option<Vec<Toleration>>| {
+        let matching =
+            tolerations.iter().flatten().filter(|toleration| tolerates(toleration, &taint));
         Vec::from_iter(matching.map(|toleration| toleration.toleration_seconds))
     };
     // Compose uses `Recreate` to order updates as Docker does, not to exclude a second container.

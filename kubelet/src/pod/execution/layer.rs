@@ -1,11 +1,25 @@
-//! Keeps a container's writable layer across restarts, as Docker does: always that of a [kept](crate::pod::rules::kept) container,
-//! and that of any other once files were synced into it.
+//! Keeps a container's writable layer across restarts, as Docker does: always that of a
+//! [kept](crate::pod::rules::kept) container, and that of any other once files were synced into it.
 //!
 //! For the latter, `containers/NAME/layer.json` in the pod's directory names the instance that has the layer. After the
 //! next instance is created and before it starts, the upper directory of that overlay is moved to the new one.
 //!
-//! An instance that has started without the layer replaces its holder. So only a response of the runtime shows that the
-//! layer cannot be kept, and any other failure prevents the start.
+//! # Guarantees
+//!
+//! - The layer moves with one rename, only from an instance that has exited, and only onto the same image.
+//! - An instance that has started without the layer replaces its holder. So a failed move prevents the start, unless it
+//!   is a [`Loss`], which another attempt cannot avoid. A runtime that does not respond is never a loss.
+//! - An instance of a kept container that never started returns the layer before it is removed.
+//!
+//! # Assumptions
+//!
+//! - The layers of both instances are directories on one file system, which the agent sees at the runtime's paths.
+//! - The runtime does not mount the layer of an instance that is only created.
+//!
+//! # Caveats
+//!
+//! A container whose spec has changed starts with the files of its image. So does one whose `layer.json` is unreadable,
+//! unless it is a kept container.
 
 use super::actions::Job;
 use super::runtime_queries::retry_until_response;
@@ -14,7 +28,7 @@ use crate::host::files::{read_versioned, remove_dir_if_exists};
 use crate::pod::state::is_outdated;
 use crate::pod::volumes::source_path;
 use anyhow::{Context as _, Result, ensure};
-use k8s_openapi::api::core::v1::{Container, Volume};
+use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 use rkube_cri as cri;
 use rkube_cri::ContainerState;
 use rkube_process::file;
@@ -27,6 +41,7 @@ use std::path::{Path, PathBuf};
 
 const VERSION: u32 = 1;
 
+/// The content of `layer.json`.
 #[derive(Deserialize, Serialize)]
 struct Holder {
     version: u32,
@@ -60,12 +75,34 @@ pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Re
         return Ok(());
     }
     let write = move || -> io::Result<()> {
+        let json = serde_json::to_vec(&Holder { version: VERSION, id })?;
         fs::create_dir_all(path.parent().unwrap_or(&path))?;
-        file::write(&path, &serde_json::to_vec(&Holder { version: VERSION, id })?, file::PUBLIC)
+        file::write(&path, &json, file::PUBLIC)
     };
-    let written =
-        tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()));
-    written.context("failed to record the container's writable layer")
+    run_blocking(write).await.context("failed to record the container's writable layer")
+}
+
+async fn run_blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+/// Whether a volume is an `emptyDir` in memory that no main container but the given one mounts.
+fn is_private_tmpfs(pod: &PodSpec, volume: &Volume, container: &str) -> bool {
+    let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref());
+    let users = pod
+        .containers
+        .iter()
+        .filter(|spec| spec.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name));
+    medium == Some("Memory") && users.map(|spec| spec.name.as_str()).eq([container])
+}
+
+/// Removes the content of a directory. A directory or an entry that cannot be read is skipped.
+fn empty_directory(directory: &Path) -> io::Result<()> {
+    let Ok(entries) = fs::read_dir(directory) else { return Ok(()) };
+    for entry in entries.flatten() {
+        fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()))?;
+    }
+    Ok(())
 }
 
 impl Job {
@@ -79,38 +116,30 @@ impl Job {
         image_id(&self.context, &holder.image_ref).await
     }
 
-    /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that are its own.
+    /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that only it mounts.
     pub(crate) async fn prepare_restart(&self, spec: &Container) {
-        let (Some(holder), Some(pod)) = (self.holder(&spec.name), &self.pod.spec) else { return };
+        let Some(holder) = self.holder(&spec.name) else { return };
+        let Some(pod) = &self.pod.spec else { return };
         let config = &self.context.config;
-        let attempt = holder.attempt;
-        let is_own = |volume: &&Volume| {
-            let mounts =
-                |c: &&Container| c.volume_mounts.iter().flatten().any(|m| m.name == volume.name);
-            volume
-                .empty_dir
-                .as_ref()
-                .is_some_and(|source| source.medium.as_deref() == Some("Memory"))
-                && pod.containers.iter().filter(mounts).map(|c| &c.name).eq([&spec.name])
-        };
         let pod_dir = config.pod_dir(&self.uid());
-        let own = pod.volumes.iter().flatten().filter(is_own);
-        let own = Vec::from_iter(own.map(|volume| source_path(&pod_dir, volume)));
+        let mut tmpfs_paths = Vec::new();
+        for volume in pod.volumes.iter().flatten() {
+            if is_private_tmpfs(pod, volume, &spec.name) {
+                tmpfs_paths.push(source_path(&pod_dir, volume));
+            }
+        }
+        let attempt = holder.attempt;
         let log = self.log_of(&spec.name, attempt);
         let max_bytes = config.container_log_max_size;
         let prepare = move || {
-            for entry in own.iter().flat_map(fs::read_dir).flatten().flatten() {
-                fs::remove_file(entry.path()).or_else(|_| fs::remove_dir_all(entry.path()))?;
+            for path in &tmpfs_paths {
+                empty_directory(path)?;
             }
             crate::logs::log_files::fold_earlier(log.parent().unwrap_or(&log), attempt, max_bytes)
         };
-        if let Err(error) =
-            tokio::task::spawn_blocking(prepare).await.unwrap_or_else(|e| Err(e.into()))
-        {
-            self.warn(
-                "FailedKeepFiles",
-                format!("Failed to prepare the restart of {}: {error}", spec.name),
-            );
+        if let Err(error) = run_blocking(prepare).await {
+            let message = format!("Failed to prepare the restart of {}: {error}", spec.name);
+            self.warn("FailedKeepFiles", message);
         }
     }
 
@@ -123,23 +152,21 @@ impl Job {
         let context = &self.context;
         let uid = self.uid();
         let warn = |error: anyhow::Error| {
-            self.container_event(
-                spec,
-                EventType::Warning,
-                "FailedKeepFiles",
-                &format!("{error:#}"),
-            );
+            let message = format!("{error:#}");
+            self.container_event(spec, EventType::Warning, "FailedKeepFiles", &message);
         };
-        let marked: Option<Holder> =
-            read_versioned(&record_path(context, &uid, &spec.name), VERSION).unwrap_or_else(
-                |error| {
-                    warn(error.context(FAILED));
-                    None
-                },
-            );
-        let previous = self.holder(&spec.name).map(|holder| &holder.id);
-        let Some(previous) = previous.or(marked.as_ref().map(|marked| &marked.id)) else {
-            return Ok(());
+        let path = record_path(context, &uid, &spec.name);
+        let marked: Option<Holder> = match read_versioned(&path, VERSION) {
+            Ok(marked) => marked,
+            Err(error) => {
+                warn(error.context(FAILED));
+                None
+            }
+        };
+        let previous = match (self.holder(&spec.name), &marked) {
+            (Some(holder), _) => &holder.id,
+            (None, Some(marked)) => &marked.id,
+            (None, None) => return Ok(()),
         };
         match move_layer(context, previous, id, spec).await.context(FAILED) {
             Err(error) if error.is::<Loss>() => warn(error),
@@ -161,9 +188,11 @@ impl Job {
         id: &str,
         attempt: u32,
     ) -> io::Result<()> {
-        let Some(holder) = self.holder(container).filter(|holder| holder.attempt < attempt) else {
+        let Some(holder) = self.holder(container) else { return Ok(()) };
+        // The holder is the last instance that was started, so only a later one has never started.
+        if attempt <= holder.attempt {
             return Ok(());
-        };
+        }
         let Ok((from, to)) = layers(&self.context, id, &holder.id).await else { return Ok(()) };
         match fs::rename(&from, to) {
             // The predecessor still has its files.
@@ -197,6 +226,7 @@ async fn move_layer(context: &Context, from: &str, to: &str, spec: &Container) -
     let (old, new) = tokio::join!(status(from), status(to));
     let new = new.context("the new container no longer exists")?;
     let old = old.ok_or(Loss::Gone)?;
+    // A container whose spec has changed is a new one, so the missing files are no loss.
     if is_outdated(&old, spec) {
         return Ok(());
     }
@@ -207,11 +237,11 @@ async fn move_layer(context: &Context, from: &str, to: &str, spec: &Container) -
         ensure!(old_id.is_some() && old_id == new_id, Loss::OtherImage);
     }
     ensure!(old.state == ContainerState::Exited, "it has not exited");
-    let (old, new) = layers(context, from, to).await?;
-    ensure!(old.try_exists()?, Loss::Gone);
-    let moved = remove_dir_if_exists(&new).and_then(|()| fs::rename(&old, &new));
-    recreate(&old);
-    recreate(&new);
+    let (old_layer, new_layer) = layers(context, from, to).await?;
+    ensure!(old_layer.try_exists()?, Loss::Gone);
+    let moved = remove_dir_if_exists(&new_layer).and_then(|()| fs::rename(&old_layer, &new_layer));
+    recreate(&old_layer);
+    recreate(&new_layer);
     Ok(moved?)
 }
 

@@ -5,6 +5,22 @@
 //!
 //! Pods are peers if they have the same namespace and first container name, and can write to the same volume. Each has
 //! the empty directory `<pod dir>/writes/<hash of those three>`, which outlives the Pod object and the agent.
+//!
+//! # Guarantees
+//!
+//! - A pod that has no marker yet waits for as long as it has running peers and all of them are terminating. A
+//!   terminating peer with a ready sandbox counts as running, because it may be starting a container.
+//! - A failure to read the markers, the runtime's lists or the claim fails the pod's preparation. It never counts as the
+//!   absence of a peer.
+//! - The markers are created after the wait and before the volumes are prepared. So a pod that has passed the wait does
+//!   not wait again, not even after a restart of the agent.
+//!
+//! # Assumptions
+//!
+//! - The peers are on this node. A writer on another machine is not detected.
+//! - A replacement keeps the name of the first container.
+//! - Concurrent writers are intended if a running peer is not terminating, or if the claim is `ReadWriteMany`. The pod
+//!   then does not wait.
 
 use super::actions::Job;
 use super::markers;
@@ -29,8 +45,14 @@ impl Job {
     /// Waits until no volume has a predecessor, and marks the pod as a writer.
     pub(crate) async fn wait_for_predecessors(&self) -> Result<()> {
         let dir = self.context.config.pod_dir(&self.uid());
-        let markers = mounted::volumes(&self.pod).filter_map(|v| Some((v, marker(&self.pod, v)?)));
-        let missing = Vec::from_iter(markers.filter(|(_, marker)| !dir.join(marker).exists()));
+        let mut missing = Vec::new();
+        for volume in mounted::volumes(&self.pod) {
+            if let Some(marker) = marker(&self.pod, volume)
+                && !dir.join(&marker).exists()
+            {
+                missing.push((volume, marker));
+            }
+        }
         for (volume, marker) in &missing {
             self.wait_for_volume(volume, marker).await.with_context(|| {
                 format!("failed to find the other pods that use volume {:?}", volume.name)
@@ -70,7 +92,10 @@ impl Job {
         let mut running = self.running_pods().await?;
         running.retain(|uid, _| peers.contains(uid));
         let are_terminating = running.keys().all(|uid| self.is_terminating(uid));
-        Ok(running.into_values().next().filter(|_| are_terminating))
+        if !are_terminating {
+            return Ok(None);
+        }
+        Ok(running.into_values().next())
     }
 
     /// The names, by UID, of the pods with a running container, and of terminating pods that may be starting one.

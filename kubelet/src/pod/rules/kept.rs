@@ -1,13 +1,27 @@
 //! The rules of [kept containers](rkube_api::extensions::kept), as pure functions of a pod's [`State`].
 //!
-//! Each start is a new instance in the runtime, which takes over the [writable layer](crate::pod::execution::layer) and the log of the
-//! one before. While all containers are at rest, the pod's sandbox is stopped.
+//! Each start is a new instance in the runtime, which takes over the [writable layer](crate::pod::execution::layer) and
+//! the log of the one before. While all containers are at rest, the pod's sandbox is stopped.
+//!
+//! # Guarantees
+//!
+//! - A container is not at rest while its current instance may be running or a start is in flight, whatever its control
+//!   requests.
+//! - The deadline of a stop never moves to a later time, and remains if the control is withdrawn during the stop.
+//! - [`State::has_kept_files_in`] includes an instance that is only created, because the layer moves before the start.
+//!
+//! # Assumptions
+//!
+//! - [`State::containers`] lists the instances of each container from the oldest to the newest.
+//! - The plan does not remove a sandbox that has kept files, unless the pod is deleted.
+//! - Deadlines and health exist only in memory. After a restart of the agent, both begin again.
 
 use super::backoff::BackOff;
 use crate::pod::probes::{Kind, Timing};
 use crate::pod::spec::containers::{Role, find, specs};
 use crate::pod::state::{State, after, may_run, time};
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Probe;
 use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_cri::{self as cri, ContainerState};
 use std::collections::BTreeMap;
@@ -45,59 +59,84 @@ impl State {
     /// Reads the pod's controls. A start that they request is not delayed by earlier failures, and reads the pod's
     /// ConfigMaps and Secrets again.
     pub(crate) fn read_controls(&mut self, now: Timestamp) {
-        let mut controls = kept::controls(&self.pod.metadata);
-        if !controls.is_empty() {
-            let mains = specs(&self.pod).filter(|(_, role)| *role == Role::Main);
-            let all = mains
-                .map(|(c, _)| (c.name.clone(), controls.get(&c.name).copied().unwrap_or_default()));
-            controls = all.collect();
+        let annotated = kept::controls(&self.pod.metadata);
+        let mut controls = BTreeMap::new();
+        // One annotation makes all main containers kept ones.
+        if !annotated.is_empty() {
+            for (spec, _) in specs(&self.pod).filter(|(_, role)| *role == Role::Main) {
+                let control = annotated.get(&spec.name).copied().unwrap_or_default();
+                controls.insert(spec.name.clone(), control);
+            }
         }
         let before = std::mem::replace(&mut self.kept.controls, controls.clone());
         for (name, new) in controls {
             let old = before.get(&name).copied().unwrap_or_default();
-            if !new.stopped && (old.stopped || new.from > old.from) {
+            let requests_start = !new.stopped && (old.stopped || new.from > old.from);
+            if requests_start {
                 self.start_errors.remove(&name);
                 self.backoff.insert(name, BackOff::nth(0, now));
-                (self.sandbox_error, self.released) = (None, false);
+                self.sandbox_error = None;
+                self.released = false;
                 self.prepare_again();
             }
         }
         self.set_stop_deadlines(now);
     }
 
-    /// A shorter grace period ends a stop sooner. A longer one does not extend it.
     pub(crate) fn set_stop_deadlines(&mut self, now: Timestamp) {
-        let deadline = |instance: &cri::Container| {
-            let control = self.control(&instance.name)?;
-            let until = after(now, control.grace_seconds.map_or(self.grace_seconds(), i64::from));
-            let until = (control.stopped || instance.attempt < control.from).then_some(until);
-            let earliest =
-                until.into_iter().chain(self.kept.deadlines.get(&instance.id).copied()).min();
-            Some((instance.id.clone(), earliest?))
-        };
-        self.kept.deadlines = self.running().filter_map(deadline).collect();
+        let mut deadlines = BTreeMap::new();
+        for instance in self.running() {
+            if let Some(deadline) = self.control_deadline(instance, now) {
+                deadlines.insert(instance.id.clone(), deadline);
+            }
+        }
+        self.kept.deadlines = deadlines;
+    }
+
+    /// The end of the grace period of an instance that its control stops. A shorter grace period ends a stop sooner. A
+    /// longer one does not extend it.
+    fn control_deadline(&self, instance: &cri::Container, now: Timestamp) -> Option<Timestamp> {
+        let control = self.control(&instance.name)?;
+        let previous = self.kept.deadlines.get(&instance.id).copied();
+        let must_stop = control.stopped || instance.attempt < control.from;
+        if !must_stop {
+            return previous;
+        }
+        let grace_seconds = control.grace_seconds.map_or(self.grace_seconds(), i64::from);
+        let requested = after(now, grace_seconds);
+        Some(previous.map_or(requested, |previous| previous.min(requested)))
     }
 
     /// Whether a control restarts an exited instance. `None` leaves that to the restart policy.
     pub(crate) fn control_restarts(&self, ended: &cri::Container) -> Option<bool> {
         let control = self.control(&ended.name)?;
-        let is_retried =
-            ended.exit_code != 0 && ended.attempt.saturating_sub(control.from) < control.retries;
-        (control.stopped || is_retried).then_some(!control.stopped)
+        if control.stopped {
+            return Some(false);
+        }
+        let has_failed = ended.exit_code != 0;
+        let used_retries = ended.attempt.saturating_sub(control.from);
+        if has_failed && used_retries < control.retries {
+            return Some(true);
+        }
+        None
     }
 
     /// Why a kept container neither runs nor is about to.
     pub fn rest(&self, container: &str) -> Option<Rest> {
         let control = self.control(container)?;
-        match self.current(container) {
-            Some(current) if may_run(current) => None,
-            _ if self.in_flight.contains(&format!("start/{container}")) => None,
-            _ if control.stopped => Some(Rest::Stopped),
-            Some(c) if c.state == ContainerState::Exited && !self.restarts_after(Role::Main, c) => {
-                Some(if c.exit_code == 0 { Rest::Completed } else { Rest::Failed })
-            }
-            _ => None,
+        let current = self.current(container);
+        let is_starting = self.in_flight.contains(&format!("start/{container}"));
+        if is_starting || current.is_some_and(may_run) {
+            return None;
         }
+        if control.stopped {
+            return Some(Rest::Stopped);
+        }
+        let current = current?;
+        if current.state != ContainerState::Exited || self.restarts_after(Role::Main, current) {
+            return None;
+        }
+        Some(if current.exit_code == 0 { Rest::Completed } else { Rest::Failed })
     }
 
     /// Whether the pod has kept containers, all of which are at rest.
@@ -107,8 +146,10 @@ impl State {
 
     /// The instances that have the files of the kept containers: of each, the last one that was started.
     pub fn holders(&self) -> impl Iterator<Item = &cri::Container> {
-        let instances = self.kept.controls.keys().filter_map(|name| self.containers.get(name));
-        instances.filter_map(|all| all.iter().rfind(|c| c.state != ContainerState::Created))
+        self.kept.controls.keys().filter_map(|name| {
+            let instances = self.containers.get(name)?;
+            instances.iter().rfind(|instance| instance.state != ContainerState::Created)
+        })
     }
 
     /// Whether removing a sandbox, and with it its containers, may lose the files of a kept container.
@@ -127,32 +168,42 @@ impl State {
         has_passed: bool,
         now: Timestamp,
     ) {
-        let current = self.current(name).filter(|c| c.id == id && kind != Kind::Liveness);
-        let probe = find(&self.pod, name).and_then(|(spec, _)| spec.readiness_probe.as_ref());
-        let (Some(control), Some(current), Some(probe)) = (self.control(name), current, probe)
-        else {
+        if kind == Kind::Liveness {
             return;
-        };
-        let uptime =
-            now.duration_since(time(current.started_at).unwrap_or(now)).unsigned_abs().as_secs();
-        let period = uptime / Timing::from(probe).period.as_secs();
+        }
+        let Some(control) = self.control(name) else { return };
+        let Some(current) = self.current(name).filter(|current| current.id == id) else { return };
+        let Some(probe) = self.readiness_probe(name) else { return };
+        let started_at = time(current.started_at).unwrap_or(now);
+        let uptime_seconds = now.duration_since(started_at).unsigned_abs().as_secs();
+        let period = uptime_seconds / Timing::from(probe).period.as_secs();
+
         let health = self.kept.health.entry(name.to_owned()).or_default();
         if has_passed || health.id != id {
             *health = Health { id: id.to_owned(), has_passed, ..Health::default() };
         }
-        let is_due = period > health.period && uptime >= control.start_period_seconds.into();
-        if !has_passed && (health.has_passed || is_due) {
-            (health.failures, health.period) = (health.failures.saturating_add(1), period);
+        if has_passed {
+            return;
+        }
+        let is_new_period = period > health.period;
+        let is_after_start_period = uptime_seconds >= control.start_period_seconds.into();
+        if health.has_passed || (is_new_period && is_after_start_period) {
+            health.failures = health.failures.saturating_add(1);
+            health.period = period;
         }
     }
 
+    fn readiness_probe(&self, container: &str) -> Option<&Probe> {
+        let (spec, _) = find(&self.pod, container)?;
+        spec.readiness_probe.as_ref()
+    }
+
     fn is_unhealthy(&self, name: &str) -> bool {
-        let running = self.current(name).filter(|current| may_run(current));
-        let health = self.kept.health.get(name).filter(|h| running.is_some_and(|c| c.id == h.id));
-        let probe = find(&self.pod, name).and_then(|(spec, _)| spec.readiness_probe.as_ref());
-        health
-            .zip(probe)
-            .is_some_and(|(h, probe)| h.failures >= probe.failure_threshold.unwrap_or(3))
+        let Some(current) = self.current(name) else { return false };
+        let Some(health) = self.kept.health.get(name) else { return false };
+        let Some(probe) = self.readiness_probe(name) else { return false };
+        let is_about_running_instance = may_run(current) && current.id == health.id;
+        is_about_running_instance && health.failures >= probe.failure_threshold.unwrap_or(3)
     }
 
     /// The type, the status and the reason of each kept container's condition.
