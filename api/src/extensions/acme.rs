@@ -55,27 +55,27 @@ impl Settings {
             Err(Cause::InvalidSettings.with(format!("the ConfigMap {namespace}/{name} {what}")))
         };
         let mut settings = Settings::default();
-        let mut accepts = false;
+        let mut accepts_terms = false;
         for (key, value) in data {
             let value = value.trim_start_matches('\u{feff}').trim();
-            let text = (!value.is_empty()).then(|| value.to_owned());
+            let non_empty = (!value.is_empty()).then(|| value.to_owned());
             let words = value.split(',').flat_map(str::split_whitespace);
             let words = words.map(|word| word.trim_matches(['*', '.']).to_ascii_lowercase());
             let is_https = || value.starts_with("https://") && value.parse::<http::Uri>().is_ok();
             match key.as_str() {
-                "accept-terms" => accepts = value == "true",
-                "directory" if is_https() => settings.directory = text,
+                "accept-terms" => accepts_terms = value == "true",
+                "directory" if is_https() => settings.directory = non_empty,
                 "directory" => return invalid("has a directory that is not an HTTPS URL"),
-                "ca" if Leaf::parse(value.as_bytes()).is_some() => settings.ca = text,
+                "ca" if Leaf::parse(value.as_bytes()).is_some() => settings.ca = non_empty,
                 "ca" => return invalid("has no PEM certificate in the key ca"),
-                "email" => settings.email = text,
-                "profile" => settings.profile = text,
+                "email" => settings.email = non_empty,
+                "profile" => settings.profile = non_empty,
                 "domains" => settings.domains = Some(words.collect()),
                 "issuers" => settings.issuers = words.collect(),
                 _ => return invalid(&format!("has the unknown key {key:?}")),
             }
         }
-        if accepts { Ok(settings) } else { invalid("lacks accept-terms=true") }
+        if accepts_terms { Ok(settings) } else { invalid("lacks accept-terms=true") }
     }
 }
 
@@ -98,9 +98,12 @@ pub fn statuses(annotation: Option<&str>) -> Statuses {
 
 /// The certificates that rkube obtains for an object.
 pub fn automatic(object: &Value) -> Statuses {
-    let mut all = statuses(object["metadata"]["annotations"][STATUS].as_str());
-    all.retain(|_, status| status.problem.is_none() || status.failure().is_some());
-    all
+    let mut certificates = statuses(object["metadata"]["annotations"][STATUS].as_str());
+    certificates.retain(|_, status| {
+        let is_provided_by_user = status.problem.is_some() && status.failure().is_none();
+        !is_provided_by_user
+    });
+    certificates
 }
 
 /// The state of an automatic certificate.

@@ -49,7 +49,8 @@ pub async fn open(
             builder.create(&new, directory.into(), binding.as_ref()).await?;
         let data =
             json!({account_key: json!(credentials).to_string(), contact_key: contact.concat()});
-        return patch(client, json!({"stringData": data})).await.map(|()| account);
+        patch(client, json!({"stringData": data})).await?;
+        return Ok(account);
     };
     // Tenants see this error, so it must not quote the Secret.
     let credentials = serde_json::from_str(stored).ok();
@@ -65,8 +66,8 @@ pub async fn open(
 
 /// Removes an account that the CA no longer knows.
 pub async fn forget(client: &Client, directory: &str) -> Result<()> {
-    patch(client, json!({"data": Value::from_iter(keys(directory).map(|key| (key, Value::Null)))}))
-        .await
+    let removals = Value::from_iter(keys(directory).map(|key| (key, Value::Null)));
+    patch(client, json!({"data": removals})).await
 }
 
 fn binding(secret: &Secret) -> Result<Option<ExternalAccountKey>> {
@@ -74,10 +75,8 @@ fn binding(secret: &Secret) -> Result<Option<ExternalAccountKey>> {
         [None, None] => Ok(None),
         [Some(id), Some(key)] => {
             let key = URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')).ok();
-            Ok(Some(ExternalAccountKey::new(
-                id.into(),
-                &key.context("eab-hmac-key is not in base64url")?,
-            )))
+            let key = key.context("eab-hmac-key is not in base64url")?;
+            Ok(Some(ExternalAccountKey::new(id.into(), &key)))
         }
         _ => bail!("eab-key-id and eab-hmac-key require each other"),
     }

@@ -5,7 +5,7 @@ use super::job::{Attempt, Shared};
 use super::reachability::Reachability;
 use super::requests::{Request, is_requesting};
 use super::secrets::{NAMESPACE, Secrets, record_store};
-use super::{Action, Job, Reconciler, View};
+use super::{Action, Job, Reconciler, StatusChange, View};
 use crate::claim::ignore_not_found;
 use crate::common::annotation;
 use crate::context::Context;
@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::api::{DeleteParams, ObjectMeta, Patch};
 use parking_lot::Mutex;
-use rkube_api::extensions::acme::{self, Cause, Settings, Statuses};
+use rkube_api::extensions::acme::{self, Cause, Settings, Status};
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::{ingress::Classes, meta::split_api_version, tls_secret};
 use rkube_runtime::gateway::{resource, watch_definition};
@@ -100,21 +100,19 @@ async fn run(ctx: Context, queue: WorkQueue<()>, extensions: Arc<Mutex<Extension
     let is_involved =
         |meta: &ObjectMeta| is_requesting(meta, false) || annotation(meta, acme::STATUS).is_some();
     let has_gateway = || {
-        extensions
-            .lock()
-            .gateways
-            .iter()
-            .flat_map(|all| all.of(Kind::Gateway))
-            .any(|one| is_involved(&one.metadata))
+        let extensions = extensions.lock();
+        let Some(objects) = &extensions.gateways else { return false };
+        objects.of(Kind::Gateway).any(|gateway| is_involved(&gateway.metadata))
     };
-    while hosts.is_empty() && !has_gateway() && !ingresses.any(|one| is_involved(&one.metadata)) {
+    let has_ingress = || ingresses.any(|ingress| is_involved(&ingress.metadata));
+    while hosts.is_empty() && !has_gateway() && !has_ingress() {
         queue.take().await;
         queue.done(&(), Duration::ZERO);
     }
+    let tls_secrets = ctx.caches.selected(&format!("type={}", tls_secret::TYPE));
     let secrets = Secrets {
         client: ctx.client.clone(),
-        certificates: synced(&queue, ctx.caches.selected(&format!("type={}", tls_secret::TYPE)))
-            .await,
+        certificates: synced(&queue, tls_secrets).await,
         records: synced(&queue, record_store(&ctx)).await,
     };
     let controller = Certificates {
@@ -175,12 +173,9 @@ impl Certificates {
         running.insert(request.id(), (request, AbortOnDropHandle::new(task)));
     }
 
-    async fn report(
-        &self,
-        object: ObjectReference,
-        old: Statuses,
-        new: Statuses,
-    ) -> Result<(), ClientError> {
+    /// Writes the annotation, and then records the events about the change.
+    async fn report(&self, change: StatusChange) -> Result<(), ClientError> {
+        let StatusChange { object, old, new } = change;
         let ObjectReference { api_version, kind, namespace, name, uid, .. } = object.clone();
         let client = &self.ctx.client;
         let key = ObjectKey::new(namespace.unwrap_or_default(), name.unwrap_or_default());
@@ -188,43 +183,61 @@ impl Certificates {
         let patch =
             Patch::Merge(json!({"metadata": {"uid": uid, "annotations": {acme::STATUS: value}}}));
         if kind.as_deref() == Some(Kind::Gateway.name()) {
-            let resource =
-                resource(Kind::Gateway, split_api_version(&api_version.unwrap_or_default()).1);
+            let api_version = api_version.unwrap_or_default();
+            let (_, version) = split_api_version(&api_version);
+            let resource = resource(Kind::Gateway, version);
             client.patch_dynamic(&resource, &key, patch).await?;
         } else {
             client.patch::<Ingress>(&key, patch).await?;
         }
-        for (secret, status) in new {
-            let old = old.get(&secret);
-            let (kind, reason, message) = match (status.failure(), status.expires) {
-                (Some(problem), _)
-                    if status.next_attempt.is_some()
-                        || old.is_none_or(|old| old.problem != status.problem) =>
-                {
-                    (
-                        EventType::Warning,
-                        acme::FAILED_REASON,
-                        format!(
-                            "Failed to obtain a certificate for the Secret {secret:?}: {problem}"
-                        ),
-                    )
-                }
-                (None, Some(expiry))
-                    if status.problem.is_none()
-                        && old.is_some_and(|old| old.expires != status.expires) =>
-                {
-                    (
-                        EventType::Normal,
-                        "CertificateIssued",
-                        format!("The Secret {secret:?} has a certificate until {expiry}"),
-                    )
-                }
-                _ => continue,
-            };
-            self.events.event_about(object.clone(), kind, reason, &message);
+        for (secret, status) in &new {
+            self.record_event(&object, secret, old.get(secret), status);
         }
         Ok(())
     }
+
+    fn record_event(
+        &self,
+        object: &ObjectReference,
+        secret: &str,
+        old: Option<&Status>,
+        new: &Status,
+    ) {
+        if let Some(problem) = new.failure() {
+            let is_new_problem = old.is_none_or(|old| old.problem != new.problem);
+            let will_retry = new.next_attempt.is_some();
+            if is_new_problem || will_retry {
+                let message =
+                    format!("Failed to obtain a certificate for the Secret {secret:?}: {problem}");
+                self.events.event_about(
+                    object.clone(),
+                    EventType::Warning,
+                    acme::FAILED_REASON,
+                    &message,
+                );
+            }
+            return;
+        }
+        let has_new_expiry = old.is_some_and(|old| old.expires != new.expires);
+        if new.problem.is_none()
+            && has_new_expiry
+            && let Some(expiry) = new.expires
+        {
+            let message = format!("The Secret {secret:?} has a certificate until {expiry}");
+            self.events.event_about(
+                object.clone(),
+                EventType::Normal,
+                "CertificateIssued",
+                &message,
+            );
+        }
+    }
+}
+
+/// The data of the only ConfigMap in a cache, if the ConfigMap exists.
+fn data_of(config_maps: &Store<ConfigMap>) -> Option<BTreeMap<String, String>> {
+    let config_map = config_maps.list().pop()?;
+    Some(config_map.data.clone().unwrap_or_default())
 }
 
 #[async_trait]
@@ -249,33 +262,35 @@ impl Controller for Certificates {
             .map(|(id, (request, _))| (id.clone(), request.clone()))
             .collect();
         let Extensions { gateways, has_cert_manager } = self.extensions.lock().clone();
-        let data = |maps: &Store<ConfigMap>| {
-            maps.list().pop().map(|map| map.data.clone().unwrap_or_default())
+        let settings = match data_of(&self.settings) {
+            Some(data) => Settings::read(&data),
+            None => Err(Cause::NotEnabled.with("no administrator has enabled ACME")),
         };
-        let settings = data(&self.settings)
-            .ok_or_else(|| Cause::NotEnabled.with("no administrator has enabled ACME"));
-        let hosts = data(&self.hosts).into_iter().flatten();
+        let mut hosts = BTreeMap::new();
+        for (name, json) in data_of(&self.hosts).unwrap_or_default() {
+            hosts.insert(name, serde_json::from_str(&json).unwrap_or_default());
+        }
         let mut classes = Classes::default();
-        self.classes.list().iter().for_each(|class| classes.insert(class));
+        for class in self.classes.list() {
+            classes.insert(&class);
+        }
         Some(View {
             running,
             ingresses: self.ingresses.list(),
             classes,
             gateways: gateways?,
             has_cert_manager: has_cert_manager?,
-            settings: settings.and_then(|data| Settings::read(&data)),
+            settings,
             secrets: self.shared.secrets.certificates.clone(),
             records: self.shared.secrets.records(),
-            hosts: hosts
-                .map(|(name, text)| (name, serde_json::from_str(&text).unwrap_or_default()))
-                .collect(),
+            hosts,
         })
     }
 
     async fn act(&self, _key: &(), view: &View, action: Action) -> Result<(), ActError> {
         let client = &self.ctx.client;
         match action {
-            Action::SetMetrics(all) => self.ctx.metrics.set_certificates(&all),
+            Action::SetMetrics(statuses) => self.ctx.metrics.set_certificates(&statuses),
             Action::PublishHosts(hosts) => {
                 let key = ObjectKey::new(acme::HOSTS.0, acme::HOSTS.1);
                 let data = Value::from_iter(
@@ -291,16 +306,14 @@ impl Controller for Certificates {
             }
             Action::Save(record) => self.shared.secrets.save(&record).await?,
             Action::DeleteRecord(id) => {
-                ignore_not_found(
-                    client
-                        .delete::<Secret>(&ObjectKey::new(NAMESPACE, id), &DeleteParams::default())
-                        .await,
-                )?;
+                let key = ObjectKey::new(NAMESPACE, id);
+                ignore_not_found(client.delete::<Secret>(&key, &DeleteParams::default()).await)?;
             }
-            Action::Report(reports) => {
+            Action::Report(changes) => {
+                // An object that cannot be written must not delay the status of the others.
                 let mut outcome = Ok(());
-                for (object, old, new) in reports {
-                    outcome = ignore_not_found(self.report(object, old, new).await).and(outcome);
+                for change in changes {
+                    outcome = ignore_not_found(self.report(change).await).and(outcome);
                 }
                 outcome?;
             }

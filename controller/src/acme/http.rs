@@ -80,9 +80,11 @@ impl HttpClient for CaClient {
     }
 }
 
+/// Parses the header `Retry-After`, which has either seconds or a date.
 pub fn parse_retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
-    let seconds =
-        value.parse().map(|seconds: u32| after(now, SignedDuration::from_secs(seconds.into())));
-    let at = seconds.or_else(|_| DateTimeParser::new().parse_timestamp(value)).ok()?;
+    let at = match value.parse::<u32>() {
+        Ok(seconds) => after(now, SignedDuration::from_secs(seconds.into())),
+        Err(_) => DateTimeParser::new().parse_timestamp(value).ok()?,
+    };
     Some(at.min(after(now, MAX_RETRY_AFTER)))
 }

@@ -2,7 +2,7 @@
 
 use super::http::CaClient;
 use super::reachability::{Reachability, kind};
-use super::record::{Advice, Failure, HOUR, PendingOrder, Record};
+use super::record::{Advice, Failure, HOUR, IssuanceRecord, PendingOrder};
 use super::requests::LOCAL_CA;
 use super::secrets::{Issued, Secrets};
 use super::{account, digest, local_ca};
@@ -40,11 +40,23 @@ pub struct Attempt {
     pub settings: Settings,
     pub http: CaClient,
     pub reachability: Reachability,
-    pub record: Record,
+    pub record: IssuanceRecord,
 }
 
 fn identifier(leaf: &Leaf) -> Option<CertificateIdentifier<'static>> {
     CertificateIdentifier::try_from(&CertificateDer::from(leaf.der.as_slice())).ok()
+}
+
+/// Classifies an error that is not a response of the CA. Unless it is a [`Failure`] itself, the order can be resumed.
+fn failure_without_ca_error(error: anyhow::Error) -> Failure {
+    let error = match error.downcast::<Failure>() {
+        Ok(failure) => return failure,
+        Err(error) => error,
+    };
+    match error.downcast::<Problem>() {
+        Ok(problem) => Failure::Interrupted(problem),
+        Err(error) => Failure::Interrupted(Cause::Other.with(format!("{error:#}"))),
+    }
 }
 
 impl Attempt {
@@ -55,42 +67,36 @@ impl Attempt {
     async fn account(&self) -> Result<Account> {
         let client = &self.shared.secrets.client;
         let _setup = self.shared.setup.lock().await;
-        account::open(
-            client,
-            &self.http,
-            &self.record.request.issuer,
-            self.settings.email.as_deref(),
-        )
-        .await
+        let directory = &self.record.request.issuer;
+        account::open(client, &self.http, directory, self.settings.email.as_deref()).await
     }
 
     /// Updates the record's renewal information.
     pub async fn fetch_advice(&mut self, leaf: &Leaf) {
-        let fetch = async {
-            let id = identifier(leaf).context("the certificate has no authority key identifier")?;
-            match self.account().await?.renewal_info(&id).await {
-                Err(Error::Unsupported(_)) => Ok((None, MAX_ADVICE_INTERVAL)),
-                response => {
-                    let (info, delay) = response?;
-                    let window = [info.suggested_window.start, info.suggested_window.end];
-                    let [start, end] = window.map(|at| Timestamp::from_second(at.unix_timestamp()));
-                    anyhow::Ok((
-                        Some([start?, end?]),
-                        delay.clamp(MIN_ADVICE_INTERVAL, MAX_ADVICE_INTERVAL),
-                    ))
-                }
-            }
-        };
-        let (window, delay) = match fetch.await {
+        let (window, delay) = match self.renewal_window(leaf).await {
             Ok((window, delay)) => (window, SignedDuration::try_from(delay).unwrap_or(HOUR)),
             Err(error) => {
                 tracing::warn!(error = format!("{error:#}"), hosts = ?leaf.names, "failed to fetch renewal information");
-                (self.record.advice_for(leaf).and_then(|advice| advice.window), HOUR)
+                let previous_window = self.record.advice_for(leaf).and_then(|advice| advice.window);
+                (previous_window, HOUR)
             }
         };
-        let check_at =
-            after(self.shared.clock.now(), delay).max(self.http.retry_after().unwrap_or_default());
+        let held_until = self.http.retry_after().unwrap_or_default();
+        let check_at = after(self.shared.clock.now(), delay).max(held_until);
         self.record.advice = Advice { certificate: digest(&leaf.der), window, check_at };
+    }
+
+    /// The window in which the CA suggests a renewal, if it supports that, and the delay until the next request.
+    async fn renewal_window(&self, leaf: &Leaf) -> Result<(Option<[Timestamp; 2]>, Duration)> {
+        let id = identifier(leaf).context("the certificate has no authority key identifier")?;
+        let account = self.account().await?;
+        let (info, delay) = match account.renewal_info(&id).await {
+            Err(Error::Unsupported(_)) => return Ok((None, MAX_ADVICE_INTERVAL)),
+            response => response?,
+        };
+        let start = Timestamp::from_second(info.suggested_window.start.unix_timestamp())?;
+        let end = Timestamp::from_second(info.suggested_window.end.unix_timestamp())?;
+        Ok((Some([start, end]), delay.clamp(MIN_ADVICE_INTERVAL, MAX_ADVICE_INTERVAL)))
     }
 
     /// Tries to fill the Secret, and updates the record with the outcome.
@@ -103,20 +109,20 @@ impl Attempt {
         self.record.fail(failure, self.http.retry_after(), self.shared.clock.now());
     }
 
+    /// Decides whether an error ends the order. An account that the CA no longer knows is removed with its order.
     async fn classify(&mut self, error: anyhow::Error) -> Failure {
         let Some(Error::Api(error)) = error.downcast_ref() else {
-            let other = |error| Cause::Other.with(format!("{error:#}"));
-            return error.downcast().unwrap_or_else(|error| {
-                Failure::Interrupted(error.downcast::<Problem>().unwrap_or_else(other))
-            });
+            return failure_without_ca_error(error);
         };
         let problem = self.reachability.explain(error, None);
         let client = &self.shared.secrets.client;
         match kind(error) {
             "badNonce" | "rateLimited" => Failure::Interrupted(problem),
-            "accountDoesNotExist"
-                if account::forget(client, &self.record.request.issuer).await.is_ok() =>
-            {
+            "accountDoesNotExist" => {
+                let forgotten = account::forget(client, &self.record.request.issuer).await;
+                if forgotten.is_err() {
+                    return Failure::Rejected(problem);
+                }
                 self.record.order = None;
                 Failure::Interrupted(problem)
             }
@@ -127,7 +133,8 @@ impl Attempt {
     async fn issue(&mut self, current: Option<&Leaf>) -> Result<Leaf> {
         let shared = self.shared.clone();
         let request = self.record.request.clone();
-        shared.secrets.read_own(&request).await?;
+        // No order is placed for a Secret of the user, because its certificate could not be stored.
+        shared.secrets.read_managed(&request).await?;
         let issued = if request.issuer == LOCAL_CA {
             let _setup = shared.setup.lock().await;
             local_ca::issue(&shared.secrets.client, &request, shared.clock.now()).await?
@@ -148,52 +155,46 @@ impl Attempt {
     /// Takes a new or a stored order from its current state to its end.
     async fn order(&mut self, current: Option<&Leaf>) -> Result<Issued> {
         let account = self.account().await?;
-        let (mut order, key) = match &self.record.order {
-            Some(stored) => {
-                (account.order(stored.url.clone()).await?, KeyPair::from_pem(&stored.key)?)
-            }
-            None => (
-                self.place(&account, current).await?,
-                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
-            ),
+        let (mut order, key) = if let Some(stored) = &self.record.order {
+            let order = account.order(stored.url.clone()).await?;
+            (order, KeyPair::from_pem(&stored.key)?)
+        } else {
+            let order = self.place(&account, current).await?;
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+            self.record.order = Some(PendingOrder {
+                url: order.url().into(),
+                key: key.serialize_pem(),
+                ..PendingOrder::default()
+            });
+            (order, key)
         };
-        let pending = PendingOrder {
-            url: order.url().into(),
-            key: key.serialize_pem(),
-            ..PendingOrder::default()
-        };
-        self.record.order.get_or_insert(pending);
         self.save().await?;
         let validated = self.validate(&mut order).await;
         if order.state().status == OrderStatus::Invalid {
-            return Err(Failure::Rejected(self.rejection(&mut order).await?).into());
+            let problem = self.rejection(&mut order).await?;
+            return Err(Failure::Rejected(problem).into());
         }
         validated?;
         if order.state().status == OrderStatus::Ready {
-            let mut params =
-                CertificateParams::new(Vec::from_iter(self.record.request.hosts.clone()))?;
+            let hosts = Vec::from_iter(self.record.request.hosts.clone());
+            let mut params = CertificateParams::new(hosts)?;
             params.distinguished_name = DistinguishedName::new();
             order.finalize_csr(params.serialize_request(&key)?.der()).await?;
         }
-        Ok(Issued {
-            chain: order.poll_certificate(&POLLING).await?,
-            key: key.serialize_pem(),
-            ca: None,
-        })
+        let chain = order.poll_certificate(&POLLING).await?;
+        Ok(Issued { chain, key: key.serialize_pem(), ca: None })
     }
 
     async fn place(&self, account: &Account, current: Option<&Leaf>) -> Result<Order, Error> {
         let names = Vec::from_iter(self.record.request.hosts.iter().cloned().map(Identifier::Dns));
-        let new = || {
-            self.settings
-                .profile
-                .iter()
-                .fold(NewOrder::new(&names), |order, name| order.profile(name))
+        let new_order = || match &self.settings.profile {
+            Some(profile) => NewOrder::new(&names).profile(profile),
+            None => NewOrder::new(&names),
         };
         // A replacement is exempt from rate limits. The CA rejects it if an earlier order has named the certificate,
         // or if that is another account's; and the library, if the CA does not support it.
         if let Some(id) = current.and_then(identifier) {
-            match account.new_order(&new().replaces(id)).await {
+            match account.new_order(&new_order().replaces(id)).await {
                 Err(Error::Api(error)) if ["rateLimited", "badNonce"].contains(&kind(&error)) => {
                     return Err(error.into());
                 }
@@ -201,7 +202,7 @@ impl Attempt {
                 result => return result,
             }
         }
-        account.new_order(&new()).await
+        account.new_order(&new_order()).await
     }
 
     /// Publishes the challenges of a pending order, and waits for the CA's verdict.
@@ -210,20 +211,23 @@ impl Attempt {
             return Ok(());
         }
         let mut authorizations = order.authorizations();
-        let mut last = None;
+        let mut last_challenge = None;
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
-            if authorization.status == AuthorizationStatus::Pending {
-                let challenge = authorization
-                    .challenge(ChallengeType::Http01)
-                    .context("the CA offers no HTTP-01 challenge")?;
-                let response = challenge.key_authorization().as_str().to_owned();
-                last =
-                    Some((challenge.identifier().to_string(), (challenge.token.clone(), response)));
-                self.record.order.get_or_insert_default().challenges.extend(last.clone());
+            if authorization.status != AuthorizationStatus::Pending {
+                continue;
             }
+            let challenge = authorization
+                .challenge(ChallengeType::Http01)
+                .context("the CA offers no HTTP-01 challenge")?;
+            let host = challenge.identifier().to_string();
+            let token = challenge.token.clone();
+            let response = challenge.key_authorization().as_str().to_owned();
+            let pending = self.record.order.get_or_insert_default();
+            pending.challenges.insert(host.clone(), (token.clone(), response.clone()));
+            last_challenge = Some((host, token, response));
         }
-        // A node receives all challenges in one update.
-        if let Some((host, (token, response))) = last {
+        // A node receives all challenges in one update, so a node that serves the last one serves all.
+        if let Some((host, token, response)) = last_challenge {
             self.save().await?;
             self.reachability.await_nodes(&host, &token, &response).await?;
         }
@@ -244,16 +248,16 @@ impl Attempt {
     async fn rejection(&self, order: &mut Order) -> Result<Problem> {
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await.transpose()? {
-            if let Some(error) =
-                authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref())
-            {
-                return Ok(self
-                    .reachability
-                    .explain(error, Some(&authorization.identifier().to_string())));
+            let error =
+                authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
+            if let Some(error) = error {
+                let host = authorization.identifier().to_string();
+                return Ok(self.reachability.explain(error, Some(&host)));
             }
         }
-        let explained =
-            order.state().error.as_ref().map(|error| self.reachability.explain(error, None));
-        Ok(explained.unwrap_or_else(|| Cause::Other.with("the order has expired")))
+        match &order.state().error {
+            Some(error) => Ok(self.reachability.explain(error, None)),
+            None => Ok(Cause::Other.with("the order has expired")),
+        }
     }
 }

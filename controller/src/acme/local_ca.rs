@@ -54,9 +54,8 @@ fn generate(now: Timestamp) -> Result<Secret> {
         excluded_subtrees: addresses.map(GeneralSubtree::IpAddress).into(),
     });
     let data = json!({"ca.crt": params.self_signed(&key)?.pem(), "ca.key": key.serialize_pem()});
-    Ok(serde_json::from_value(
-        json!({"metadata": {"namespace": NAMESPACE, "name": SECRET}, "stringData": data}),
-    )?)
+    let secret = json!({"metadata": {"namespace": NAMESPACE, "name": SECRET}, "stringData": data});
+    Ok(serde_json::from_value(secret)?)
 }
 
 fn parameters(
@@ -69,6 +68,7 @@ fn parameters(
     let now = SystemTime::from(now);
     params.distinguished_name.push(DnType::CommonName, name);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    (params.not_before, params.not_after) = ((now - DAY).into(), (now + DAY * days).into());
+    params.not_before = (now - DAY).into();
+    params.not_after = (now + DAY * days).into();
     Ok(params)
 }

@@ -21,9 +21,10 @@ pub const HOUR: SignedDuration = SignedDuration::from_hours(1);
 /// A certificate with less than this lifetime is renewed after half of it.
 const SHORT_LIFETIME: SignedDuration = SignedDuration::from_hours(10 * 24);
 
+/// The pending order, the recent outcomes and the backoff of one [`Request`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Record {
+pub struct IssuanceRecord {
     pub request: Request,
     /// The version of the requesting objects at the last attempt.
     pub version: String,
@@ -77,11 +78,13 @@ pub enum Failure {
     Interrupted(Problem),
 }
 
-impl Record {
+impl IssuanceRecord {
     pub fn advice_for(&self, leaf: &Leaf) -> Option<&Advice> {
-        Some(&self.advice).filter(|advice| advice.certificate == digest(&leaf.der))
+        let is_about_leaf = self.advice.certificate == digest(&leaf.der);
+        is_about_leaf.then_some(&self.advice)
     }
 
+    /// A time in the window that the CA suggests, if that is plausible, or else after a share of the lifetime.
     pub fn renewal_at(&self, leaf: &Leaf) -> Timestamp {
         let (start, delay) = match self.advice_for(leaf).and_then(|advice| advice.window) {
             Some([start, end]) if start < end && end <= leaf.not_after => {
@@ -95,18 +98,24 @@ impl Record {
         after(start, SignedDuration::from_secs(delay.as_secs()))
     }
 
-    /// The earliest time that the rate limits allow. They span `all` records with a common host, so that renaming a
-    /// Secret or adding a host resets nothing.
-    pub fn permitted_at<'a>(&self, all: impl Iterator<Item = &'a Record>) -> Timestamp {
-        let own = &self.request;
-        let related = all.filter(|Record { request, .. }| {
-            request.issuer == own.issuer && !request.hosts.is_disjoint(&own.hosts)
-        });
-        let related = Vec::from_iter(related);
-        let mut orders = Vec::from_iter(related.iter().flat_map(|record| &record.orders));
+    /// The earliest time that the rate limits allow. They span all records with the same issuer and a common host, so
+    /// that renaming a Secret or adding a host resets nothing.
+    pub fn permitted_at<'a>(&self, records: impl Iterator<Item = &'a IssuanceRecord>) -> Timestamp {
+        let mut limits = Vec::new();
+        let mut orders: Vec<Timestamp> = Vec::new();
+        for record in records {
+            let has_same_issuer = record.request.issuer == self.request.issuer;
+            let has_common_host = !record.request.hosts.is_disjoint(&self.request.hosts);
+            if has_same_issuer && has_common_host {
+                limits.push(record.held_until);
+                orders.extend(&record.orders);
+            }
+        }
         orders.sort();
-        let free = orders.iter().nth_back(MAX_ORDERS_PER_HOUR - 1).map(|at| after(**at, HOUR));
-        related.iter().map(|record| record.held_until).chain(free).max().unwrap_or_default()
+        if let Some(oldest_counted) = orders.iter().nth_back(MAX_ORDERS_PER_HOUR - 1) {
+            limits.push(after(*oldest_counted, HOUR));
+        }
+        limits.into_iter().max().unwrap_or_default()
     }
 
     /// From when the record limits no other.
@@ -121,32 +130,49 @@ impl Record {
         self.orders.push(now);
     }
 
+    /// Permits the next attempt at once, as far as the rate limits do.
+    pub fn reset_backoff(&mut self) {
+        self.rejections = 0;
+        self.interruptions = 0;
+        self.retry_at = Timestamp::default();
+    }
+
     pub fn succeed(&mut self, leaf: &Leaf, now: Timestamp) {
+        let had_order = self.order.take().is_some();
         // An early repetition counts, such as after a deletion of the Secret or with a wrong clock.
-        if self.order.take().is_some() && now.duration_since(self.issued_at) < leaf.lifetime() / 4 {
+        let is_early = now.duration_since(self.issued_at) < leaf.lifetime() / 4;
+        if had_order && is_early {
             self.count_order(now);
         }
-        (self.problem, self.rejections, self.interruptions) = (None, 0, 0);
-        (self.issued_at, self.retry_at) = (now, Timestamp::default());
+        self.problem = None;
+        self.issued_at = now;
+        self.reset_backoff();
     }
 
     pub fn fail(&mut self, failure: Failure, retry_after: Option<Timestamp>, now: Timestamp) {
-        let next = |count: &mut usize, delays: &[i64]| {
-            *count += 1;
-            delays[delays.len().min(*count) - 1]
-        };
-        let (problem, seconds) = match failure {
+        let (problem, delay_seconds) = match failure {
             Failure::Interrupted(problem) => {
-                (problem, next(&mut self.interruptions, &INTERRUPTION_DELAY_SECONDS))
+                self.interruptions += 1;
+                (problem, delay_after(self.interruptions, &INTERRUPTION_DELAY_SECONDS))
             }
             Failure::Rejected(problem) => {
                 self.count_order(now);
-                (problem, 60 * next(&mut self.rejections, &REJECTION_DELAY_MINUTES))
+                self.rejections += 1;
+                (problem, 60 * delay_after(self.rejections, &REJECTION_DELAY_MINUTES))
             }
         };
-        let assumed = (problem.cause == Cause::RateLimited).then(|| after(now, HOUR));
-        self.held_until = retry_after.or(assumed).unwrap_or_default();
-        (self.problem, self.retry_at) =
-            (Some(problem), after(now, SignedDuration::from_secs(seconds)));
+        self.held_until = match retry_after {
+            Some(until) => until,
+            // The CA has not stated when its limit ends.
+            None if problem.cause == Cause::RateLimited => after(now, HOUR),
+            None => Timestamp::default(),
+        };
+        self.problem = Some(problem);
+        self.retry_at = after(now, SignedDuration::from_secs(delay_seconds));
     }
+}
+
+/// The delay after one or more failures. The last of the `delays` repeats.
+fn delay_after(failures: usize, delays: &[i64]) -> i64 {
+    delays[failures.min(delays.len()) - 1]
 }

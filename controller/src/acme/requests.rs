@@ -59,7 +59,7 @@ pub fn is_requesting(metadata: &ObjectMeta, has_cert_manager: bool) -> bool {
     match annotation(metadata, acme::REQUEST) {
         Some("false") => false,
         _ if is_for_cert_manager => !has_cert_manager,
-        own => own.is_some(),
+        request => request.is_some(),
     }
 }
 
@@ -67,75 +67,87 @@ impl<'a> Site<'a> {
     /// All sites, oldest first.
     pub fn all(view: &'a View) -> Vec<Self> {
         let served = gateway::gateways(&view.gateways);
-        let objects =
-            [Kind::Gateway].into_iter().chain(Kind::ROUTES).flat_map(|kind| view.gateways.of(kind));
-        let ingresses = view.ingresses.iter().map(|ingress| Site::of_ingress(ingress, view));
-        let mut all = Vec::from_iter(
-            ingresses.chain(objects.map(|object| Site::of_gateway(object, &served, view))),
-        );
-        all.sort_by_key(|site| seniority(site.metadata));
-        all
+        let mut sites = Vec::new();
+        for ingress in &view.ingresses {
+            sites.push(Site::of_ingress(ingress, view));
+        }
+        for kind in [Kind::Gateway].into_iter().chain(Kind::ROUTES) {
+            for object in view.gateways.of(kind) {
+                sites.push(Site::of_gateway(object, &served, view));
+            }
+        }
+        sites.sort_by_key(|site| seniority(site.metadata));
+        sites
+    }
+
+    fn claims_for(&self, namespace: &str) -> bool {
+        self.namespaces.iter().any(|claimant| claimant == namespace)
     }
 
     fn of_ingress(ingress: &'a Ingress, view: &View) -> Self {
         let metadata = &ingress.metadata;
-        let within = namespace(&ingress.metadata);
-        let tls = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
+        let namespace = namespace(metadata);
+        let tls_entries = ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten());
         let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
-        let hosts = rules
-            .flat_map(|rule| &rule.host)
-            .chain(tls.clone().flat_map(|tls| tls.hosts.iter().flatten()));
-        let secrets = tls.cloned().map(|tls| {
-            (
-                ObjectKey::new(within, tls.secret_name.unwrap_or_default()),
-                tls.hosts.unwrap_or_default(),
-            )
-        });
+        let rule_hosts = rules.flat_map(|rule| &rule.host);
+        let tls_hosts = tls_entries.clone().flat_map(|tls| tls.hosts.iter().flatten());
+        let mut secrets = Vec::new();
+        if view.classes.serve(ingress) {
+            for tls in tls_entries.cloned() {
+                let secret = ObjectKey::new(namespace, tls.secret_name.unwrap_or_default());
+                secrets.push((secret, tls.hosts.unwrap_or_default()));
+            }
+        }
         Site {
             metadata,
             reference: reference(ingress),
-            secrets: requested(metadata, view.classes.serve(ingress).then_some(secrets), view),
-            hosts: hosts.map(String::as_str).collect(),
-            namespaces: vec![within.into()],
+            secrets: requested(metadata, secrets, view),
+            hosts: rule_hosts.chain(tls_hosts).map(String::as_str).collect(),
+            namespaces: vec![namespace.into()],
         }
     }
 
+    /// The site of a Gateway or a route.
     fn of_gateway(object: &'a Object, served: &[Gateway], view: &View) -> Self {
         let Object { metadata, spec, .. } = object;
-        let within = object.namespace();
+        let namespace = object.namespace();
         let gateway = served.iter().find(|gateway| std::ptr::eq(&*gateway.object, object));
-        let secrets = gateway.map(|gateway| {
-            gateway.listeners.iter().flat_map(|listener| {
+        let mut secrets = Vec::new();
+        for listener in gateway.into_iter().flat_map(|gateway| &gateway.listeners) {
+            for (secret_namespace, name) in listener.certificates.iter().flatten() {
                 // A ReferenceGrant permits reading another namespace's Secret, but not writing it.
-                let own = listener.certificates.iter().flatten().filter(|(at, _)| at == within);
-                own.map(|(at, name)| (ObjectKey::new(at, name), vec![listener.hostname.clone()]))
-            })
-        });
-        let listened = list(&spec["listeners"]).iter().map(|listener| &listener["hostname"]);
+                if secret_namespace == namespace {
+                    secrets
+                        .push((ObjectKey::new(namespace, name), vec![listener.hostname.clone()]));
+                }
+            }
+        }
+        let listener_hosts = list(&spec["listeners"]).iter().map(|listener| &listener["hostname"]);
+        let route_hosts = list(&spec["hostnames"]);
         let parents = list(&spec["parentRefs"])
             .iter()
-            .flat_map(|parent| gateway::parent_gateway(parent, within));
+            .flat_map(|parent| gateway::parent_gateway(parent, namespace));
+        let parent_namespaces = parents.map(|(parent_namespace, _)| parent_namespace);
         Site {
             metadata,
             reference: object.reference(),
             secrets: requested(metadata, secrets, view),
-            hosts: listened.chain(list(&spec["hostnames"])).map(text).collect(),
-            namespaces: parents.map(|(at, _)| at).chain([within.into()]).collect(),
+            hosts: listener_hosts.chain(route_hosts).map(text).collect(),
+            namespaces: parent_namespaces.chain([namespace.into()]).collect(),
         }
     }
 }
 
-/// `secrets` is `None` if the nodes do not serve the object. A request without any Secret gets a nameless one, for
-/// which the error is reported.
+/// The Secrets that an object requests, given those that the nodes serve for it. A request without any Secret gets a
+/// nameless one, for which the error is reported.
 fn requested(
     metadata: &ObjectMeta,
-    secrets: Option<impl Iterator<Item = (ObjectKey, Vec<String>)>>,
+    mut secrets: Vec<(ObjectKey, Vec<String>)>,
     view: &View,
 ) -> Vec<(ObjectKey, Vec<String>)> {
     if !is_requesting(metadata, view.has_cert_manager) {
         return Vec::new();
     }
-    let mut secrets = Vec::from_iter(secrets.into_iter().flatten());
     if secrets.is_empty() && annotation(metadata, acme::REQUEST).is_some() {
         secrets.push((ObjectKey::new(namespace(metadata), ""), Vec::new()));
     }
@@ -144,6 +156,7 @@ fn requested(
 
 /// Decides which namespace may have the certificates of a host.
 pub struct Owners<'a> {
+    /// Oldest first.
     sites: &'a [Site<'a>],
     /// The indexes of the sites that name a host or a wildcard.
     claims: HashMap<&'a str, Vec<usize>>,
@@ -155,7 +168,9 @@ impl<'a> Owners<'a> {
     pub fn new(sites: &'a [Site<'a>], previous: &'a BTreeMap<String, acme::Host>) -> Self {
         let mut claims = HashMap::<_, Vec<_>>::new();
         for (index, site) in sites.iter().enumerate() {
-            site.hosts.iter().for_each(|host| claims.entry(*host).or_default().push(index));
+            for host in &site.hosts {
+                claims.entry(*host).or_default().push(index);
+            }
         }
         Owners { sites, claims, previous }
     }
@@ -163,39 +178,46 @@ impl<'a> Owners<'a> {
     /// Whether a namespace owns a host. The oldest object decides, but an owner keeps its host for as long as it names
     /// it. Otherwise a tenant could take any host by adding it to an old Ingress.
     pub fn owns(&self, namespace: &str, host: &str) -> bool {
-        let wildcards = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
-        let claims =
-            wildcards.chain([host.to_owned()]).flat_map(|name| self.claims.get(name.as_str()));
-        let claims = BTreeSet::from_iter(claims.flatten());
-        let mut claimants = claims.iter().map(|index| &self.sites[**index].namespaces);
-        match self.previous.get(host) {
-            Some(owner) if claimants.clone().any(|all| all.contains(&owner.namespace)) => {
-                owner.namespace == namespace
+        let claimants = self.claimants(host);
+        if let Some(owner) = self.previous.get(host) {
+            let is_still_claimed = claimants.iter().any(|site| site.claims_for(&owner.namespace));
+            if is_still_claimed {
+                return owner.namespace == namespace;
             }
-            _ => claimants.next().is_some_and(|oldest| oldest.iter().any(|one| one == namespace)),
         }
+        claimants.first().is_some_and(|oldest| oldest.claims_for(namespace))
+    }
+
+    /// The sites that name a host or a wildcard above it, oldest first.
+    fn claimants(&self, host: &str) -> Vec<&'a Site<'a>> {
+        let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
+        let mut indexes = BTreeSet::<usize>::new();
+        for name in wildcards.chain([host.to_owned()]) {
+            indexes.extend(self.claims.get(name.as_str()).into_iter().flatten());
+        }
+        indexes.into_iter().map(|index| &self.sites[index]).collect()
     }
 }
 
 /// What all sites request for one Secret.
 #[derive(Default)]
-pub struct Wish<'a> {
+pub struct DesiredCertificate<'a> {
     pub hosts: BTreeSet<String>,
     /// Oldest first.
     sites: Vec<&'a ObjectMeta>,
 }
 
-impl<'a> Wish<'a> {
+impl<'a> DesiredCertificate<'a> {
     pub fn by_secret(sites: &'a [Site]) -> BTreeMap<&'a ObjectKey, Self> {
-        let mut all = BTreeMap::<_, Wish>::new();
+        let mut by_secret = BTreeMap::<_, DesiredCertificate>::new();
         for site in sites {
             for (secret, hosts) in &site.secrets {
-                let wish = all.entry(secret).or_default();
-                wish.hosts.extend(hosts.iter().filter(|host| !host.is_empty()).cloned());
-                wish.sites.push(site.metadata);
+                let desired = by_secret.entry(secret).or_default();
+                desired.hosts.extend(hosts.iter().filter(|host| !host.is_empty()).cloned());
+                desired.sites.push(site.metadata);
             }
         }
-        all
+        by_secret
     }
 
     /// Changes whenever a user changes one of the sites, or the settings.
@@ -208,6 +230,7 @@ impl<'a> Wish<'a> {
         digest(&(Vec::from_iter(versions), settings))
     }
 
+    /// Checks that the namespace may have the certificate, and selects its issuer.
     pub fn admit(
         &self,
         secret: &ObjectKey,
@@ -216,12 +239,8 @@ impl<'a> Wish<'a> {
     ) -> Result<Request, Problem> {
         let hosts = &self.hosts;
         let invalid = |why: &str| Err(Cause::InvalidRequest.with(why));
-        if self
-            .sites
-            .iter()
-            .flat_map(|site| annotation(site, acme::REQUEST))
-            .any(|value| value != "true")
-        {
+        let mut annotations = self.sites.iter().flat_map(|site| annotation(site, acme::REQUEST));
+        if annotations.any(|value| value != "true") {
             return invalid("the annotation rkube.dev/acme is neither true nor false");
         }
         if secret.name.is_empty() || hosts.is_empty() {
@@ -232,15 +251,20 @@ impl<'a> Wish<'a> {
         if let Some(host) = hosts.iter().find(|host| !owners.owns(&secret.namespace, host)) {
             return Err(Cause::HostTaken.with(format!("{host} belongs to another namespace")));
         }
-        let issuer = match hosts.iter().filter(|host| is_local(host)).count() {
-            0 => self.directory(view.settings.as_ref().map_err(Problem::clone)?)?,
-            all if all == hosts.len() => LOCAL_CA,
-            _ => return invalid("names below .localhost need a Secret of their own"),
+        let local_hosts = hosts.iter().filter(|host| is_local(host)).count();
+        let issuer = if local_hosts == 0 {
+            let settings = view.settings.as_ref().map_err(Problem::clone)?;
+            self.directory(settings)?
+        } else if local_hosts == hosts.len() {
+            LOCAL_CA
+        } else {
+            return invalid("names below .localhost need a Secret of their own");
         };
         let ObjectKey { namespace, name: secret } = secret.clone();
         Ok(Request { namespace, secret, hosts: hosts.clone(), issuer: issuer.into() })
     }
 
+    /// The URL of the ACME directory, if the settings permit the hosts and the issuers that the sites name.
     fn directory<'s>(&self, settings: &'s Settings) -> Result<&'s str, Problem> {
         let unlisted = |key: &str, name: &str| {
             Err(Cause::NotPermitted.with(format!(
@@ -252,14 +276,15 @@ impl<'a> Wish<'a> {
                 return Err(Cause::Wildcard
                     .with(format!("{host} is a wildcard, which needs a DNS-01 challenge")));
             }
-            if settings
-                .domains
-                .as_ref()
-                .is_some_and(|all| !all.iter().any(|domain| is_within(host, domain)))
-            {
+            let is_permitted = match &settings.domains {
+                Some(domains) => domains.iter().any(|domain| is_within(host, domain)),
+                None => true,
+            };
+            if !is_permitted {
                 return unlisted("domains", host);
             }
         }
+        // With rkube's annotation, a site consents to the configured CA whatever issuer it names.
         let implicit = self.sites.iter().filter(|site| annotation(site, acme::REQUEST).is_none());
         let issuers = Vec::from_iter(implicit.flat_map(|site| cert_manager_issuer(site)));
         // Any other name may mean a private CA, whose hosts must not appear in public logs.
@@ -269,8 +294,8 @@ impl<'a> Wish<'a> {
         if let Some(name) = issuers.iter().find(|name| !is_known(name)) {
             return unlisted("issuers", name);
         }
-        let is_staging =
-            issuers.iter().filter(|name| name.contains("staging")).count() == self.sites.len();
+        let staging_sites = issuers.iter().filter(|name| name.contains("staging")).count();
+        let is_staging = staging_sites == self.sites.len();
         let default = if is_staging { LetsEncrypt::Staging } else { LetsEncrypt::Production };
         Ok(settings.directory.as_deref().unwrap_or(default.url()))
     }

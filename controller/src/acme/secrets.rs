@@ -1,6 +1,6 @@
 //! The Secrets that hold certificates and records.
 
-use super::record::Record;
+use super::record::IssuanceRecord;
 use super::requests::Request;
 use crate::claim::if_same_version;
 use crate::common::{annotation, name};
@@ -35,15 +35,19 @@ pub fn text<'a>(secret: &'a Secret, key: &str) -> Option<&'a str> {
 
 /// The certificate of a Secret that the nodes can serve.
 pub fn leaf(secret: &Secret) -> Option<Leaf> {
-    tls_secret::read(secret).ok().and(Leaf::parse(text(secret, "tls.crt")?.as_bytes()))
+    tls_secret::read(secret).ok()?;
+    Leaf::parse(text(secret, "tls.crt")?.as_bytes())
 }
 
+/// The issuer of a Secret that the controller has created. Fails if the Secret is the user's.
 pub fn issuer(secret: &Secret) -> Result<&str, Problem> {
-    let issuer = annotation(&secret.metadata, ISSUER)
-        .filter(|_| secret.type_.as_deref() == Some(tls_secret::TYPE));
-    issuer.ok_or_else(|| {
-        Cause::ForeignSecret.with("rkube did not create the Secret, and does not renew it")
-    })
+    let is_tls = secret.type_.as_deref() == Some(tls_secret::TYPE);
+    match annotation(&secret.metadata, ISSUER) {
+        Some(issuer) if is_tls => Ok(issuer),
+        _ => {
+            Err(Cause::ForeignSecret.with("rkube did not create the Secret, and does not renew it"))
+        }
+    }
 }
 
 /// The cache of the records.
@@ -59,30 +63,37 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    pub fn records(&self) -> BTreeMap<String, Record> {
-        let read = |secret: &Secret| {
-            Some((
-                name(&secret.metadata).to_owned(),
-                serde_json::from_str(text(secret, RECORD_KEY)?).ok()?,
-            ))
-        };
-        self.records.list().iter().flat_map(|secret| read(secret)).collect()
+    /// The records by the ID of their requests. One that cannot be decoded is left out.
+    pub fn records(&self) -> BTreeMap<String, IssuanceRecord> {
+        let mut records = BTreeMap::new();
+        for secret in self.records.list() {
+            if let Some(json) = text(&secret, RECORD_KEY)
+                && let Ok(record) = serde_json::from_str(json)
+            {
+                records.insert(name(&secret.metadata).to_owned(), record);
+            }
+        }
+        records
     }
 
-    pub async fn save(&self, record: &Record) -> Result<(), ClientError> {
+    pub async fn save(&self, record: &IssuanceRecord) -> Result<(), ClientError> {
         let key = ObjectKey::new(NAMESPACE, record.request.id());
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "metadata": {"name": key.name},
             "type": RECORD_TYPE, "stringData": {RECORD_KEY: json!(record).to_string()},
         });
-        self.client.patch(&key, Patch::Apply(secret)).await.map(|saved| self.records.apply(saved))
+        let saved = self.client.patch(&key, Patch::Apply(secret)).await?;
+        self.records.apply(saved);
+        Ok(())
     }
 
     /// Reads the Secret of a request, which the cache lacks if it has another type. Fails if it is the user's.
-    pub async fn read_own(&self, request: &Request) -> Result<Option<Secret>> {
-        let secret =
-            self.client.get_live(&ObjectKey::new(&request.namespace, &request.secret)).await?;
-        secret.as_ref().map(issuer).transpose()?;
+    pub async fn read_managed(&self, request: &Request) -> Result<Option<Secret>> {
+        let key = ObjectKey::new(&request.namespace, &request.secret);
+        let secret = self.client.get_live(&key).await?;
+        if let Some(secret) = &secret {
+            issuer(secret)?;
+        }
         Ok(secret)
     }
 
@@ -95,14 +106,14 @@ impl Secrets {
         if let Some(ca) = &issued.ca {
             secret["stringData"]["ca.crt"] = json!(ca);
         }
-        self.certificates.apply(match self.read_own(request).await? {
+        let stored = match self.read_managed(request).await? {
             Some(Secret { metadata, .. }) => {
-                self.client
-                    .patch(&ObjectKey::of(&metadata), if_same_version(&metadata, secret))
-                    .await?
+                let patch = if_same_version(&metadata, secret);
+                self.client.patch(&ObjectKey::of(&metadata), patch).await?
             }
             None => self.client.create(&serde_json::from_value(secret)?).await?,
-        });
+        };
+        self.certificates.apply(stored);
         Ok(())
     }
 }

@@ -44,13 +44,13 @@ fn view(ingresses: impl Into<Vec<Arc<Ingress>>>) -> View {
 }
 
 /// Reconciles, and returns the records of the started jobs and the causes of the problems.
-fn step(view: &mut View, seconds: i64) -> (Vec<Record>, Vec<Cause>) {
+fn step(view: &mut View, seconds: i64) -> (Vec<IssuanceRecord>, Vec<Cause>) {
     let mut started = Vec::new();
     let mut causes = Vec::new();
     for action in Reconciler.reconcile(view, at(seconds)).actions {
         match action {
-            Action::SetMetrics(all) => {
-                causes.extend(all.into_iter().flat_map(|(_, s)| s.problem).map(|p| p.cause))
+            Action::SetMetrics(statuses) => {
+                causes.extend(statuses.into_iter().flat_map(|(_, s)| s.problem).map(|p| p.cause))
             }
             Action::PublishHosts(hosts) => view.hosts = hosts,
             Action::Start(job) => started.push(job.record),
@@ -66,7 +66,7 @@ fn step(view: &mut View, seconds: i64) -> (Vec<Record>, Vec<Cause>) {
 /// The namespace and the issuer of each order, and the causes.
 fn outcome(view: &mut View) -> String {
     let (started, causes) = step(view, 0);
-    let orders = started.iter().map(|Record { request, .. }| {
+    let orders = started.iter().map(|IssuanceRecord { request, .. }| {
         format!(
             "{} {}",
             request.namespace,
@@ -130,7 +130,7 @@ fn host_stays_with_its_first_namespace() {
 fn order_minutes(
     total: i64,
     hosts: fn(i64) -> String,
-    end: impl Fn(&mut Record, Timestamp),
+    end: impl Fn(&mut IssuanceRecord, Timestamp),
 ) -> Vec<i64> {
     let mut view = view([]);
     Vec::from_iter((0..total).filter(|minute| {
@@ -147,11 +147,12 @@ fn order_minutes(
 fn no_change_lifts_the_rate_limits() {
     let same = |_| "shop.example".into();
     let edited = |minute| format!("shop.example {minute}.shop.example");
-    let reject =
-        |record: &mut Record, now| record.fail(Failure::Rejected(Cause::Dns.with("")), None, now);
+    let reject = |record: &mut IssuanceRecord, now| {
+        record.fail(Failure::Rejected(Cause::Dns.with("")), None, now)
+    };
     assert_eq!(order_minutes(3000, same, reject), [0, 1, 11, 111, 1551, 2991]);
     assert_eq!(order_minutes(100, edited, reject), [0, 1, 2, 3, 60, 61, 62, 63]);
-    let limit = |record: &mut Record, now| {
+    let limit = |record: &mut IssuanceRecord, now| {
         record.fail(
             Failure::Interrupted(Cause::RateLimited.with("")),
             http::parse_retry_after("7200", now),
@@ -193,7 +194,7 @@ fn renewal_follows_the_lifetime_or_a_plausible_window() {
     let renewal = |days, window: Option<[i64; 2]>| {
         let window = window.map(|days| days.map(|day| at(day * DAY)));
         let advice = Advice { certificate: digest(&leaf(days).der), window, ..Advice::default() };
-        Record { advice, ..Record::default() }
+        IssuanceRecord { advice, ..IssuanceRecord::default() }
             .renewal_at(&leaf(days))
             .duration_since(at(0))
             .as_secs()
