@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 const MAX_TEXT_BYTES: usize = 2900;
 const MAX_TITLE_BYTES: usize = 140;
 
-/// A finding as a target may know it.
+/// The part of a finding that may be sent to a target.
 pub fn disclosed(target: &Target, finding: &Finding) -> Finding {
     if target.include_logs { finding.clone() } else { without_details(finding) }
 }
@@ -39,16 +39,17 @@ fn without_details(finding: &Finding) -> Finding {
     Finding { evidence: Vec::new(), log: None, change: None, remedies, ..finding }
 }
 
-/// Returns the title and the text. Without changes, the message is a test.
-fn words(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String) {
+/// Without changes, the message is a test.
+fn title_and_text(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String) {
     let subject = |first: &Summary, count: usize| match count - 1 {
         0 => format!("{} on {}", first.code, first.object),
         more => format!("{} on {} and {}", first.code, first.object, counted(more, "more finding")),
     };
     let mut text = begun.findings_text();
-    text.extend(
-        ended.iter().map(|one| escape(&format!("resolved: {}: {}", one.object, one.cause)) + "\n"),
-    );
+    for Summary { object, cause, .. } in ended {
+        text.push_str(&escape(&format!("resolved: {object}: {cause}")));
+        text.push('\n');
+    }
     let title = match (begun.findings.first(), ended.first()) {
         (Some(first), _) => subject(&summary(first), begun.findings.len()),
         (None, Some(first)) => format!("Resolved: {}", subject(first, ended.len())),
@@ -65,19 +66,17 @@ fn words(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String
 pub fn request(target: &Target, changes: &Changes, now: Timestamp) -> Result<Request<Full<Bytes>>> {
     let findings = changes.begun.iter().copied().cloned().collect();
     let begun = Report { time: now, scope: Some(String::new()), findings, ..Report::default() };
-    let (title, text) = words(target, &begun, &Vec::from_iter(changes.ended.values()));
+    let ended = Vec::from_iter(changes.ended.values());
+    let (title, text) = title_and_text(target, &begun, &ended);
     let mut request = Request::post(&target.url).header(USER_AGENT, "rkube");
     if let Some(token) = &target.token {
         request = request.header(AUTHORIZATION, format!("Bearer {token}"));
     }
-    let with_id = |id: &str, mut value: Value| {
-        value["id"] = id.into();
-        value
-    };
     let body = match target.format {
         Format::Heartbeat => return Ok(request.method("GET").body(Full::default())?),
         Format::Ntfy => {
-            let has_error = begun.findings.iter().any(|one| one.severity == Severity::Error);
+            let has_error =
+                begun.findings.iter().any(|finding| finding.severity == Severity::Error);
             // RFC 2047 carries any title in a header.
             let request = request
                 .header("Title", format!("=?UTF-8?B?{}?=", STANDARD.encode(title)))
@@ -92,13 +91,27 @@ pub fn request(target: &Target, changes: &Changes, now: Timestamp) -> Result<Req
             let preview = title.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
             json!({"text": preview, "mrkdwn": false, "blocks": blocks})
         }
-        Format::Json => json!({
-            "cluster": target.cluster, "time": format!("{now:.0}"), "test": changes.is_empty(), "title": title, "text": text,
-            "findings": Value::from_iter(begun.findings.iter().map(|one| with_id(&id(one), json!(one)))),
-            "resolved": Value::from_iter(changes.ended.iter().map(|(id, one)| with_id(id, json!(one)))),
-        }),
+        Format::Json => {
+            let findings =
+                begun.findings.iter().map(|finding| with_id(json!(finding), &id(finding)));
+            let resolved = changes.ended.iter().map(|(id, summary)| with_id(json!(summary), id));
+            json!({
+                "cluster": target.cluster,
+                "time": format!("{now:.0}"),
+                "test": changes.is_empty(),
+                "title": title,
+                "text": text,
+                "findings": Value::from_iter(findings),
+                "resolved": Value::from_iter(resolved),
+            })
+        }
     };
     Ok(request.header(CONTENT_TYPE, "application/json").body(body.to_string().into())?)
+}
+
+fn with_id(mut object: Value, id: &str) -> Value {
+    object["id"] = id.into();
+    object
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 const MAX_SUMMARY_BYTES: usize = 160;
 
+/// Identifies a finding by its object and its part, or by its object and its code if it has no part.
 pub fn id(finding: &Finding) -> String {
     let Finding { object, part, code, .. } = finding;
     id_at(object, if part.is_empty() { code } else { part })
@@ -43,41 +44,72 @@ impl Changes<'_> {
         self.begun.is_empty() && self.ended.is_empty()
     }
 
+    /// Updates the open findings of a target that has received the message.
     pub fn record(&self, open: &mut BTreeMap<String, Summary>) {
         open.retain(|id, _| !self.ended.contains_key(id));
         open.extend(self.begun.iter().map(|finding| (id(finding), summary(finding))));
     }
 }
 
-/// When each finding was seen first and last. A new leader starts without these times, which only delays messages.
+/// A new leader starts with an empty tracker, which only delays messages.
 #[derive(Default)]
-pub struct Tracker(BTreeMap<String, (Instant, Instant)>);
+pub struct Tracker {
+    /// By the ID of the finding.
+    sightings: BTreeMap<String, Sighting>,
+}
+
+/// When a finding was seen first and last.
+struct Sighting {
+    first: Instant,
+    last: Instant,
+}
 
 impl Tracker {
-    /// `open` has the findings that the target knows.
+    /// Returns the changes that are due. `open` has the findings that were sent to the target and have not ended.
     pub fn observe<'a>(
         &mut self,
         findings: impl Iterator<Item = &'a Finding>,
         open: &BTreeMap<String, Summary>,
-        (now, delay): (Instant, Duration),
+        now: Instant,
+        delay: Duration,
     ) -> Changes<'a> {
-        let mut findings = Vec::from_iter(findings.filter(|one| one.severity != Severity::Info));
+        let mut findings =
+            Vec::from_iter(findings.filter(|finding| finding.severity != Severity::Info));
         let mut present = BTreeSet::new();
+        // Of several findings with the same ID, only the first is kept.
         findings.retain(|finding| present.insert(id(finding)));
-        present.extend(findings.iter().flat_map(|finding| masked_by(finding, open)).cloned());
-        self.0.retain(|id, (_, last)| {
-            now - *last <= delay || open.contains_key(id) || present.contains(id)
-        });
-        for id in open.keys().chain(&present) {
-            let (_, last) = self.0.entry(id.clone()).or_insert((now, now));
-            *last = if present.contains(id) { now } else { *last };
+        for finding in &findings {
+            present.extend(masked_by(finding, open).cloned());
         }
 
-        let new = findings.into_iter().filter(|finding| !open.contains_key(&id(finding)));
-        let begun = due(new.map(|finding| (finding, now - self.0[&id(finding)].0)), delay);
-        let absent = open.iter().filter(|(id, _)| !present.contains(*id));
-        let absent = absent.map(|(id, one)| ((id.clone(), one.clone()), now - self.0[id].1));
-        Changes { begun, ended: due(absent, delay).into_iter().collect() }
+        self.sightings.retain(|id, sighting| {
+            let is_recent = now - sighting.last <= delay;
+            is_recent || open.contains_key(id) || present.contains(id)
+        });
+        for id in open.keys().chain(&present) {
+            let sighting =
+                self.sightings.entry(id.clone()).or_insert(Sighting { first: now, last: now });
+            if present.contains(id) {
+                sighting.last = now;
+            }
+        }
+
+        let mut unsent = Vec::new();
+        for finding in findings {
+            let id = id(finding);
+            if !open.contains_key(&id) {
+                let age = now - self.sightings[&id].first;
+                unsent.push((finding, age));
+            }
+        }
+        let mut absent = Vec::new();
+        for (id, summary) in open {
+            if !present.contains(id) {
+                let absence = now - self.sightings[id].last;
+                absent.push(((id.clone(), summary.clone()), absence));
+            }
+        }
+        Changes { begun: due(unsent, delay), ended: due(absent, delay).into_iter().collect() }
     }
 }
 
@@ -89,19 +121,26 @@ fn masked_by<'a>(
     open: &'a BTreeMap<String, Summary>,
 ) -> impl Iterator<Item = &'a String> {
     let object = summary(finding).object;
-    open.iter().filter_map(move |(id, other)| {
-        let overlaps = || finding.part.is_empty() || *id == id_at(&finding.object, &other.code);
-        let is_earlier_stage = finding.continues() == Some(&other.code);
-        let may_hide = is_earlier_stage || finding.severity == Severity::Error && overlaps();
-        (other.object == object && may_hide).then_some(id)
+    open.iter().filter_map(move |(id, sent)| {
+        if sent.object != object {
+            return None;
+        }
+        let is_earlier_stage = finding.continues() == Some(&sent.code);
+        // The ID of a finding without a part is derived from its code.
+        let sent_has_no_part = *id == id_at(&finding.object, &sent.code);
+        let overlaps = finding.part.is_empty() || sent_has_no_part;
+        let is_hidden_by_error = finding.severity == Severity::Error && overlaps;
+        (is_earlier_stage || is_hidden_by_error).then_some(id)
     })
 }
 
 /// Once one item is as old as `delay`, returns it with those that are at least a quarter as old.
-fn due<T>(items: impl Iterator<Item = (T, Duration)>, delay: Duration) -> Vec<T> {
-    let items = Vec::from_iter(items.filter(|(_, age)| *age >= delay / 4));
+fn due<T>(items: Vec<(T, Duration)>, delay: Duration) -> Vec<T> {
     let is_due = items.iter().any(|(_, age)| *age >= delay);
-    items.into_iter().filter(|_| is_due).map(|(item, _)| item).collect()
+    if !is_due {
+        return Vec::new();
+    }
+    items.into_iter().filter(|(_, age)| *age >= delay / 4).map(|(item, _)| item).collect()
 }
 
 #[cfg(test)]
@@ -126,14 +165,13 @@ mod tests {
             if survey.contains('!') {
                 tracker = Tracker::default();
             }
-            let changes =
-                tracker.observe(findings.iter(), &open, (start + delay / 4 * round, delay));
+            let changes = tracker.observe(findings.iter(), &open, start + delay / 4 * round, delay);
             if !changes.is_empty() && !survey.contains('?') {
                 let begun = changes.begun.iter().map(|finding| format!("+{}", finding.cause));
                 let ended = changes.ended.values().map(|summary| format!("-{}", summary.cause));
-                let mut all = Vec::from_iter(begun.chain(ended));
-                all.sort();
-                sent.push(format!("{round}{}", all.concat()));
+                let mut causes = Vec::from_iter(begun.chain(ended));
+                causes.sort();
+                sent.push(format!("{round}{}", causes.concat()));
                 changes.record(&mut open);
             }
         }
@@ -159,7 +197,7 @@ mod tests {
             let mut open = BTreeMap::new();
             let ended = [Some(&first), Some(&second), None].map(|found| {
                 let changes =
-                    tracker.observe(found.into_iter(), &open, (Instant::now(), Duration::ZERO));
+                    tracker.observe(found.into_iter(), &open, Instant::now(), Duration::ZERO);
                 changes.record(&mut open);
                 changes.ended.len()
             });
