@@ -160,12 +160,12 @@ async fn write_all(
     while let Some(occurrence) = receiver.recv().await {
         let write = async {
             match correlator.record(occurrence) {
-                Record::Drop => {
+                Decision::Drop => {
                     metrics.event_dropped();
                     Ok(())
                 }
-                Record::Create(event) => client.create(event.as_ref()).await.map(drop),
-                Record::Count { event, key } => count(&client, &key, &event).await,
+                Decision::Create(event) => client.create(event.as_ref()).await.map(drop),
+                Decision::Count { event, key } => count(&client, &key, &event).await,
             }
         };
         // A panic loses only this event.
@@ -192,7 +192,7 @@ async fn count(client: &Client, key: &ObjectKey, event: &Event) -> Result<(), cr
 
 /// The correlator's decision for an occurrence.
 #[derive(Debug, PartialEq)]
-pub enum Record {
+pub enum Decision {
     /// Similar events have exceeded their rate limit.
     Drop,
     /// Create this event.
@@ -277,13 +277,13 @@ impl Correlator {
     }
 
     /// Decides whether an occurrence creates an event, updates one or is dropped.
-    pub fn record(&mut self, occurrence: Occurrence) -> Record {
+    pub fn record(&mut self, occurrence: Occurrence) -> Decision {
         self.forget_old(occurrence.at);
         let kind = kind_of(&occurrence);
         let at = occurrence.at;
         let similar = self.similar.entry(kind.clone()).or_insert_with(|| SimilarEvents::new(at));
         if !similar.admit(at) {
-            return Record::Drop;
+            return Decision::Drop;
         }
         let (message, discriminator) = similar.combine(&occurrence.message);
         let known = self.known.entry((kind, discriminator));
@@ -298,9 +298,9 @@ impl Correlator {
         known.last = at;
         let event = Box::new(event(&self.component, &self.host, &occurrence, known, message));
         if again {
-            Record::Count { key: ObjectKey::of(&event.metadata), event }
+            Decision::Count { key: ObjectKey::of(&event.metadata), event }
         } else {
-            Record::Create(event)
+            Decision::Create(event)
         }
     }
 
@@ -397,8 +397,10 @@ mod tests {
     #[test]
     fn repeated_event_increments_count() {
         let mut correlator = Correlator::new("kubelet", "n1");
-        let Record::Create(first) = correlator.record(occurrence("x", 1)) else { panic!() };
-        let Record::Count { key, event } = correlator.record(occurrence("x", 9)) else { panic!() };
+        let Decision::Create(first) = correlator.record(occurrence("x", 1)) else { panic!() };
+        let Decision::Count { key, event } = correlator.record(occurrence("x", 9)) else {
+            panic!()
+        };
         assert_eq!(key, ObjectKey::of(&first.metadata));
         assert_eq!(key.namespace, "shop");
         assert_eq!((first.count, event.count), (Some(1), Some(2)));
@@ -410,12 +412,12 @@ mod tests {
     fn many_similar_events_are_combined() {
         let mut correlator = Correlator::new("kubelet", "n1");
         for n in 0..10 {
-            let record = correlator.record(occurrence(&format!("m{n}"), n));
-            assert!(matches!(record, Record::Create(_)), "{n}");
+            let decision = correlator.record(occurrence(&format!("m{n}"), n));
+            assert!(matches!(decision, Decision::Create(_)), "{n}");
         }
-        let Record::Create(event) = correlator.record(occurrence("m10", 10)) else { panic!() };
+        let Decision::Create(event) = correlator.record(occurrence("m10", 10)) else { panic!() };
         assert_eq!(event.message.as_deref(), Some("(combined from similar events): m10"));
-        let Record::Count { event, .. } = correlator.record(occurrence("m11", 11)) else {
+        let Decision::Count { event, .. } = correlator.record(occurrence("m11", 11)) else {
             panic!()
         };
         assert_eq!(event.message.as_deref(), Some("(combined from similar events): m11"));
@@ -425,13 +427,13 @@ mod tests {
     #[test]
     fn events_are_rate_limited_per_object_and_reason() {
         let mut correlator = Correlator::new("kubelet", "n1");
-        let mut dropped = |second| correlator.record(occurrence("x", second)) == Record::Drop;
+        let mut dropped = |second| correlator.record(occurrence("x", second)) == Decision::Drop;
         assert!((0..25).all(|_| !dropped(0)));
         assert!(dropped(1));
         assert!(!dropped(301));
         assert!(dropped(302));
-        assert_eq!(correlator.record(occurrence("y", 303)), Record::Drop);
+        assert_eq!(correlator.record(occurrence("y", 303)), Decision::Drop);
         let other = Occurrence { reason: "Killing".into(), ..occurrence("y", 303) };
-        assert!(matches!(correlator.record(other), Record::Create(_)));
+        assert!(matches!(correlator.record(other), Decision::Create(_)));
     }
 }
