@@ -138,9 +138,12 @@ pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
 /// The value of [`POD_LABEL`] on the pods of a revision.
 pub fn pod_label<'a>(owner_kind: &OwnerKind, revision: &'a ControllerRevision) -> &'a str {
     let labels = revision.metadata.labels.as_ref();
-    let hash =
-        labels.filter(|_| owner_kind == DAEMON_SET).and_then(|l| l.get(owner_kind.hash_label));
-    hash.map_or_else(|| name(&revision.metadata), String::as_str)
+    if owner_kind == DAEMON_SET
+        && let Some(hash) = labels.and_then(|labels| labels.get(owner_kind.hash_label))
+    {
+        return hash;
+    }
+    name(&revision.metadata)
 }
 
 /// A new revision under the first free name. An identical one left by a former owner of the same name is reused: its

@@ -144,8 +144,11 @@ pub(crate) async fn start(ctx: Context) {
     let of = nodes.clone();
     queue.feed(&pods, move |change: &Change<Pod>| {
         let leaves = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_some();
+        let was_leaving = change.old.as_ref().is_some_and(leaves);
+        if was_leaving {
+            return Vec::new();
+        }
         let leaving = change.new.as_ref().filter(|pod| leaves(pod));
-        let leaving = leaving.filter(|_| !change.old.as_ref().is_some_and(leaves));
         let node = leaving.and_then(|pod| of.named("", pod.node()?));
         node.is_some_and(|node| is_out_of_service(&node)).then_some(()).into_iter().collect()
     });

@@ -79,8 +79,8 @@ fn keep(plan: &mut Plan<Action>, view: &View, attachment: &VolumeAttachment) {
         let message = format!("AttachVolume.Attach succeeded for volume {volume:?}");
         record_events(plan, view, node, EventType::Normal, "SuccessfulAttachVolume", &message);
     }
-    let error = status.filter(|_| !is_attached).and_then(|status| status.attach_error.as_ref());
-    if let Some(error) = error {
+    let error = status.and_then(|status| status.attach_error.as_ref());
+    if !is_attached && let Some(error) = error {
         let why = error.message.as_deref().unwrap_or_default();
         let message = format!("AttachVolume.Attach failed for volume {volume:?} : {why}");
         record_events(plan, view, node, EventType::Warning, "FailedAttachVolume", &message);

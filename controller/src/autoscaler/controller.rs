@@ -111,9 +111,10 @@ impl Autoscalers {
         target: &Target,
     ) -> History {
         let mut all = self.known.lock();
-        let selector = LabelSelector::parse(&target.selector).ok();
-        let selector = selector.filter(|_| !target.selector.is_empty());
-        let selector = selector.unwrap_or_else(LabelSelector::nothing);
+        let selector = match LabelSelector::parse(&target.selector) {
+            Ok(selector) if !target.selector.is_empty() => selector,
+            _ => LabelSelector::nothing(),
+        };
         if let Some(known) = all.get_mut(key).filter(|k| k.uid == uid(&autoscaler.metadata)) {
             known.selector = selector;
             return known.history.clone();

@@ -95,7 +95,7 @@ impl Reconcile for Reconciler {
 }
 
 fn serve(view: &View, now: Timestamp) -> Plan<Action> {
-    let pool = view.pool.as_ref().filter(|_| !prefers_nodes(&view.service));
+    let pool = if prefers_nodes(&view.service) { None } else { view.pool.as_ref() };
     let Assignment { addresses, mode, reason, message } = match pool {
         Some(pool) => pool::choose(view, pool),
         None => in_use(view)

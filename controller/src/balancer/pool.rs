@@ -150,7 +150,8 @@ fn taken(view: &View) -> BTreeMap<IpAddr, String> {
         let obstacle = sharing(&view.service, other).and_then(Result::err).unwrap_or_default();
         let whose = format!("Service {}{obstacle}", ObjectKey::of(&other.metadata));
         // Two Services may have been assigned the same address concurrently.
-        let kept = has.filter(|_| is_ours(other) && rank(&view.service) < rank(other));
+        let has_precedence = is_ours(other) && rank(&view.service) < rank(other);
+        let kept = if has_precedence { has } else { None };
         let theirs = balancer::ingress(other).iter().filter_map(move |entry| address(&entry.ip));
         let theirs =
             theirs.filter(move |ip| kept.is_none_or(|kept| kept.iter().all(|one| one != *ip)));

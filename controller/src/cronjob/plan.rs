@@ -118,7 +118,11 @@ fn start(
 ) -> Option<Job> {
     let cron = view.cron.as_ref();
     let spec = &view.cron.spec;
-    let (schedule, zone) = schedule(plan, spec).filter(|_| spec.suspend != Some(true))?;
+    // `schedule` warns about an invalid schedule, which a suspended CronJob also needs.
+    let (schedule, zone) = schedule(plan, spec)?;
+    if spec.suspend == Some(true) {
+        return None;
+    }
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now, |at| at.0);
     let since = account.status.last_schedule_time.as_ref().map_or(created, |at| at.0);
     let since = since.max(view.changed.unwrap_or(since));

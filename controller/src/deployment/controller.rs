@@ -53,7 +53,10 @@ pub(crate) async fn start(ctx: Context) {
 /// The Deployment of a pod that has terminated: the Recreate strategy waits for that.
 fn recreated(sets: &Store<ReplicaSet>, change: &Change<Pod>) -> Vec<ObjectKey> {
     let ended = change.new.as_ref().is_none_or(|pod| is_terminal(pod));
-    let owner = change.latest().filter(|_| ended).and_then(|pod| controller_of(&pod.metadata));
+    if !ended {
+        return Vec::new();
+    }
+    let owner = change.latest().and_then(|pod| controller_of(&pod.metadata));
     let set = owner.and_then(|o| sets.named(&change.key.namespace, &o.name));
     let deployment = set.as_ref().and_then(|set| controller_of(&set.metadata));
     deployment.map(|o| ObjectKey::new(&change.key.namespace, &o.name)).into_iter().collect()

@@ -120,10 +120,11 @@ pub(super) fn truncate(subsets: &mut Vec<EndpointSubset>) -> bool {
         };
         let share = (count(list) * available).div_ceil(total).min(left);
         left -= share;
-        *list = list.take().filter(|_| share > 0).map(|mut list| {
-            list.truncate(share);
-            list
-        });
+        if share == 0 {
+            *list = None;
+        } else if let Some(addresses) = list {
+            addresses.truncate(share);
+        }
     }
     subsets.retain(|s| s.addresses.is_some() || s.not_ready_addresses.is_some());
     true

@@ -51,7 +51,7 @@ pub(crate) fn endpoint(
             serving: Some(serving),
             terminating: Some(terminating),
         }),
-        hostname: spec.hostname.clone().filter(|_| in_subdomain),
+        hostname: if in_subdomain { spec.hostname.clone() } else { None },
         node_name: spec.node_name.clone(),
         zone: labels.and_then(|l| l.get("topology.kubernetes.io/zone").cloned()),
         target_ref: Some(ObjectReference {

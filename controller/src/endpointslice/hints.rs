@@ -72,7 +72,8 @@ pub(super) fn set(preference: Preference, capacity: &Capacity, endpoints: &mut [
     match preference {
         Preference::None => {}
         Preference::Zone | Preference::Node => ready.iter_mut().for_each(|endpoint| {
-            let node = endpoint.node_name.clone().filter(|_| preference == Preference::Node);
+            let node =
+                if preference == Preference::Node { endpoint.node_name.clone() } else { None };
             endpoint.hints = hints(endpoint.zone.clone(), node);
         }),
         Preference::Proportional => {

@@ -111,8 +111,11 @@ pub(super) fn gateway(
         (true, false) => None,
     };
     let conditions = accepted(gateway, now).unless("Programmed", idle.as_ref()).done();
-    let addresses = view.addresses.iter().filter(|_| gateway.rejection.is_none());
-    let addresses: Value = addresses.take(MAX_ADDRESSES).map(|at| address(at)).collect();
+    let addresses: Value = if gateway.rejection.is_none() {
+        view.addresses.iter().take(MAX_ADDRESSES).map(|at| address(at)).collect()
+    } else {
+        json!([])
+    };
     json!({"addresses": addresses, "conditions": conditions, "listeners": listeners})
 }
 
@@ -199,13 +202,11 @@ fn of_parent(view: &View, route: &Route, parent: &Parent, old: &Value, now: Time
     let mut references = route.rules.iter().flat_map(Rule::references);
     let resolved =
         references.try_for_each(|to| check_service(view, to.map_err(ConditionError::clone)?));
+    let dropped_rules = if parent.attachments.is_ok() { dropped(route) } else { None };
     let conditions = Conditions::of(&route.object, old, now)
         .unless("Accepted", parent.attachments.as_ref().err())
         .unless("ResolvedRefs", resolved.as_ref().err())
-        .only_if(
-            "PartiallyInvalid",
-            dropped(route).filter(|_| parent.attachments.is_ok()).as_ref(),
-        );
+        .only_if("PartiallyInvalid", dropped_rules.as_ref());
     json!({"parentRef": parent.reference, "controllerName": CONTROLLER, "conditions": conditions.done()})
 }
 

@@ -81,7 +81,10 @@ pub(super) async fn start(ctx: &Context) {
 /// The pods of a Job that was deleted or has finished.
 pub(super) fn pods_left(pods: &Store<Pod>, change: &Change<Job>) -> Vec<ObjectKey> {
     let over = change.new.as_ref().is_none_or(|job| releases_pods(job));
-    let job = change.latest().filter(|_| over);
+    if !over {
+        return Vec::new();
+    }
+    let job = change.latest();
     let left = job.map(|job| pods.by_index(Index::Owner, uid(&job.metadata))).unwrap_or_default();
     left.iter().map(|pod| ObjectKey::of(&pod.metadata)).collect()
 }
@@ -110,8 +113,9 @@ impl Controller for Orphans {
 
     /// Confirms with a live read that the Job is gone; it may just be too new for the cache.
     async fn act(&self, key: &ObjectKey, view: &View, _: Untrack) -> Result<(), ActError> {
-        let owner = controller_of(&view.pod.metadata).filter(|_| view.job.is_none());
-        if let Some(owner) = owner {
+        if view.job.is_none()
+            && let Some(owner) = controller_of(&view.pod.metadata)
+        {
             let job = ObjectKey::new(&key.namespace, &owner.name);
             let live = self.client.get_live::<Job>(&job).await?;
             if let Some(live) = live.filter(|live| uid(&live.metadata) == owner.uid) {

@@ -105,7 +105,10 @@ fn by_failed_indexes(progress: &Progress<'_>) -> Option<Outcome> {
 }
 
 fn by_success_policy(progress: &Progress<'_>) -> Option<Outcome> {
-    let policy = progress.spec.success_policy.as_ref().filter(|_| progress.is_indexed())?;
+    if !progress.is_indexed() {
+        return None;
+    }
+    let policy = progress.spec.success_policy.as_ref()?;
     let rule = policy::success(policy, &progress.done, progress.completions())?;
     Outcome::of(true, "SuccessPolicy", format!("Matched rules at index {rule}"))
 }

@@ -76,8 +76,8 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let job = view.job.as_ref();
-        let Some(spec) = job.spec.as_ref().filter(|_| is_ours(job)) else { return Plan::none() };
-        if conditions::finished(job).is_some() {
+        let Some(spec) = job.spec.as_ref() else { return Plan::none() };
+        if !is_ours(job) || conditions::finished(job).is_some() {
             return Plan::none();
         }
         let claimed = claim(&job.metadata, &selector(job), &view.pods);
@@ -278,9 +278,11 @@ fn surplus(progress: &Progress<'_>, wanted: usize) -> Vec<Arc<Pod>> {
     if progress.is_indexed() {
         let mut by_index: BTreeMap<u32, Vec<Arc<Pod>>> = BTreeMap::new();
         for pod in &progress.active {
-            match index_of(pod).filter(|_| progress.is_valid(pod)) {
-                Some(index) => by_index.entry(index).or_default().push(pod.clone()),
-                None => surplus.push(pod.clone()),
+            match index_of(pod) {
+                Some(index) if progress.is_valid(pod) => {
+                    by_index.entry(index).or_default().push(pod.clone())
+                }
+                _ => surplus.push(pod.clone()),
             }
         }
         for pods in by_index.into_values() {

@@ -79,10 +79,10 @@ fn containers_ended_at(pod: &Pod) -> Option<Timestamp> {
 
 /// The total container restarts of a pod that is still running.
 pub(super) fn restarts(pod: &Pod) -> i32 {
-    let Some(status) = pod.status.as_ref().filter(|_| matches!(phase(pod), "Running" | "Pending"))
-    else {
+    if !matches!(phase(pod), "Running" | "Pending") {
         return 0;
-    };
+    }
+    let Some(status) = pod.status.as_ref() else { return 0 };
     let init = status.init_container_statuses.iter().flatten();
     init.chain(status.container_statuses.iter().flatten()).map(|s| s.restart_count).sum()
 }

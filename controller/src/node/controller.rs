@@ -84,9 +84,10 @@ pub(crate) async fn start(ctx: Context) {
     let all = nodes.clone();
     let noted = heartbeats.clone();
     queue.feed(&heartbeats.leases, move |change: &Change<Lease>| {
-        let node =
-            all.named("", &change.key.name).filter(|_| change.key.namespace == LEASE_NAMESPACE);
-        let Some(node) = node else { return Vec::new() };
+        if change.key.namespace != LEASE_NAMESPACE {
+            return Vec::new();
+        }
+        let Some(node) = all.named("", &change.key.name) else { return Vec::new() };
         noted.last_observed(&node);
         // A healthy node is requeued anyway when its grace period would end.
         if is_healthy(&node) { Vec::new() } else { vec![change.key.name.clone()] }
@@ -228,7 +229,7 @@ impl Controller for Nodes {
         let last_heartbeat = self.heartbeats.last_observed(&node);
         let no_execute = self.no_execute(&node);
         let is_reported = !self.nodes.by_index(Index::Node, key).is_empty();
-        let evidence = is_reported.then(|| self.evidence(key)).flatten();
+        let evidence = if is_reported { self.evidence(key) } else { None };
         let may_replace = evidence.is_some() && self.ctx.config.replaces_pods_early;
         let replaceable =
             pods.iter().filter(|pod| may_replace && self.is_replaceable(pod)).cloned().collect();

@@ -110,9 +110,11 @@ fn unknown(View { node, evidence, .. }: &View, now: Timestamp) -> Vec<NodeCondit
             let old = conditions.iter().find(|c| c.type_ == kind);
             let (reason, message) =
                 if old.is_some() { STATUS_UNKNOWN } else { STATUS_NEVER_UPDATED };
-            let message = match evidence.as_ref().filter(|_| kind == "Ready") {
-                Some(evidence) => format!("{message} Also, {}.", evidence.text()),
-                None => message.into(),
+            let message = match evidence.as_ref() {
+                Some(evidence) if kind == "Ready" => {
+                    format!("{message} Also, {}.", evidence.text())
+                }
+                _ => message.into(),
             };
             let heartbeat = old.and_then(|c| c.last_heartbeat_time.clone());
             NodeCondition {
@@ -148,7 +150,10 @@ fn unready_since(node: &Node) -> Option<Timestamp> {
 
 /// Evicts the pods whose toleration has expired, and those that may be replaced early.
 fn evict(plan: &mut Plan<Action>, view: &View, is_silent: bool, now: Timestamp) {
-    let replace_at = view.evidence.as_ref().and_then(|e| e.replace_at).filter(|_| is_silent);
+    let replace_at = match &view.evidence {
+        Some(evidence) if is_silent => evidence.replace_at,
+        _ => None,
+    };
     if let Some(at) = replace_at.filter(|at| *at > now) {
         plan.recheck_at(at, now);
     }

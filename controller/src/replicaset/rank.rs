@@ -36,6 +36,10 @@ fn rank(pod: &Pod, on_node: &HashMap<String, usize>) -> Rank {
     let node = pod.node().unwrap_or("");
     let ready = is_ready(pod);
     let since = pod_condition(pod, "Ready").and_then(|c| c.last_transition_time.as_ref());
+    let ready_since = match since {
+        Some(since) if ready => since.0,
+        _ => Timestamp::MAX,
+    };
     let created = pod.metadata.creation_timestamp.as_ref();
     Rank {
         assigned: !node.is_empty(),
@@ -47,7 +51,7 @@ fn rank(pod: &Pod, on_node: &HashMap<String, usize>) -> Rank {
         ready,
         cost: annotation(&pod.metadata, DELETION_COST).and_then(|c| c.parse().ok()).unwrap_or(0),
         doubled_up: Reverse(on_node.get(node).copied().unwrap_or(0)),
-        ready_since: Reverse(since.filter(|_| ready).map_or(Timestamp::MAX, |t| t.0)),
+        ready_since: Reverse(ready_since),
         restarts: Reverse(restarts(pod)),
         created: Reverse(created.map_or(Timestamp::MAX, |t| t.0)),
         uid: uid(&pod.metadata).into(),

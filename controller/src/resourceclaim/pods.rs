@@ -61,7 +61,10 @@ impl Reconcile for Reconciler {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let entries = entries(view.pod.spec.as_deref()).filter(|_| is_active(&view.pod));
+        if !is_active(&view.pod) {
+            return Plan::none();
+        }
+        let entries = entries(view.pod.spec.as_deref());
         let step = |entry: &PodResourceClaim| match &entry.resource_claim_template_name {
             Some(_) if !needs_claim(view.pod.status.as_ref(), entry) => None,
             Some(template) => view.generate(entry, template),

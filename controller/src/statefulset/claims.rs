@@ -119,7 +119,9 @@ fn owners_with(
     }
     let mut new: Vec<_> = owners(claim).filter(|owner| !is_ours(owner)).cloned().collect();
     let foreign = new.iter().any(|owner| owner.controller == Some(true));
-    new.extend(wanted.filter(|_| !foreign));
+    if !foreign {
+        new.extend(wanted);
+    }
     let same = new.len() == owners(claim).count() && owners(claim).all(|o| new.contains(o));
     (!same).then_some(new)
 }

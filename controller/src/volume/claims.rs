@@ -136,7 +136,7 @@ fn unbound(view: &View) -> Vec<Action> {
     let binding = view.class.as_ref().and_then(|class| class.volume_binding_mode.as_deref());
     let waits = binding == Some("WaitForFirstConsumer");
     let has_node = !annotation(&claim.metadata, SELECTED_NODE).is_empty();
-    let node = view.consumer_node.as_deref().filter(|_| waits && !has_node);
+    let node = if waits && !has_node { view.consumer_node.as_deref() } else { None };
     // A class name without a StorageClass binds static volumes immediately, even if it is an alias.
     let is_alias = view
         .class

@@ -172,7 +172,10 @@ pub(super) fn kind_of(view: &View) -> VolumeKind {
 
 /// Describes a quota on storage that a volume without a size limit would bypass.
 fn exceeded_quota(view: &View) -> Option<String> {
-    let class = class_of_claim(&view.claim).filter(|_| kind_of(view) == VolumeKind::Unlimited)?;
+    let class = class_of_claim(&view.claim)?;
+    if kind_of(view) != VolumeKind::Unlimited {
+        return None;
+    }
     let of_class = format!("{class}.storageclass.storage.k8s.io/requests.storage");
     let quota = view.quotas.iter().find(|quota| {
         let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());

@@ -276,13 +276,16 @@ impl Sim {
         let claims = all_names(&self.life.claims.0.claims);
         let volumes = all_names(&self.life.claims.0.volumes);
         let is_of_claims = [0, 2].contains(&half);
-        for name in claims.iter().filter(|_| is_of_claims) {
-            match half {
-                0 => reconcile_once(&self.life.claims, at(0), &key(name)).await,
-                _ => reconcile_once(&self.life.provisioning, at(0), &key(name)).await,
+        if is_of_claims {
+            for name in claims.iter() {
+                match half {
+                    0 => reconcile_once(&self.life.claims, at(0), &key(name)).await,
+                    _ => reconcile_once(&self.life.provisioning, at(0), &key(name)).await,
+                }
             }
+            return;
         }
-        for name in volumes.iter().filter(|_| !is_of_claims) {
+        for name in volumes.iter() {
             match half {
                 1 => reconcile_once(&self.life.volumes, at(0), name).await,
                 _ => reconcile_once(&self.life.reclaiming, at(0), name).await,

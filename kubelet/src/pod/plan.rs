@@ -275,8 +275,10 @@ impl Draft<'_> {
 
     fn restart_due(&self, name: &str) -> Timestamp {
         let ended = self.state.current_here(name).is_some();
-        let backoff = self.state.backoff.get(name).filter(|_| ended);
-        backoff.map_or(self.now, |backoff| backoff.due)
+        match self.state.backoff.get(name) {
+            Some(backoff) if ended => backoff.due,
+            _ => self.now,
+        }
     }
 
     /// Plans init containers sequentially, then all other containers in parallel.

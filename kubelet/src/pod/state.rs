@@ -430,7 +430,7 @@ impl State {
             self.ending = Some(Ending::Shutdown);
             let eviction =
                 Eviction { reason: "Terminated", message, grace_seconds, is_disruption: true };
-            self.eviction = Some(eviction).filter(|_| !self.is_kept());
+            self.eviction = if self.is_kept() { None } else { Some(eviction) };
         }
     }
 

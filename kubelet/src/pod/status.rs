@@ -47,9 +47,11 @@ pub fn status(state: &State, node: &Node, now: Timestamp) -> PodStatus {
     let mut init = Vec::new();
     let mut main = Vec::new();
     // A rejected pod has no container statuses, so that `kubectl get` shows the reason.
-    for (spec, role) in specs(pod).filter(|_| state.rejection.is_none()) {
-        let status = container_status(state, spec, role, now);
-        if role == Role::Main { main.push(status) } else { init.push(status) }
+    if state.rejection.is_none() {
+        for (spec, role) in specs(pod) {
+            let status = container_status(state, spec, role, now);
+            if role == Role::Main { main.push(status) } else { init.push(status) }
+        }
     }
     let added: Vec<_> = ephemeral(pod)
         .map(|(spec, _)| container_status(state, &spec, Role::Ephemeral, now))
@@ -171,7 +173,10 @@ fn pod_ips(state: &State, node: &Node) -> Vec<String> {
         _ => {
             let known = state.pod.status.as_ref().and_then(|s| s.pod_ips.as_ref());
             let ended = state.ending.is_some() || is_terminal(state);
-            known.into_iter().flatten().filter(|_| ended).map(|ip| ip.ip.clone()).collect()
+            if !ended {
+                return Vec::new();
+            }
+            known.into_iter().flatten().map(|ip| ip.ip.clone()).collect()
         }
     }
 }
@@ -187,8 +192,12 @@ fn pod_reason(state: &State) -> (Option<String>, Option<String>) {
     if let Some(Rejection { reason, message }) = &state.rejection {
         return (Some(reason.clone()), Some(format!("Pod was rejected: {message}")));
     }
-    let before = state.pod.status.as_ref().filter(|_| already_terminal(&state.pod));
-    (before.and_then(|s| s.reason.clone()), before.and_then(|s| s.message.clone()))
+    match &state.pod.status {
+        Some(before) if already_terminal(&state.pod) => {
+            (before.reason.clone(), before.message.clone())
+        }
+        _ => (None, None),
+    }
 }
 
 fn phase(state: &State) -> String {

@@ -132,7 +132,7 @@ pub(super) fn trim(pod: &mut Pod) {
 /// The spec of a pod in this phase, if it is running and not terminating.
 fn running_spec<'a>(pod: &'a Pod, phase: Option<&str>) -> Option<&'a PodSpec> {
     let is_running = phase == Some("Running") && pod.metadata.deletion_timestamp.is_none();
-    pod.spec.as_deref().filter(|_| is_running)
+    if is_running { pod.spec.as_deref() } else { None }
 }
 
 /// Drops the fields that only the kubelet reads. A `Volume` struct alone takes 3 KiB, and every pod has one for its

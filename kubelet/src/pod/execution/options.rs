@@ -74,7 +74,10 @@ fn max_limit(name: &str) -> Option<u64> {
     let capabilities = rkube_process::host::effective_capabilities(&read("/proc/self/status")?)?;
     let may_raise = capabilities >> CAP_SYS_RESOURCE & 1 == 1;
     if may_raise && !rkube_process::host::in_user_namespace() {
-        return read("/proc/sys/fs/nr_open").filter(|_| name == "nofile")?.trim().parse().ok();
+        if name != "nofile" {
+            return None;
+        }
+        return read("/proc/sys/fs/nr_open")?.trim().parse().ok();
     }
     // After the heading, each line has a label of 26 characters, the soft limit and the hard limit.
     let limits = read("/proc/self/limits")?;

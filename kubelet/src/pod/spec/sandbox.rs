@@ -40,9 +40,9 @@ pub fn sandbox_config(
     labels.insert(CLUSTER.to_owned(), config.cluster_id.clone());
     let sysctls = spec.security_context.as_ref().and_then(|s| s.sysctls.clone());
     let has_few_ids = || user_namespaces::is_requested(pod) || host::in_user_namespace();
-    let sysctl = |Sysctl { name, value }: Sysctl| {
-        let limited = limit_ping_groups(&name, &value).filter(|_| has_few_ids());
-        (name, limited.unwrap_or(value))
+    let sysctl = |Sysctl { name, value }: Sysctl| match limit_ping_groups(&name, &value) {
+        Some(limited) if has_few_ids() => (name, limited),
+        _ => (name, value),
     };
     let (overhead, resources) = super::resources::of_sandbox(pod);
     Ok(PodSandboxConfig {
@@ -121,7 +121,10 @@ fn kernel_hostname(
 ) -> Result<String> {
     let short = hostname(spec, name, config);
     let is_full = spec.set_hostname_as_fqdn == Some(true);
-    match domain(spec, namespace, config).filter(|_| is_full) {
+    if !is_full {
+        return Ok(short);
+    }
+    match domain(spec, namespace, config) {
         None => Ok(short),
         Some(domain) => {
             let full = format!("{short}.{domain}");
@@ -295,9 +298,12 @@ pub fn host_gateway_entries(
     config: &KubeletConfig,
 ) -> Result<String> {
     let names = docker::host_gateway_names(&pod.metadata)?.join("\t");
+    if names.is_empty() {
+        return Ok(String::new());
+    }
     let is_reachable =
         |ip: &IpAddr| pod_ips.is_empty() || pod_ips.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
-    let gateway = config.host_gateway_ip.or(config.node_ip).filter(|_| !names.is_empty());
+    let gateway = config.host_gateway_ip.or(config.node_ip);
     let ips = gateway.into_iter().flat_map(|ips| ips.iter()).filter(is_reachable);
     Ok(ips.map(|ip| format!("{ip}\t{names}\n")).collect())
 }

@@ -61,7 +61,8 @@ impl Source {
         let device = device_path(sources.dir, volume);
         match self {
             Self::Files { path, takes_group } => {
-                bind_files(path, sources.group().filter(|_| takes_group), files).await
+                let group = if takes_group { sources.group() } else { None };
+                bind_files(path, group, files).await
             }
             // The volumes of kind and k3s keep their modes, and PostgreSQL rejects a group-writable directory.
             Self::Provisioned(path) => {
