@@ -174,11 +174,11 @@ impl Discovery {
     pub fn response(&self, path: &str, headers: &HeaderMap) -> Option<Response<Body>> {
         let accept = headers.get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
         let plain = self.plain.get(path)?;
-        let wanted = clauses(accept);
+        let accepted = clauses(accept);
         let Some((document, content_type)) =
-            wanted.iter().find_map(|clause| self.form(path, clause))
+            accepted.iter().find_map(|clause| self.form(path, clause))
         else {
-            return Some(plain_form(plain, accept, &wanted));
+            return Some(plain_form(plain, accept, &accepted));
         };
         let unchanged = headers.get(header::IF_NONE_MATCH).is_some_and(|tags| {
             tags.as_bytes().windows(document.etag.len()).any(|w| w == document.etag.as_bytes())
@@ -214,9 +214,9 @@ impl Discovery {
 }
 
 /// Serves the legacy document when no JSON form matched, in the requested encoding if it is supported.
-fn plain_form(document: &Document, accept: &str, wanted: &[Clause<'_>]) -> Response<Body> {
+fn plain_form(document: &Document, accept: &str, accepted: &[Clause<'_>]) -> Response<Body> {
     // As in upstream, a request for an unknown aggregated form gets the legacy document.
-    let served = wanted.iter().find_map(|c| Encoding::of(c.media_type));
+    let served = accepted.iter().find_map(|c| Encoding::of(c.media_type));
     let encoding = match served {
         Some(encoding) => encoding,
         None if accept.trim().is_empty() => Encoding::Json,
@@ -324,7 +324,7 @@ impl Group {
 
 impl Resource {
     fn of(kind: &Kind) -> Self {
-        let own = (kind.group.clone(), kind.version.clone(), kind.kind.clone());
+        let group_version_kind = (kind.group.clone(), kind.version.clone(), kind.kind.clone());
         Resource {
             group: kind.group.clone(),
             version: kind.version.clone(),
@@ -344,7 +344,7 @@ impl Resource {
                         .into_iter()
                         .map(str::to_owned)
                         .collect(),
-                    kind: s.kind.clone().unwrap_or_else(|| own.clone()),
+                    kind: s.kind.clone().unwrap_or_else(|| group_version_kind.clone()),
                 })
                 .filter(|s| !s.verbs.is_empty())
                 .collect(),

@@ -56,12 +56,12 @@ impl Display for Versions<'_> {
 }
 
 /// Checks that a caller belongs to this cluster.
-pub(crate) fn same_cluster(own: Identity, caller: Identity) -> Result<(), Status> {
-    if caller.cluster_id == own.cluster_id {
+pub(crate) fn same_cluster(local: Identity, caller: Identity) -> Result<(), Status> {
+    if caller.cluster_id == local.cluster_id {
         return Ok(());
     }
     let theirs = caller.cluster_id;
-    let ours = own.cluster_id;
+    let ours = local.cluster_id;
     Err(Status::permission_denied(format!(
         "member {:016x} belongs to cluster {theirs:016x}, this is cluster {ours:016x}",
         caller.member_id

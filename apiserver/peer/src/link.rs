@@ -153,12 +153,12 @@ async fn dial<I: Inbox>(
     target: &str,
     number: u64,
 ) -> Result<Link, PeerError> {
-    let own = shared.identity;
-    let to = Identity { cluster_id: own.cluster_id, member_id: peer.id };
+    let local = shared.identity;
+    let to = Identity { cluster_id: local.cluster_id, member_id: peer.id };
     let mut connection = connect(&shared.tls, to, target).await?;
     let hello = Hello {
-        cluster_id: own.cluster_id,
-        sender_id: own.member_id,
+        cluster_id: local.cluster_id,
+        sender_id: local.member_id,
         receiver_id: peer.id,
         epoch: shared.epoch,
         link: number,

@@ -202,11 +202,11 @@ impl<I: Inbox> Peers<I> {
         address: &str,
         request: StatusRequest,
     ) -> Result<PeerStatus, PeerError> {
-        let own = self.shared.identity;
-        if id == own.member_id {
+        let local = self.shared.identity;
+        if id == local.member_id {
             return Ok(self.shared.own_status());
         }
-        let to = Identity { member_id: id, ..own };
+        let to = Identity { member_id: id, ..local };
         let mut connection = connect(&self.shared.tls, to, address).await?;
         Ok(connection.client.status(request).await?.into_inner())
     }
@@ -265,8 +265,8 @@ impl<I: Inbox> Transport for Links<I> {
             }
             stays
         });
-        let own = self.shared.identity.member_id;
-        for member in members.iter().filter(|member| member.id != own) {
+        let local_id = self.shared.identity.member_id;
+        for member in members.iter().filter(|member| member.id != local_id) {
             let address = &member.info.peer_address;
             match self.outgoing.get(&member.id) {
                 Some(outgoing) => {

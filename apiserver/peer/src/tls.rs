@@ -45,9 +45,13 @@ impl PeerTls {
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
-        let own = CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
-            .map_err(bad("failed to load the member certificate"))?;
-        Self::with_resolver(std::slice::from_ref(ca), Arc::new(SingleCertAndKey::from(own)))
+        let certified_key =
+            CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+                .map_err(bad("failed to load the member certificate"))?;
+        Self::with_resolver(
+            std::slice::from_ref(ca),
+            Arc::new(SingleCertAndKey::from(certified_key)),
+        )
     }
 
     /// Like [`PeerTls::new`], but resolves the certificate from `own` at each handshake.

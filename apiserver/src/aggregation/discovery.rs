@@ -37,12 +37,13 @@ pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option
     let mut unconditional = headers.clone();
     // The ETag can be compared only after the document is merged.
     unconditional.remove(header::IF_NONE_MATCH);
-    let Some(own) = api.served.refresh(&api.storage).discovery.response(path, &unconditional)
+    let Some(local_response) =
+        api.served.refresh(&api.storage).discovery.response(path, &unconditional)
     else {
         return Some(document(headers, "application/json".into(), &group_of(&others)));
     };
-    let content_type = own.headers().get(header::CONTENT_TYPE).cloned();
-    let body = own.into_body().collect().await.ok()?.to_bytes();
+    let content_type = local_response.headers().get(header::CONTENT_TYPE).cloned();
+    let body = local_response.into_body().collect().await.ok()?.to_bytes();
     let mut value: Value = serde_json::from_slice(&body).ok()?;
     match value["kind"].as_str() {
         Some("APIGroupList") => add_groups(&mut value, &others),
@@ -96,10 +97,10 @@ fn add_versions(group: &mut Value, others: &[Remote]) {
 
 /// Removes the built-in metrics API version if one of `others` serves it instead.
 fn remove_overridden(versions: &mut Vec<Value>, others: &[Remote]) {
-    let is_replaced = |own: &Value, other: &Remote| {
-        other.group == usage::GROUP && own["version"] == other.version.as_str()
+    let is_replaced = |local_version: &Value, other: &Remote| {
+        other.group == usage::GROUP && local_version["version"] == other.version.as_str()
     };
-    versions.retain(|own| !others.iter().any(|other| is_replaced(own, other)));
+    versions.retain(|local_version| !others.iter().any(|other| is_replaced(local_version, other)));
 }
 
 fn add_groups(list: &mut Value, others: &[Remote]) {
@@ -168,11 +169,11 @@ async fn fetch_cached(
 fn aggregated(remote: &Remote, list: &Value) -> Vec<Value> {
     let entries = list["resources"].as_array().cloned().unwrap_or_default();
     let kind = |entry: &Value| {
-        let own = |key: &str, other: &str| {
+        let text_or = |key: &str, other: &str| {
             let text = entry[key].as_str().filter(|t| !t.is_empty());
             text.unwrap_or(other).to_owned()
         };
-        json!({"group": own("group", &remote.group), "version": own("version", &remote.version),
+        json!({"group": text_or("group", &remote.group), "version": text_or("version", &remote.version),
             "kind": entry["kind"]})
     };
     let name = |entry: &Value| entry["name"].as_str().unwrap_or("").to_owned();
@@ -233,8 +234,8 @@ pub async fn openapi(
     Err(request)
 }
 
-async fn index(own: Response<Body>, others: &[Remote]) -> Option<Value> {
-    let body = own.into_body().collect().await.ok()?.to_bytes();
+async fn index(local_index: Response<Body>, others: &[Remote]) -> Option<Value> {
+    let body = local_index.into_body().collect().await.ok()?.to_bytes();
     let mut index: Value = serde_json::from_slice(&body).ok()?;
     for remote in others {
         let place = format!("apis/{}/{}", remote.group, remote.version);

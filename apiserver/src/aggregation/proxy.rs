@@ -123,7 +123,7 @@ pub async fn fetch(
     extra: &[(HeaderName, &'static str)],
 ) -> Result<(StatusCode, Bytes)> {
     let mut sender = connect(api, remote).await?;
-    let own = Identity::component("system:kube-aggregator");
+    let aggregator = Identity::component("system:kube-aggregator");
     let mut request = Request::new(empty());
     *request.method_mut() = Method::GET;
     *request.uri_mut() = path.parse()?;
@@ -132,7 +132,7 @@ pub async fn fetch(
     for (name, value) in extra {
         sent.insert(name, HeaderValue::from_static(value));
     }
-    *request.headers_mut() = headers(sent, &own, remote);
+    *request.headers_mut() = headers(sent, &aggregator, remote);
     let backend_response = sender.send_request(request).await?;
     let (head, body) = backend_response.into_parts();
     let body = Limited::new(body, MAX_DOCUMENT_BYTES)
@@ -163,9 +163,10 @@ async fn connect(api: &Core, remote: &Remote) -> Result<http1::SendRequest<Reque
 }
 
 fn client_config(api: &Core, remote: &Remote) -> Result<Arc<ClientConfig>> {
-    let own = api.aggregation.front_proxy.client(&api.storage);
-    let own = own.context("the front proxy client certificate is not available yet")?;
-    let mut config = (*tls_config(&remote.ca_bundle, Some(&own))?).clone();
+    let client_pair = api.aggregation.front_proxy.client(&api.storage);
+    let client_pair =
+        client_pair.context("the front proxy client certificate is not available yet")?;
+    let mut config = (*tls_config(&remote.ca_bundle, Some(&client_pair))?).clone();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     if remote.insecure {
         config.dangerous().set_certificate_verifier(Arc::new(rkube_transport::tls::Insecure));

@@ -61,8 +61,8 @@ pub fn is_available(service: &Value) -> bool {
 
 /// All aggregated group versions.
 pub fn remotes(view: &View) -> Vec<Remote> {
-    let all = Scope::all(STORE_RESOURCE);
-    view.range(&all, None).filter_map(|o| Remote::read(&o)).collect()
+    let scope = Scope::all(STORE_RESOURCE);
+    view.range(&scope, None).filter_map(|o| Remote::read(&o)).collect()
 }
 
 /// The aggregated group versions that are available.
@@ -75,10 +75,16 @@ pub fn available(view: &View) -> Vec<Remote> {
 pub fn remote_for_path(api: &Core, path: &str) -> Option<Remote> {
     let (group, rest) = path.strip_prefix("/apis/")?.split_once('/')?;
     let version = rest.split('/').next().filter(|v| !v.is_empty())?;
-    let own =
+    let is_in_group_version =
         |kind: &&Arc<rkube_api::registry::Kind>| kind.group == group && kind.version == version;
     if group != usage::GROUP
-        && api.served.refresh(&api.storage).registry.kinds.iter().any(|kind| own(&kind))
+        && api
+            .served
+            .refresh(&api.storage)
+            .registry
+            .kinds
+            .iter()
+            .any(|kind| is_in_group_version(&kind))
     {
         return None;
     }

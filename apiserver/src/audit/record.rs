@@ -214,9 +214,9 @@ fn sources(request: &Request<RequestBody>, peer: IpAddr) -> Vec<IpAddr> {
     let headers = ["x-forwarded-for", "x-real-ip"].into_iter();
     let lists = headers.filter_map(|name| request.headers().get(name)?.to_str().ok());
     let claimed = lists.flat_map(|list| list.split(',')).filter_map(|ip| ip.trim().parse().ok());
-    let mut all: Vec<IpAddr> = claimed.chain([peer]).collect();
-    all.dedup();
-    all
+    let mut addresses: Vec<IpAddr> = claimed.chain([peer]).collect();
+    addresses.dedup();
+    addresses
 }
 
 fn micro_time(time: Timestamp) -> String {

@@ -86,14 +86,15 @@ impl Authenticator {
         audiences: &[String],
     ) -> Result<Result<(Identity, Vec<String>), String>, ApiError> {
         let keys = self.keys.now();
-        let own = [keys.token_key.issuer().to_owned()];
-        let audiences = if audiences.is_empty() { &own[..] } else { audiences };
+        let server_audiences = [keys.token_key.issuer().to_owned()];
+        let issuer = &server_audiences[0];
+        let audiences = if audiences.is_empty() { &server_audiences[..] } else { audiences };
         if let Some(claims) = keys.verify(token) {
             let now = Timestamp::now().as_second();
             let known = service_account::identify(
                 token,
                 &claims,
-                &own[0],
+                issuer,
                 audiences,
                 &self.storage.view(),
                 now,
@@ -103,30 +104,32 @@ impl Authenticator {
             }
             // The bound object may have just been created through another member.
             let view = self.storage.fresh_view().await?;
-            return Ok(service_account::identify(token, &claims, &own[0], audiences, &view, now));
+            return Ok(service_account::identify(token, &claims, issuer, audiences, &view, now));
         }
         if let Some(credential) = Credential::of(token) {
             // A linearizable read makes a revocation take effect on all members at once.
             let user = credential.identify(&self.storage.fresh_view().await?);
-            let is_for_this_server = audiences.contains(&own[0]);
+            let is_for_this_server = audiences.contains(issuer);
             return Ok(match user {
-                Some(user) if is_for_this_server => Ok((user, own.to_vec())),
+                Some(user) if is_for_this_server => Ok((user, server_audiences.to_vec())),
                 _ => Err("the user's token was revoked or has expired".into()),
             });
         }
         // Never send a join token to a webhook, with or without the CA hash suffix.
         if !token.split(':').next().is_some_and(join_token::looks_like_token) {
             let user =
-                Box::pin(self.users.identify(&self.webhooks, token, audiences, &own[0])).await;
+                Box::pin(self.users.identify(&self.webhooks, token, audiences, issuer)).await;
             return Ok(user.map_err(|error| format!("{error:#}")));
         }
-        let view = if join_token::looks_like_token(token) && audiences.contains(&own[0]) {
+        let view = if join_token::looks_like_token(token) && audiences.contains(issuer) {
             self.storage.fresh_view().await?
         } else {
             return Ok(Err("invalid bearer token".into()));
         };
         let bearer = join_token::bearer_of(&view, token, Timestamp::now());
-        Ok(bearer.map(|identity| (identity, own.to_vec())).ok_or("invalid bearer token".into()))
+        Ok(bearer
+            .map(|identity| (identity, server_audiences.to_vec()))
+            .ok_or("invalid bearer token".into()))
     }
 }
 

@@ -31,14 +31,14 @@ impl Impersonation {
     ///
     /// 500, as in upstream, for groups, a UID or extra fields without a user.
     pub fn take(headers: &mut HeaderMap) -> Result<Option<Self>, ApiError> {
-        let all = |headers: &HeaderMap, name: &str| -> Vec<String> {
+        let values_of = |headers: &HeaderMap, name: &str| -> Vec<String> {
             let values = headers.get_all(name).into_iter();
             values.map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
         };
         let mut requested = Impersonation {
-            user: all(headers, USER_HEADER).into_iter().next().unwrap_or_default(),
-            groups: all(headers, GROUP_HEADER),
-            uid: all(headers, UID_HEADER).into_iter().next().unwrap_or_default(),
+            user: values_of(headers, USER_HEADER).into_iter().next().unwrap_or_default(),
+            groups: values_of(headers, GROUP_HEADER),
+            uid: values_of(headers, UID_HEADER).into_iter().next().unwrap_or_default(),
             extra: BTreeMap::new(),
         };
         let names: Vec<String> = headers
@@ -49,7 +49,11 @@ impl Impersonation {
         for name in names {
             if let Some(key) = name.strip_prefix(EXTRA_HEADER_PREFIX) {
                 let key = percent_decode(key, false).unwrap_or_else(|| key.to_owned());
-                requested.extra.entry(key.to_lowercase()).or_default().extend(all(headers, &name));
+                requested
+                    .extra
+                    .entry(key.to_lowercase())
+                    .or_default()
+                    .extend(values_of(headers, &name));
             }
             headers.remove(&name);
         }

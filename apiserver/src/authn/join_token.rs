@@ -135,8 +135,8 @@ pub fn bearer_of(view: &View, token: &str, now: Timestamp) -> Option<Identity> {
 
 /// The identity of the bootstrap token with this ID and these extra groups.
 fn bootstrap_identity(id: &str, groups: Vec<String>) -> Identity {
-    let own = ["system:bootstrappers".to_owned()].into_iter();
-    let groups = own.chain(groups).chain([AUTHENTICATED.to_owned()]).collect();
+    let base_groups = ["system:bootstrappers".to_owned()].into_iter();
+    let groups = base_groups.chain(groups).chain([AUTHENTICATED.to_owned()]).collect();
     let user = format!("system:bootstrap:{id}");
     Identity { user, groups, ..Identity::default() }
 }

@@ -42,19 +42,26 @@ pub struct Accepted(watch::Sender<BTreeSet<Credential>>);
 
 impl Accepted {
     pub fn add(&self, credential: Credential) {
-        self.0.send_if_modified(|all| all.insert(credential));
+        self.0.send_if_modified(|credentials| credentials.insert(credential));
     }
 
     /// Completes once one of the credentials is revoked or has expired.
     pub async fn revocation(self, storage: Storage) {
         let mut accepted = self.0.subscribe();
         // The sender lives as long as `self`.
-        let _ = accepted.wait_for(|all| !all.is_empty()).await;
+        let _ = accepted.wait_for(|credentials| !credentials.is_empty()).await;
         loop {
             let (left, revision) = {
-                let all = accepted.borrow_and_update();
+                let credentials = accepted.borrow_and_update();
                 let view = storage.view();
-                (all.iter().map(|one| one.time_left(&view)).min().flatten(), view.revision())
+                (
+                    credentials
+                        .iter()
+                        .map(|credential| credential.time_left(&view))
+                        .min()
+                        .flatten(),
+                    view.revision(),
+                )
             };
             let Some(left) = left else { return };
             let wait = async {

@@ -159,11 +159,11 @@ pub fn sign(
 
 /// The authority key identifier extension, if the CA has a subject key identifier.
 fn authority(ca: &X509Certificate<'_>) -> Option<Vec<u8>> {
-    let own = ca.extensions().iter().find_map(|e| match e.parsed_extension() {
+    let ca_key_id = ca.extensions().iter().find_map(|e| match e.parsed_extension() {
         ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
         _ => None,
     })?;
-    Some(extension(35, false, &tlv(SEQUENCE, &tlv(0x80, own))))
+    Some(extension(35, false, &tlv(SEQUENCE, &tlv(0x80, ca_key_id))))
 }
 
 #[cfg(test)]

@@ -86,13 +86,18 @@ fn gvk(object: &Value) -> String {
 }
 
 /// Builds the ConversionReview.
-fn review(webhook: &Webhook, uid: &str, objects: &[&mut Value], wanted: &str) -> Result<Value> {
+fn review(
+    webhook: &Webhook,
+    uid: &str,
+    objects: &[&mut Value],
+    desired_version: &str,
+) -> Result<Value> {
     let known = |v: &&String| matches!(v.as_str(), "v1" | "v1beta1");
     let version = webhook.review_versions.iter().find(known);
     let version = version.context("no supported conversion review versions")?;
     Ok(json!({
         "kind": "ConversionReview", "apiVersion": format!("{GROUP}/{version}"),
-        "request": {"uid": uid, "desiredAPIVersion": wanted, "objects": objects},
+        "request": {"uid": uid, "desiredAPIVersion": desired_version, "objects": objects},
     }))
 }
 
@@ -123,10 +128,10 @@ fn converted_objects(request: &Value, reply: &Value, uid: &str) -> Result<Vec<Va
 }
 
 /// Validates a converted object. Of its metadata, only the labels and annotations are used.
-fn checked(old: &Value, mut new: Value, wanted: &str) -> Result<Value> {
+fn checked(old: &Value, mut new: Value, desired_version: &str) -> Result<Value> {
     let got = text(&new["apiVersion"]);
-    if got != wanted {
-        bail!("invalid groupVersion (expected {wanted}, received {got})");
+    if got != desired_version {
+        bail!("invalid groupVersion (expected {desired_version}, received {got})");
     }
     if old["kind"] != new["kind"] {
         let kind = |v: &Value| text(&v["kind"]).to_owned();

@@ -24,11 +24,11 @@ pub async fn to_served(
     objects: Vec<Arc<Object>>,
 ) -> Result<Vec<Arc<Object>>, ApiError> {
     let Some(custom) = &kind.custom else { return Ok(objects) };
-    let wanted = kind.api_version();
+    let desired_version = kind.api_version();
     let mut old = Vec::new();
     for (place, object) in objects.iter().enumerate() {
         let json = object.json();
-        if !custom.is_current(&wanted, &json, object.revision) {
+        if !custom.is_current(&desired_version, &json, object.revision) {
             let value: Value = serde_json::from_slice(&json).map_err(|e| {
                 ApiError::internal(format!("failed to decode {:?}: {e}", object.key))
             })?;
@@ -36,7 +36,7 @@ pub async fn to_served(
         }
     }
     let (places, values): (Vec<usize>, Vec<Value>) = old.into_iter().unzip();
-    let converted = converted(webhooks, kind, values, &wanted).await?;
+    let converted = converted(webhooks, kind, values, &desired_version).await?;
     let mut objects = objects;
     for (place, mut value) in places.into_iter().zip(converted) {
         structural::prune(&custom.node, &mut value);

@@ -77,12 +77,12 @@ impl Fairness {
         // A long list is encoded while it is sent, so its body is throttled too.
         Ok(response.map(|body| match body {
             Body::Stream(pieces) => {
-                let all =
+                let gated_pieces =
                     stream::unfold((pieces, gate, place), |(mut pieces, gate, place)| async {
                         let piece = gate.pass(pieces.next()).await?;
                         Some((piece, (pieces, gate, place)))
                     });
-                Body::stream(all.fuse())
+                Body::stream(gated_pieces.fuse())
             }
             whole => whole,
         }))

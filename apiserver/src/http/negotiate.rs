@@ -179,11 +179,11 @@ pub fn accepted_whole(accept: &str) -> Result<Accepted, ApiError> {
 }
 
 /// 406 for a list format requested of a single object, or the reverse.
-pub fn shape_mismatch(wanted: &str, kind: &str, is_list: bool) -> ApiError {
+pub fn shape_mismatch(requested: &str, kind: &str, is_list: bool) -> ApiError {
     let found = if is_list { "is a list" } else { "is not a list" };
     ApiError::new(
         Reason::NotAcceptable,
-        format!("you requested {wanted}, but the requested object {found} (*v1.{kind})"),
+        format!("you requested {requested}, but the requested object {found} (*v1.{kind})"),
     )
 }
 

@@ -118,9 +118,11 @@ fn is_websocket(headers: &HeaderMap) -> bool {
 
 /// The subprotocols that a client offers for the stream.
 fn offered(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    let all = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
-    let all = all.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    all.map(str::trim)
+    let offered = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter();
+    let offered =
+        offered.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+    offered
+        .map(str::trim)
         .filter(|name| !name.is_empty() && !name.starts_with(BEARER_SUBPROTOCOL_PREFIX))
 }
 

@@ -75,8 +75,12 @@ impl Round<'_> {
     }
 
     /// Accepts those names of a definition that do not conflict with others.
-    async fn accept_names(&self, definition: &Value, all: &[Value]) -> Result<(), ApiError> {
-        let taken = taken(self.api, definition, all);
+    async fn accept_names(
+        &self,
+        definition: &Value,
+        definitions: &[Value],
+    ) -> Result<(), ApiError> {
+        let taken = taken(self.api, definition, definitions);
         let now = metadata::time(Timestamp::now());
         if crd::accepted(definition, &taken, &now) == *definition {
             return Ok(());
@@ -188,14 +192,14 @@ fn definitions(view: &View) -> Vec<Value> {
 }
 
 /// The names that other resources in the definition's group already use.
-fn taken(api: &Core, definition: &Value, all: &[Value]) -> crd::Names {
+fn taken(api: &Core, definition: &Value, definitions: &[Value]) -> crd::Names {
     let group = &definition["spec"]["group"];
     let mut taken = crd::Names::default();
     for kind in api.registry.kinds.iter().filter(|k| *group == *k.group) {
         taken.add_kind(kind);
     }
     let name = object::name(definition);
-    for other in all {
+    for other in definitions {
         if other["spec"]["group"] == *group && object::name(other) != name {
             taken.add_accepted(other);
         }

@@ -49,22 +49,22 @@ pub async fn publish(api: &Arc<Core>, term: u64, members: &[Member]) -> Result<(
         );
         return Ok(());
     }
-    let wanted = slices(&addresses);
-    for slice in &wanted {
+    let desired = slices(&addresses);
+    for slice in &desired {
         put(api, term, slice).await?;
     }
     put_as(api, term, LEGACY_RESOURCE, &["subsets"], &legacy_endpoints(&addresses)).await?;
-    remove_others(api, term, &wanted).await
+    remove_others(api, term, &desired).await
 }
 
 /// The addresses of the members' API servers. If this member has not recorded its URL yet, its configured address is
 /// used.
 fn addresses(api: &Core, members: &[Member]) -> Vec<SocketAddr> {
-    let own = api.storage.identity().member_id;
+    let local_id = api.storage.identity().member_id;
     let config = &api.config;
     let found = members.iter().filter_map(|member| {
         let configured = SocketAddr::new(config.advertise_address, config.secure_port);
-        address_of(&member.info.api_url).or((member.id == own).then_some(configured))
+        address_of(&member.info.api_url).or((member.id == local_id).then_some(configured))
     });
     // Other machines cannot reach a loopback address, and Kubernetes rejects such endpoints.
     found.filter(|a| !a.ip().is_loopback() && !a.ip().is_unspecified()).collect()
@@ -131,17 +131,17 @@ fn legacy_endpoints(addresses: &[SocketAddr]) -> Value {
     })
 }
 
-async fn put(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
-    let name = rkube_api::object::name(wanted).to_owned();
+async fn put(api: &Arc<Core>, term: u64, desired: &Value) -> Result<(), ApiError> {
+    let name = rkube_api::object::name(desired).to_owned();
     let old = api.storage.fresh_view().await?.get(&Key::new(STORE_RESOURCE, NAMESPACE, &name));
     let old = old.and_then(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     if let Some(old) = &old
-        && old["addressType"] != wanted["addressType"]
+        && old["addressType"] != desired["addressType"]
     {
         // `addressType` is immutable.
         delete(api, term, &name).await?;
     }
-    put_as(api, term, RESOURCE, &["endpoints", "ports"], wanted).await
+    put_as(api, term, RESOURCE, &["endpoints", "ports"], desired).await
 }
 
 /// Creates the object, or updates it to have these fields and labels.
@@ -166,13 +166,13 @@ async fn put_as(
 }
 
 /// Deletes the EndpointSlices of removed members.
-async fn remove_others(api: &Arc<Core>, term: u64, wanted: &[Value]) -> Result<(), ApiError> {
+async fn remove_others(api: &Arc<Core>, term: u64, desired: &[Value]) -> Result<(), ApiError> {
     let scope = Scope::namespace(STORE_RESOURCE, NAMESPACE);
     let view = api.storage.fresh_view().await?;
     for object in view.range(&scope, None) {
         let ours = object.header.labels.iter().any(|(k, v)| &**k == MANAGED_BY && &**v == MANAGER);
         let name = &*object.key.name;
-        let stays = wanted.iter().any(|w| w["metadata"]["name"] == name);
+        let stays = desired.iter().any(|w| w["metadata"]["name"] == name);
         if ours && !stays {
             delete(api, term, name).await?;
         }

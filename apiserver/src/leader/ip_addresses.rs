@@ -80,9 +80,9 @@ fn addresses(object: &Object) -> Vec<String> {
 }
 
 fn concerned(event: &Event) -> Vec<String> {
-    let mut all = addresses(&event.object);
-    all.extend(event.previous.iter().flat_map(|previous| addresses(previous)));
-    all
+    let mut affected = addresses(&event.object);
+    affected.extend(event.previous.iter().flat_map(|previous| addresses(previous)));
+    affected
 }
 
 /// Reconciles the dirty addresses and returns whether any need a retry.

@@ -18,33 +18,33 @@ use serde_json::Value;
 use std::sync::Arc;
 
 /// The updated object, or `None` if it needs no change.
-fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
+fn reconciled(desired: &Value, had: &Value) -> Option<Value> {
     if had["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return None;
     }
     let mut new = had.clone();
     for map in ["labels", "annotations"] {
-        for (key, value) in wanted["metadata"][map].as_object().into_iter().flatten() {
+        for (key, value) in desired["metadata"][map].as_object().into_iter().flatten() {
             if had["metadata"][map][key].is_null() {
                 new["metadata"][map][key] = value.clone();
             }
         }
     }
-    match wanted.get("aggregationRule") {
+    match desired.get("aggregationRule") {
         // The rules of an aggregated role are filled in by aggregation.
         Some(rule) if had["aggregationRule"].is_null() => new["aggregationRule"] = rule.clone(),
         Some(_) => {}
         None => {
             let held = Rule::parse_all(had);
-            for rule in list(&wanted["rules"]) {
+            for rule in list(&desired["rules"]) {
                 if !missing(&held, &[Rule::parse(rule)]).is_empty() {
                     push(&mut new, "rules", rule.clone());
                 }
             }
         }
     }
-    for subject in list(&wanted["subjects"]) {
-        if !had["subjects"].as_array().is_some_and(|all| all.contains(subject)) {
+    for subject in list(&desired["subjects"]) {
+        if !had["subjects"].as_array().is_some_and(|subjects| subjects.contains(subject)) {
             push(&mut new, "subjects", subject.clone());
         }
     }
@@ -55,34 +55,34 @@ fn reconciled(wanted: &Value, had: &Value) -> Option<Value> {
 pub async fn establish(api: &Arc<Core>, term: u64) -> Result<(), ApiError> {
     let objects = objects();
     // Run concurrently, so that the store batches the writes.
-    try_join_all(objects.iter().map(|wanted| establish_one(api, term, wanted))).await?;
+    try_join_all(objects.iter().map(|desired| establish_one(api, term, desired))).await?;
     Ok(())
 }
 
-async fn establish_one(api: &Arc<Core>, term: u64, wanted: &Value) -> Result<(), ApiError> {
-    let plural = format!("{}s", text(&wanted["kind"]).to_lowercase());
+async fn establish_one(api: &Arc<Core>, term: u64, desired: &Value) -> Result<(), ApiError> {
+    let plural = format!("{}s", text(&desired["kind"]).to_lowercase());
     let resource = (RBAC, "v1", plural.as_str());
-    let namespace = rkube_api::object::namespace(wanted);
-    let name = rkube_api::object::name(wanted);
+    let namespace = rkube_api::object::namespace(desired);
+    let name = rkube_api::object::name(desired);
     let kind = api.kind((RBAC, "v1", &plural))?;
     let key = object::key_of(kind, namespace, name);
     let Some(object) = api.storage.view().get(&key) else {
-        return ensure(api, term, resource, namespace, wanted.clone()).await;
+        return ensure(api, term, resource, namespace, desired.clone()).await;
     };
     let had: Value = serde_json::from_slice(&object.json()).map_err(ApiError::internal)?;
     let mut cx = Cx::own(resource, namespace)?.in_term(Some(term));
     cx.info.verb = "update";
     cx.info.name = name.into();
-    if had["roleRef"] != wanted["roleRef"] && had["metadata"]["annotations"][AUTOUPDATE] != "false"
+    if had["roleRef"] != desired["roleRef"] && had["metadata"]["annotations"][AUTOUPDATE] != "false"
     {
         // `roleRef` is immutable, so recreate the binding.
         rest::delete_if_exists(api, &cx, kind, &key).await?;
-        return ensure(api, term, resource, namespace, wanted.clone()).await;
+        return ensure(api, term, resource, namespace, desired.clone()).await;
     }
-    if reconciled(wanted, &had).is_none() {
+    if reconciled(desired, &had).is_none() {
         return Ok(());
     }
-    let change = |old: &Value| Ok(reconciled(wanted, old).unwrap_or_else(|| old.clone()));
+    let change = |old: &Value| Ok(reconciled(desired, old).unwrap_or_else(|| old.clone()));
     rest::change_main(api, &cx, kind, change).await
 }
 

@@ -21,7 +21,7 @@ const DISK_FULL: &str =
 
 /// A snapshot of what this member knows about all members.
 struct ClusterState {
-    own: u64,
+    local_id: u64,
     members: Vec<Member>,
     status: Status,
     leadership: Leadership,
@@ -33,9 +33,9 @@ struct ClusterState {
 /// Lists the members as API objects.
 pub async fn list(api: &Core) -> Vec<Value> {
     let storage = &api.storage;
-    let own = storage.identity().member_id;
+    let local_id = storage.identity().member_id;
     let members = storage.members();
-    let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
+    let others: Vec<Member> = members.iter().filter(|m| m.id != local_id).cloned().collect();
     let ids: Vec<u64> = others.iter().map(|m| m.id).collect();
     let statuses = match api.peers.get() {
         Some(peers) if !others.is_empty() => peers.statuses(others, STATUS_TIMEOUT).await,
@@ -43,7 +43,7 @@ pub async fn list(api: &Core) -> Vec<Value> {
     };
     let leadership = *storage.leadership().borrow();
     let known = ClusterState {
-        own,
+        local_id,
         members,
         status: storage.status(),
         leadership,
@@ -115,11 +115,11 @@ fn objects(known: &ClusterState, cluster_id: u64) -> Vec<Value> {
 impl ClusterState {
     /// The status that a member reports for itself.
     fn status_of(&self, member: &Member) -> Option<PeerStatus> {
-        if member.id != self.own {
+        if member.id != self.local_id {
             return self.statuses.get(&member.id)?.as_ref().ok().cloned();
         }
         Some(PeerStatus {
-            id: self.own,
+            id: self.local_id,
             term: self.status.term,
             commit: self.status.commit,
             applied_index: self.status.applied_index,
@@ -155,7 +155,7 @@ impl ClusterState {
 
     /// The health of a member: `Ok`, a description of its problem, or empty if unknown.
     fn health(&self, member: &Member) -> String {
-        if member.id == self.own {
+        if member.id == self.local_id {
             let silence = self.silence.as_secs();
             return match silence {
                 0..=2 if self.status.disk_full => DISK_FULL.into(),
@@ -227,7 +227,7 @@ mod tests {
             clock_ahead: 0,
         };
         ClusterState {
-            own: 1,
+            local_id: 1,
             members: vec![
                 member(1, Role::Voter),
                 member(2, Role::Voter),

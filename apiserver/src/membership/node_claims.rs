@@ -60,8 +60,10 @@ pub struct Claim<'a> {
 /// Rejects the names and addresses of Services with 403.
 pub fn check_services(claim: Claim<'_>, config: &ApiServerConfig) -> Result<(), ApiError> {
     let name = claim.name;
-    let own = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
-    if own || name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain)) {
+    let is_server_name = ["localhost", "kubernetes", "kubernetes.default"].contains(&name);
+    let is_service_name =
+        name.ends_with(".svc") || name.ends_with(&format!(".svc.{}", config.cluster_domain));
+    if is_server_name || is_service_name {
         return Err(forbidden(format!(
             "{name:?} is reserved for Services and cannot be a node name"
         )));

@@ -310,10 +310,10 @@ pub async fn remove(
 /// Lets a member finish its in-flight writes. After its removal it never learns their outcome, and could only report an
 /// unknown result to its clients.
 async fn drain(api: &Core, member: &Member) {
-    let own = member.id == api.storage.identity().member_id;
+    let is_local = member.id == api.storage.identity().member_id;
     let done = async {
         match api.peers.get() {
-            _ if own => {
+            _ if is_local => {
                 api.storage.store().drain().await;
                 Ok(())
             }
@@ -333,11 +333,11 @@ async fn drain(api: &Core, member: &Member) {
 
 /// The reachable members: this one, those that respond to a status request, and those that the leader sees as active.
 async fn active_within(api: &Core, members: &[Member], timeout: Duration) -> BTreeSet<u64> {
-    let own = api.storage.identity().member_id;
+    let local_id = api.storage.identity().member_id;
     let progress = api.storage.store().progress();
     let mut active: BTreeSet<u64> = progress.iter().filter(|p| p.active).map(|p| p.id).collect();
-    active.insert(own);
-    let others: Vec<Member> = members.iter().filter(|m| m.id != own).cloned().collect();
+    active.insert(local_id);
+    let others: Vec<Member> = members.iter().filter(|m| m.id != local_id).cloned().collect();
     if let Some(peers) = api.peers.get() {
         let results = peers.statuses(others, timeout).await;
         active.extend(results.into_iter().flatten().map(|status| status.id));

@@ -59,12 +59,12 @@ impl Diagnostics {
 
     /// Runs the components' checks.
     pub(crate) fn checks(&self) -> Vec<Check> {
-        let own = [
+        let task_checks = [
             Check { name: COMPONENTS_CHECK, failure: self.tasks.failure() },
             Check { name: NODE_CHECK, failure: self.node_tasks().failure() },
         ];
         let checks = self.checks.lock();
         let others = checks.iter().map(|(name, check)| Check { name, failure: check() });
-        own.into_iter().chain(others).collect()
+        task_checks.into_iter().chain(others).collect()
     }
 }

@@ -16,12 +16,12 @@ pub struct Swagger {
 }
 
 /// The ETag of the merged document.
-pub fn tag(own: String, parts: &[Swagger]) -> String {
+pub fn tag(local_tag: String, parts: &[Swagger]) -> String {
     if parts.is_empty() {
-        return own;
+        return local_tag;
     }
     let mut hasher = DefaultHasher::new();
-    own.hash(&mut hasher);
+    local_tag.hash(&mut hasher);
     for part in parts {
         (&part.prefix, &part.body).hash(&mut hasher);
     }
@@ -51,14 +51,14 @@ fn add(document: &mut Value, mut other: Value, prefix: &str) {
     paths.retain(|path, _| below(path) && !own_paths.contains_key(path));
     let used = reachable(&paths, &theirs);
     theirs.retain(|name, _| used.contains(name));
-    let Some(own) = document["definitions"].as_object_mut() else { return };
-    let names = new_names(own, &theirs);
+    let Some(local_definitions) = document["definitions"].as_object_mut() else { return };
+    let names = new_names(local_definitions, &theirs);
     for (name, mut definition) in theirs {
         rename(&mut definition, &names);
         let name = names.get(&name).cloned().unwrap_or(name);
-        match own.get_mut(&name) {
+        match local_definitions.get_mut(&name) {
             Some(there) => add_kinds(there, &definition),
-            None => drop(own.insert(name, definition)),
+            None => drop(local_definitions.insert(name, definition)),
         }
     }
     for (path, mut operations) in paths {
@@ -111,14 +111,18 @@ fn references(value: &Value) -> BTreeSet<String> {
 
 /// New names for the definitions that conflict with a local one of the same name, and for the shared definitions that
 /// reference them.
-fn new_names(own: &Map<String, Value>, theirs: &Map<String, Value>) -> BTreeMap<String, String> {
+fn new_names(
+    local_definitions: &Map<String, Value>,
+    theirs: &Map<String, Value>,
+) -> BTreeMap<String, String> {
     let differs = |(name, definition): &(&String, &Value)| {
-        own.get(*name).is_some_and(|there| !same(there, definition))
+        local_definitions.get(*name).is_some_and(|there| !same(there, definition))
     };
     let mut renamed: BTreeSet<&String> = theirs.iter().filter(differs).map(|(n, _)| n).collect();
     loop {
         let leads_there = |(name, definition): &(&String, &Value)| {
-            own.contains_key(*name) && references(definition).iter().any(|r| renamed.contains(r))
+            local_definitions.contains_key(*name)
+                && references(definition).iter().any(|r| renamed.contains(r))
         };
         let more: Vec<&String> = theirs.iter().filter(leads_there).map(|(n, _)| n).collect();
         let before = renamed.len();
@@ -129,19 +133,21 @@ fn new_names(own: &Map<String, Value>, theirs: &Map<String, Value>) -> BTreeMap<
     }
     let free = |name: &String| {
         let mut numbered = (2_u32..).map(|n| format!("{name}_v{n}"));
-        numbered.find(|n| !own.contains_key(n) && !theirs.contains_key(n)).unwrap_or_default()
+        numbered
+            .find(|n| !local_definitions.contains_key(n) && !theirs.contains_key(n))
+            .unwrap_or_default()
     };
     renamed.into_iter().map(|name| (name.clone(), free(name))).collect()
 }
 
 /// Whether two definitions are equal, ignoring their lists of kinds.
-fn same(one: &Value, other: &Value) -> bool {
-    let (Some(one), Some(other)) = (one.as_object(), other.as_object()) else {
-        return one == other;
+fn same(left: &Value, right: &Value) -> bool {
+    let (Some(left), Some(right)) = (left.as_object(), right.as_object()) else {
+        return left == right;
     };
     let rest = |map: &Map<String, Value>| map.len() - usize::from(map.contains_key(GVK_EXTENSION));
-    let found = one.iter().filter(|(key, _)| *key != GVK_EXTENSION);
-    rest(one) == rest(other) && found.into_iter().all(|(key, value)| other.get(key) == Some(value))
+    let found = left.iter().filter(|(key, _)| *key != GVK_EXTENSION);
+    rest(left) == rest(right) && found.into_iter().all(|(key, value)| right.get(key) == Some(value))
 }
 
 fn add_kinds(there: &mut Value, other: &Value) {

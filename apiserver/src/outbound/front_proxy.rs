@@ -37,9 +37,9 @@ impl FrontProxy {
             return Some(own.pair());
         }
         let ca = read(&serde_json::from_slice(&object.json()).ok()?)?;
-        let own = pki::client_by(&ca, CLIENT_NAME).ok()?;
-        *self.issued.lock() = Some((object.header.uid.to_string(), Arc::clone(&own)));
-        Some(own.pair())
+        let client = pki::client_by(&ca, CLIENT_NAME).ok()?;
+        *self.issued.lock() = Some((object.header.uid.to_string(), Arc::clone(&client)));
+        Some(client.pair())
     }
 }
 

@@ -395,11 +395,11 @@ pub fn tls_error_message(error: &std::io::Error) -> String {
 /// # Errors
 ///
 /// If the PEM contains no usable certificate.
-pub fn tls_config(ca_pem: &[u8], own: Option<&Pair>) -> Result<Arc<ClientConfig>> {
+pub fn tls_config(ca_pem: &[u8], client_pair: Option<&Pair>) -> Result<Arc<ClientConfig>> {
     let verifier =
         if ca_pem.is_empty() { Ok(Verifier::system()) } else { Verifier::from_pem(ca_pem) };
     let builder = tls::client(verifier.context("unable to load root certificates")?);
-    let mut config = match own {
+    let mut config = match client_pair {
         None => builder.with_no_client_auth(),
         Some(Pair { certificate, key }) => builder
             .with_client_cert_resolver(tls::identity(certificate.as_bytes(), key.as_bytes())?),
@@ -413,8 +413,8 @@ fn destination(target: &Target) -> Destination {
     let (host, port) = target.authority();
     let sort = matches!(target.at, Location::Service { .. });
     let mut hash = Sha256::new();
-    let own = &target.credentials.certificate;
-    hash.update(format!("{sort} {} {host} {port} {own:?} ", target.tls));
+    let client_pair = &target.credentials.certificate;
+    hash.update(format!("{sort} {} {host} {port} {client_pair:?} ", target.tls));
     hash.update(&target.ca_bundle);
     hash.finalize().into()
 }

@@ -46,11 +46,11 @@ pub fn parse(text: &str, path: &Path) -> Result<Target> {
 
 /// The named context, cluster or user. Without a name, the only one, or null if there is not exactly one.
 fn entry<'a>(file: &'a Value, what: &str, name: &Value) -> Result<&'a Value> {
-    let all = file[format!("{what}s")].as_array().map_or(&[][..], Vec::as_slice);
-    match (name.as_str().unwrap_or(""), all) {
+    let entries = file[format!("{what}s")].as_array().map_or(&[][..], Vec::as_slice);
+    match (name.as_str().unwrap_or(""), entries) {
         ("", [only]) => Ok(&only[what]),
         ("", _) => Ok(&Value::Null),
-        (name, _) => match all.iter().find(|entry| entry["name"] == name) {
+        (name, _) => match entries.iter().find(|entry| entry["name"] == name) {
             Some(entry) => Ok(&entry[what]),
             None => Err(anyhow!("{what} {name:?} not found")),
         },

@@ -73,10 +73,11 @@ impl FormerIdentity {
 
     /// Appends a former identity to the file.
     pub fn append(store_dir: &Path, identity: Identity) -> Result<(), PkiError> {
-        let mut all = Self::load(store_dir)?;
+        let mut identities = Self::load(store_dir)?;
         let Identity { cluster_id, member_id } = identity;
-        all.push(FormerIdentity { cluster_id: HexId(cluster_id), member_id: HexId(member_id) });
-        write_json(&Self::path(store_dir), &all)
+        identities
+            .push(FormerIdentity { cluster_id: HexId(cluster_id), member_id: HexId(member_id) });
+        write_json(&Self::path(store_dir), &identities)
     }
 
     pub fn identity(&self) -> Identity {

@@ -116,11 +116,11 @@ impl Pki {
         others: &[String],
     ) -> Result<(), PkiError> {
         let url = |address| format!("https://{}", authority(address, config.secure_port));
-        let own = url(reachable(config));
+        let local_url = url(reachable(config));
         let admin = self.admin.pair();
         let text = match config.api_address {
-            Some(shared) => self.kubeconfig(&url(shared), &[&[own], others].concat(), &admin),
-            None => self.kubeconfig(&own, others, &admin),
+            Some(shared) => self.kubeconfig(&url(shared), &[&[local_url], others].concat(), &admin),
+            None => self.kubeconfig(&local_url, others, &admin),
         };
         write_file(&config.data_dir.join("admin.kubeconfig"), text.as_bytes(), true)
     }
@@ -478,8 +478,8 @@ fn leaf(
     let issuer = issuer(ca)?;
     let sans = subject.sans.clone();
     let make = move |now| {
-        let own = issue(&issuer, &subject, now)?;
-        Ok(Pair { certificate: own.certificate + &cross, ..own })
+        let issued = issue(&issuer, &subject, now)?;
+        Ok(Pair { certificate: issued.certificate + &cross, ..issued })
     };
     let first = load_or_make(dir, name, |pair| is_current(pair, ca, &sans, now), || make(now))?;
     Renewing::new(first, make)

@@ -57,8 +57,8 @@ impl Access {
 
     /// Whether this is the identity that created the plan. Extra attributes differ between the tokens of one user.
     pub fn is_owner(&self, other: &Identity) -> bool {
-        let own = &self.user;
-        (&own.user, &own.uid, &own.groups) == (&other.user, &other.uid, &other.groups)
+        let user = &self.user;
+        (&user.user, &user.uid, &user.groups) == (&other.user, &other.uid, &other.groups)
     }
 
     /// Checks the conditions of this module. The copy authorizes the request afterwards.

@@ -77,7 +77,7 @@ impl Translation {
         mut backend: Response<hyper::body::Incoming>,
     ) -> Result<Response<Body>, ApiError> {
         let flag = |name: &str| cx.query.flag(name) == Some(true);
-        let wanted = StreamOptions {
+        let streams = StreamOptions {
             stdin: flag("stdin"),
             stdout: flag("stdout"),
             stderr: flag("stderr"),
@@ -86,7 +86,7 @@ impl Translation {
         let is_process = self.protocol == websocket::V5;
         let joined = move |client: Stream, kubelet: Stream| async move {
             if is_process {
-                websocket::serve_process(client, spdy::open(kubelet, wanted)).await
+                websocket::serve_process(client, spdy::open(kubelet, streams)).await
             } else {
                 websocket::tunnel(client, kubelet).await
             }

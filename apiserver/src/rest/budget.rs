@@ -61,10 +61,11 @@ pub async fn spend(api: &Arc<Core>, cx: &Cx, pod: &Value, dry: bool) -> Result<A
     if may_evict_unready(budget, pod) {
         return Ok(Allowed::IfUnchanged);
     }
-    let mut own = Cx::own(RESOURCE, &cx.info.namespace)?.in_term(cx.term);
-    own.info.name = object::name(budget).to_owned();
+    let mut budget_cx = Cx::own(RESOURCE, &cx.info.namespace)?.in_term(cx.term);
+    budget_cx.info.name = object::name(budget).to_owned();
     let change = Change { trusted: true, ..Change::plain(Target::Status, "status", dry) };
-    let spent = modify_value(api, &own, kind, &change, |old| spend_one(old, pod, cx.now)).await;
+    let spent =
+        modify_value(api, &budget_cx, kind, &change, |old| spend_one(old, pod, cx.now)).await;
     spent.map(|_| Allowed::Always)
 }
 

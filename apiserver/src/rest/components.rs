@@ -18,14 +18,14 @@ fn components(members: &[Value]) -> Vec<Value> {
         Some(leader) if is_healthy(&leader) => Ok("ok"),
         Some(leader) => Err(text(&leader["status"]["health"])),
     };
-    let mut all = vec![component("controller-manager", led.clone())];
-    all.extend(members.iter().enumerate().map(|(index, member)| {
+    let mut statuses = vec![component("controller-manager", led.clone())];
+    statuses.extend(members.iter().enumerate().map(|(index, member)| {
         let state =
             if is_healthy(&member) { Ok("ok") } else { Err(text(&member["status"]["health"])) };
         component(&format!("etcd-{index}"), state)
     }));
-    all.push(component("scheduler", led));
-    all
+    statuses.push(component("scheduler", led));
+    statuses
 }
 
 fn text(value: &Value) -> String {

@@ -56,8 +56,9 @@ pub async fn object(api: &Core, cx: &Cx, kind: &Kind) -> Result<Arc<Object>, Api
     } else {
         name.to_owned()
     };
-    let mut all = objects(api, cx, kind).await?.into_iter();
-    all.find(|o| *o.key.name == *name)
+    let mut computed = objects(api, cx, kind).await?.into_iter();
+    computed
+        .find(|o| *o.key.name == *name)
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &missing))
 }
 

@@ -306,15 +306,16 @@ fn grace_seconds(kind: &Kind, value: &Value, deletion: &Deletion) -> i64 {
     if !bound || finished {
         return 0;
     }
-    let own = spec["terminationGracePeriodSeconds"].as_i64().unwrap_or(DEFAULT_GRACE_SECONDS);
+    let pod_grace_seconds =
+        spec["terminationGracePeriodSeconds"].as_i64().unwrap_or(DEFAULT_GRACE_SECONDS);
     // As in upstream, a negative `terminationGracePeriodSeconds` means one second.
-    let own = if own < 0 { 1 } else { own };
-    deletion.grace_seconds.unwrap_or(own)
+    let pod_grace_seconds = if pod_grace_seconds < 0 { 1 } else { pod_grace_seconds };
+    deletion.grace_seconds.unwrap_or(pod_grace_seconds)
 }
 
 /// Adds or removes the finalizers that implement a propagation policy.
 fn propagate(value: &mut Value, policy: Option<&str>) {
-    let wanted = match policy {
+    let policy_finalizer = match policy {
         Some("Orphan") => Some(ORPHAN_FINALIZER),
         Some("Foreground") => Some(FOREGROUND_FINALIZER),
         Some(_) => None,
@@ -327,7 +328,7 @@ fn propagate(value: &mut Value, policy: Option<&str>) {
         .filter(|f| !matches!(**f, ORPHAN_FINALIZER | FOREGROUND_FINALIZER))
         .map(|f| (*f).to_owned())
         .collect();
-    list.extend(wanted.map(str::to_owned));
+    list.extend(policy_finalizer.map(str::to_owned));
     if list.len() == had.len() && list.iter().all(|f| had.contains(&f.as_str())) {
         return;
     }
@@ -352,10 +353,10 @@ pub async fn delete_collection(
     let scope = selection.scope(kind, &cx.info.namespace, None);
     let view = api.storage.fresh_view().await?;
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-    let all: Vec<Arc<Object>> = view.range(&scope, None).collect();
-    let all = versions::to_served(&api.webhooks, kind, all).await?.into_iter();
+    let in_scope: Vec<Arc<Object>> = view.range(&scope, None).collect();
+    let in_scope = versions::to_served(&api.webhooks, kind, in_scope).await?.into_iter();
     let objects: Vec<Arc<Object>> =
-        all.filter(|o| selection.matches(kind, o)).take(limit).collect();
+        in_scope.filter(|o| selection.matches(kind, o)).take(limit).collect();
     for object in &objects {
         delete_key(api, cx, kind, &object.key, &deletion).await?;
     }

@@ -143,10 +143,10 @@ pub async fn list(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response
     }
     let scope = options.selection.scope(kind, &cx.info.namespace, None);
     let page = if kind.computed {
-        let all = super::computed::objects(api, cx, kind).await?.into_iter();
+        let computed = super::computed::objects(api, cx, kind).await?.into_iter();
         let selection = &options.selection;
         Page {
-            objects: all.filter(|o| selection.matches(kind, o)).collect(),
+            objects: computed.filter(|o| selection.matches(kind, o)).collect(),
             revision: api.storage.view().revision(),
             continue_token: None,
             remaining: None,
@@ -241,9 +241,9 @@ async fn read_page(
     let mut objects: Vec<Arc<Object>> = match selection.index_term(kind) {
         _ if kind.custom.is_some() && !selection.is_everything() => {
             // Selectors apply to the converted object, which may differ from the stored one.
-            let all = view.range(scope, after).collect();
-            let all = versions::to_served(&api.webhooks, kind, all).await?.into_iter();
-            all.filter(is_selected).take(one_more).collect()
+            let in_scope = view.range(scope, after).collect();
+            let in_scope = versions::to_served(&api.webhooks, kind, in_scope).await?.into_iter();
+            in_scope.filter(is_selected).take(one_more).collect()
         }
         Some(term) => view
             .indexed_after(&scope.resource, &term, after)

@@ -65,8 +65,9 @@ pub async fn pods(api: &Core, namespace: &str, name: &str) -> Result<Vec<Value>,
         let oldest = containers.iter().map(|(_, amount)| *amount).min_by_key(|amount| amount.at)?;
         let mut metrics = metrics("PodMetrics", pod, oldest);
         metrics["metadata"]["namespace"] = (&*pod.key.namespace).into();
-        let one = |(name, amount): &(&str, &Amount)| json!({"name": name, "usage": usage(amount)});
-        metrics["containers"] = containers.iter().map(one).collect();
+        let container_metrics =
+            |(name, amount): &(&str, &Amount)| json!({"name": name, "usage": usage(amount)});
+        metrics["containers"] = containers.iter().map(container_metrics).collect();
         Some(metrics)
     });
     Ok(metrics.collect())

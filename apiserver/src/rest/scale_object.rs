@@ -15,10 +15,10 @@ pub fn scale_of(kind: &Kind, value: &Value) -> Value {
     let (wanted, present, selector) = match kind.custom.as_ref().and_then(|c| c.scale.as_ref()) {
         Some(paths) => {
             let at = |path: &[String]| path.iter().try_fold(value, |v, key| v.get(key));
-            let wanted = at(&paths.spec_replicas).and_then(Value::as_i64);
+            let desired = at(&paths.spec_replicas).and_then(Value::as_i64);
             let selector = paths.selector.as_deref().and_then(at).and_then(Value::as_str);
             let present = at(&paths.status_replicas).and_then(Value::as_i64);
-            (wanted, present, selector.unwrap_or("").to_owned())
+            (desired, present, selector.unwrap_or("").to_owned())
         }
         None => {
             let selector = &value["spec"]["selector"];

@@ -135,7 +135,7 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
     let version = text("apiVersion");
     let kind = text("kind");
     let target = text("name");
-    let wanted = |object: &Object| match text("uid") {
+    let check_uid = |object: &Object| match text("uid") {
         "" => Ok(named(object)),
         uid if uid == &*object.header.uid => Ok(named(object)),
         uid => Err(ApiError::conflict(
@@ -150,7 +150,7 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
     match (version, kind) {
         ("v1", "Pod") => {
             let pod = find("pods", namespace, target)?;
-            claims.pod = Some(wanted(&pod)?);
+            claims.pod = Some(check_uid(&pod)?);
             let pod: Value = serde_json::from_slice(&pod.json()).map_err(ApiError::internal)?;
             if pod["spec"]["serviceAccountName"] != name {
                 return Err(ApiError::bad_request(format!(
@@ -163,8 +163,8 @@ fn bind(view: &View, cx: &Cx, bound: &Value) -> Result<Claims, ApiError> {
                 object.map_or_else(bare, |o| self::named(&o))
             });
         }
-        ("v1", "Secret") => claims.secret = Some(wanted(&*find("secrets", namespace, target)?)?),
-        ("v1", "Node") => claims.node = Some(wanted(&*find("nodes", "", target)?)?),
+        ("v1", "Secret") => claims.secret = Some(check_uid(&*find("secrets", namespace, target)?)?),
+        ("v1", "Node") => claims.node = Some(check_uid(&*find("nodes", "", target)?)?),
         _ => {
             let (group, version) = rkube_api::meta::split_api_version(version);
             return Err(ApiError::bad_request(format!(

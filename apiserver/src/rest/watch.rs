@@ -163,10 +163,13 @@ async fn start(
         }
     };
     let watch = begin(api, interest, view.revision())?;
-    let wanted = initial_events.unwrap_or(true);
+    let wants_initial_events = initial_events.unwrap_or(true);
     assert!(options.revision_match != Some(Match::Exact), "validation rejects this for a watch");
-    let initial =
-        if wanted { initial(api, &view, kind, options, scope).await? } else { Vec::new() };
+    let initial = if wants_initial_events {
+        initial(api, &view, kind, options, scope).await?
+    } else {
+        Vec::new()
+    };
     let mark = initial_events == Some(true) && options.bookmarks;
     Ok(Start { initial, mark, watch, revision: view.revision() })
 }
@@ -181,9 +184,9 @@ async fn initial(
     let selection = &options.selection;
     let is_selected = |o: &Arc<Object>| selection.is_everything() || selection.matches(kind, o);
     if kind.custom.is_some() {
-        let all =
+        let in_scope =
             versions::to_served(&api.webhooks, kind, view.range(scope, None).collect()).await?;
-        return Ok(all.into_iter().filter(is_selected).collect());
+        return Ok(in_scope.into_iter().filter(is_selected).collect());
     }
     Ok(match selection.index_term(kind) {
         Some(term) => view

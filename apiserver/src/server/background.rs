@@ -100,8 +100,8 @@ async fn update_admin_kubeconfig(api: &Core) {
     let mut written = None;
     loop {
         let members = api.storage.members();
-        let own = api.storage.identity().member_id;
-        let others = members.iter().filter(|m| m.id != own && !m.info.api_url.is_empty());
+        let local_id = api.storage.identity().member_id;
+        let others = members.iter().filter(|m| m.id != local_id && !m.info.api_url.is_empty());
         let others: Vec<String> = others.map(|m| m.info.api_url.clone()).collect();
         let rotated = api.keys.changed();
         let keys = api.keys.now();

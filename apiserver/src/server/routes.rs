@@ -230,15 +230,14 @@ async fn route_path(
                 _ => Vec::new(),
             };
             let snapshot = api.served.refresh(&api.storage);
-            let own = |headers: &http::HeaderMap| {
+            let local_response = |headers: &http::HeaderMap| {
                 api.openapi.response((&snapshot, api.schema), path, query, headers, &parts)
             };
-            let index = || own(&http::HeaderMap::new()).ok();
+            let index = || local_response(&http::HeaderMap::new()).ok();
             match aggregation::openapi(api, identity, path, index, request).await {
                 Ok(response) => response,
-                Err(request) => {
-                    own(request.headers()).unwrap_or_else(|error| response::error(&error, PLAIN))
-                }
+                Err(request) => local_response(request.headers())
+                    .unwrap_or_else(|error| response::error(&error, PLAIN)),
             }
         }
         path if reads => match aggregation::discovery(api, path, request.headers()).await {

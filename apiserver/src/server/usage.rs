@@ -40,9 +40,9 @@ pub async fn day(
         let is_resource = true;
         let verb = "list";
         let group = GROUP;
-        let wanted =
+        let attributes =
             Attributes { is_resource, verb, group, resource, namespace, ..Attributes::default() };
-        api.authorizer.authorize(identity, &wanted).await
+        api.authorizer.authorize(identity, &attributes).await
     };
     may_list(if node.is_empty() { "pods" } else { "nodes" }).await?;
     let shows_pods = may_list("pods").await.is_ok();

@@ -49,9 +49,9 @@ impl Claims {
     /// Parses a token's claims. Returns `None` if they are not in the format that this cluster issues.
     pub fn parse(claims: &Value) -> Option<Self> {
         let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
-        let own = &claims["kubernetes.io"];
+        let private_claims = &claims["kubernetes.io"];
         let named = |key: &str| {
-            let value = &own[key];
+            let value = &private_claims[key];
             value
                 .is_object()
                 .then(|| ObjectRef { name: text(&value["name"]), uid: text(&value["uid"]) })
@@ -61,7 +61,7 @@ impl Claims {
             subject: text(&claims["sub"]),
             audiences: match &claims["aud"] {
                 Value::Array(list) => list.iter().map(text).collect(),
-                Value::String(one) => vec![one.clone()],
+                Value::String(audience) => vec![audience.clone()],
                 _ => Vec::new(),
             },
             expires: claims["exp"].as_i64(),
@@ -77,7 +77,7 @@ impl Claims {
             parsed.secret = Some(ObjectRef { name: legacy("secret.name"), uid: String::new() });
         } else {
             let account = named("serviceaccount")?;
-            parsed.namespace = text(&own["namespace"]);
+            parsed.namespace = text(&private_claims["namespace"]);
             (parsed.account, parsed.account_uid) = (account.name, account.uid);
             (parsed.pod, parsed.secret, parsed.node) =
                 (named("pod"), named("secret"), named("node"));
@@ -111,18 +111,18 @@ impl Claims {
             "" => json!({"name": n.name}),
             uid => json!({"name": n.name, "uid": uid}),
         };
-        let mut own = json!({
+        let mut private_claims = json!({
             "namespace": self.namespace,
             "serviceaccount": {"name": self.account, "uid": self.account_uid},
         });
         for (key, bound) in [("pod", &self.pod), ("secret", &self.secret), ("node", &self.node)] {
             if let Some(bound) = bound {
-                own[key] = named(bound);
+                private_claims[key] = named(bound);
             }
         }
         json!({
             "aud": self.audiences, "exp": self.expires, "iat": issued, "iss": self.issuer,
-            "jti": self.id, "kubernetes.io": own, "nbf": self.not_before, "sub": self.subject,
+            "jti": self.id, "kubernetes.io": private_claims, "nbf": self.not_before, "sub": self.subject,
         })
     }
 }

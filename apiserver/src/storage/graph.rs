@@ -95,13 +95,16 @@ impl Graph {
         let scopes = kinds.map(|kind| Scope::all(&kind.definition()));
         let stored = scopes.iter().flat_map(|scope| self.0.range(scope, None));
         let objects = stored.filter_map(|o| serde_json::from_slice::<Object>(&o.json()).ok());
-        let wanted = (namespace.to_owned(), secret.to_owned());
-        gateways(&objects.collect()).iter().flat_map(Gateway::certificates).any(|c| *c == wanted)
+        let secret_name = (namespace.to_owned(), secret.to_owned());
+        gateways(&objects.collect())
+            .iter()
+            .flat_map(Gateway::certificates)
+            .any(|c| *c == secret_name)
     }
 
     fn is_of_ingress(&self, namespace: &str, secret: &str) -> bool {
-        let all = Scope::namespace("ingresses.networking.k8s.io", namespace);
-        let near = self.0.range(&all, None).filter(|o| contains(&o.json(), secret.as_bytes()));
+        let scope = Scope::namespace("ingresses.networking.k8s.io", namespace);
+        let near = self.0.range(&scope, None).filter(|o| contains(&o.json(), secret.as_bytes()));
         let mut near = near.filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
         near.any(|ingress| names_secret(&ingress, secret) && self.serves_class(&ingress))
     }
@@ -136,7 +139,7 @@ impl Graph {
         let requests = drivers.flat_map(|driver| {
             driver["spec"]["tokenRequests"].as_array().cloned().unwrap_or_default()
         });
-        requests.map(|one| one["audience"].as_str().unwrap_or("").to_owned()).collect()
+        requests.map(|request| request["audience"].as_str().unwrap_or("").to_owned()).collect()
     }
 }
 

@@ -177,8 +177,11 @@ impl Storage {
     pub fn own_name(&self) -> String {
         let id = self.store.identity().member_id;
         let members = self.store.members();
-        let own = members.into_iter().find(|m| m.id == id);
-        own.map(|m| m.info.name).filter(|n| !n.is_empty()).unwrap_or_else(|| HexId(id).to_string())
+        let member = members.into_iter().find(|m| m.id == id);
+        member
+            .map(|m| m.info.name)
+            .filter(|n| !n.is_empty())
+            .unwrap_or_else(|| HexId(id).to_string())
     }
 
     /// Returns the number of objects of a resource.

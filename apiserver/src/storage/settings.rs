@@ -45,7 +45,7 @@ impl Settings {
     pub(crate) async fn revocation(&self, node: Option<&str>) {
         let Some(node) = node else { return std::future::pending().await };
         // The sender lives as long as `self`.
-        let _ = self.revoked.subscribe().wait_for(|all| all.contains(node)).await;
+        let _ = self.revoked.subscribe().wait_for(|nodes| nodes.contains(node)).await;
     }
 
     /// Keeps the settings in sync with the store. A `configured` election timeout applies until the stored one changes,

@@ -508,13 +508,14 @@ impl<T> Replica<T> {
     }
 
     fn no_quorum(&self) -> StoreError {
-        let own = self.config.identity.member_id;
+        let local_id = self.config.identity.member_id;
         let seconds = self.leader_silence().as_secs();
         let voters = self.core.conf_state().voters.len();
         let silent =
             |id| self.last_contact.get(&id).is_none_or(|at| self.now - at > SILENCE_TIMEOUT_TICKS);
-        let away =
-            |member: &Member| member.id != own && member.role == Role::Voter && silent(member.id);
+        let away = |member: &Member| {
+            member.id != local_id && member.role == Role::Voter && silent(member.id)
+        };
         let away: Vec<_> =
             self.core.members().into_iter().filter(away).map(|m| m.to_string()).collect();
         let away = if away.is_empty() { "none".into() } else { away.join(", ") };
@@ -690,8 +691,8 @@ impl<T> Replica<T> {
 
     /// Sends a frame to all other members. Members that it does not concern ignore it.
     fn broadcast(&mut self, frame: Frame) {
-        let own = self.config.identity.member_id;
-        let others = self.core.members().into_iter().filter(|member| member.id != own);
+        let local_id = self.config.identity.member_id;
+        let others = self.core.members().into_iter().filter(|member| member.id != local_id);
         let frame = frame.encode();
         self.effects.extend(others.map(|member| Effect::Send(member.id, frame.clone())));
     }

@@ -19,10 +19,10 @@ impl Roster {
     /// The members by id. The first member has an empty info until it has published its own.
     pub(crate) fn members(&self, conf_state: &ConfState) -> Vec<Member> {
         let roles = [(&conf_state.voters, Role::Voter), (&conf_state.learners, Role::Learner)];
-        let all = roles.iter().flat_map(|(ids, role)| ids.iter().map(|id| (*id, *role)));
+        let roles_by_id = roles.iter().flat_map(|(ids, role)| ids.iter().map(|id| (*id, *role)));
         let info = |id| self.infos.get(&id).cloned().unwrap_or_default();
         let mut members: Vec<_> =
-            all.map(|(id, role)| Member { id, role, info: info(id) }).collect();
+            roles_by_id.map(|(id, role)| Member { id, role, info: info(id) }).collect();
         members.sort_by_key(|member| member.id);
         members
     }

@@ -104,9 +104,10 @@ fn check_email(spec: &Authenticator) -> Result<()> {
     let username = &spec.claim_mappings.username.expression;
     let rules = spec.claim_validation_rules.iter().map(|rule| &rule.expression);
     let extra = spec.claim_mappings.extra.iter().map(|extra| &extra.value_expression);
-    let mut all = rules.chain(extra).chain([username]);
+    let mut expressions = rules.chain(extra).chain([username]);
     require(
-        !reads_claim(username, "email") || all.any(|source| reads_claim(source, "email_verified")),
+        !reads_claim(username, "email")
+            || expressions.any(|source| reads_claim(source, "email_verified")),
         "claimMappings.username: reads claims.email, so an expression must read claims.email_verified",
     )
 }
@@ -203,8 +204,8 @@ impl Source {
 
     fn several(&self, claims: &Value) -> Result<Vec<String>> {
         let (prefix, value) = self.read(claims)?;
-        let all = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
-        all.iter().filter(|v| !v.is_null() && *v != "").map(|v| prefixed(prefix, v)).collect()
+        let items = value.as_array().map_or(std::slice::from_ref(&value), Vec::as_slice);
+        items.iter().filter(|v| !v.is_null() && *v != "").map(|v| prefixed(prefix, v)).collect()
     }
 }
 

@@ -84,8 +84,9 @@ impl TokenWebhook {
         }
         if cache.len() >= MAX_CACHED {
             // Evict invalid tokens first, so that a flood of them does not evict real users.
-            let all = std::mem::take(&mut *cache).into_iter();
-            let good = all.filter(|(_, q)| is_fresh(q) && matches!(q.result.get(), Some(Ok(_))));
+            let entries = std::mem::take(&mut *cache).into_iter();
+            let good =
+                entries.filter(|(_, q)| is_fresh(q) && matches!(q.result.get(), Some(Ok(_))));
             *cache = good.take(MAX_CACHED / 2).collect();
         }
         let entry = Arc::new(CacheEntry { created: Instant::now(), result: OnceCell::new() });

@@ -101,9 +101,9 @@ impl Write<'_> {
         })
     }
 
-    fn holds(&self, wanted: &[Rule]) -> Result<(), ApiError> {
+    fn holds(&self, requested: &[Rule]) -> Result<(), ApiError> {
         let (held, errors) = self.index.rules(self.identity, self.namespace);
-        let missing = missing(&held, wanted);
+        let missing = missing(&held, requested);
         if missing.is_empty() {
             return Ok(());
         }

@@ -171,15 +171,15 @@ impl Index {
     /// All rules that a user holds in a namespace (cluster-wide if it is empty), and the errors for roles that could
     /// not be resolved.
     pub fn rules(&self, identity: &Identity, namespace: &str) -> (Vec<Rule>, Vec<String>) {
-        let mut all = Vec::new();
+        let mut granted = Vec::new();
         let mut errors = Vec::new();
         for (binding, _, place) in self.bindings(identity, namespace) {
             match self.role(place, &binding.role) {
-                Ok(rules) => all.extend(rules.iter().cloned()),
+                Ok(rules) => granted.extend(rules.iter().cloned()),
                 Err(error) => errors.push(error.message),
             }
         }
-        (all, errors)
+        (granted, errors)
     }
 }
 
@@ -244,9 +244,12 @@ fn subject(value: &Value, namespace: &str) -> Option<(Subject, String)> {
         "User" => Some((Subject::User(name.into()), plain())),
         "Group" => Some((Subject::Group(name.into()), plain())),
         "ServiceAccount" => {
-            let own = Some(text("namespace")).filter(|n| !n.is_empty()).unwrap_or(namespace);
-            let user = Subject::User(crate::identity::service_account_user(own, name));
-            (!own.is_empty()).then(|| (user, format!("{kind} {:?}", format!("{name}/{own}"))))
+            let account_namespace =
+                Some(text("namespace")).filter(|n| !n.is_empty()).unwrap_or(namespace);
+            let user =
+                Subject::User(crate::identity::service_account_user(account_namespace, name));
+            (!account_namespace.is_empty())
+                .then(|| (user, format!("{kind} {:?}", format!("{name}/{account_namespace}"))))
         }
         _ => None,
     }

@@ -105,7 +105,8 @@ impl Rule {
         let resources = has(&self.resources, "*") || other.resources.iter().all(resource);
         let names =
             self.names.is_empty() || !other.names.is_empty() && has_all(&self.names, &other.names);
-        let urls = other.urls.iter().all(|url| self.urls.iter().any(|own| url_covers(own, url)));
+        let urls =
+            other.urls.iter().all(|url| self.urls.iter().any(|pattern| url_covers(pattern, url)));
         verbs && groups && resources && names && urls
     }
 
@@ -170,8 +171,8 @@ fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
 
 /// The parts of `wanted` that `held` does not cover, in upstream's compact format. Verbs of the same resource are
 /// merged.
-pub fn missing(held: &[Rule], wanted: &[Rule]) -> BTreeSet<String> {
-    let parts = wanted.iter().flat_map(Rule::broken_down);
+pub fn missing(held: &[Rule], requested: &[Rule]) -> BTreeSet<String> {
+    let parts = requested.iter().flat_map(Rule::broken_down);
     let mut missing: Vec<Rule> = Vec::new();
     for part in parts.filter(|part| !held.iter().any(|rule| rule.covers(part))) {
         let same = |m: &&mut Rule| {

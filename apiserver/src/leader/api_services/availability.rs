@@ -84,17 +84,17 @@ fn concerns(event: &Event, known: &[Remote]) -> bool {
 
 /// Updates all conditions and returns the delay until the next probe, if one is needed.
 async fn reconcile(api: &Arc<Core>, term: u64) -> Result<Option<Duration>, ApiError> {
-    let all = Scope::all(STORE_RESOURCE);
-    let objects: Vec<_> = api.storage.view().range(&all, None).collect();
+    let scope = Scope::all(STORE_RESOURCE);
+    let objects: Vec<_> = api.storage.view().range(&scope, None).collect();
     let mut delay = None;
     for object in objects {
         let condition = match Remote::read(&object) {
             None => Condition::available("Local", LOCAL_AVAILABLE_MESSAGE),
             Some(remote) => {
                 let condition = probe(api, &remote).await;
-                let own =
+                let interval =
                     if condition.status { PROBE_INTERVAL } else { UNAVAILABLE_PROBE_INTERVAL };
-                delay = Some(delay.map_or(own, |other: Duration| other.min(own)));
+                delay = Some(delay.map_or(interval, |other: Duration| other.min(interval)));
                 condition
             }
         };

@@ -66,11 +66,11 @@ fn steps(served: &BTreeSet<(String, String)>, existing: Vec<Arc<Object>>) -> Vec
         let value: Value = serde_json::from_slice(&object.json()).unwrap_or_default();
         let (version, group) = object.key.name.split_once('.').unwrap_or(("", ""));
         let name = (group.to_owned(), version.to_owned());
-        let wanted = missing.remove(&name);
+        let is_desired = missing.remove(&name);
         if value["metadata"]["labels"][AUTOMANAGED_LABEL] != MANAGED_CONTINUOUSLY {
             continue;
         }
-        if !wanted {
+        if !is_desired {
             steps.push(Step::Remove(object));
         } else if value["spec"] != spec(&name.0, &name.1) {
             steps.push(Step::Restore(object, name.0, name.1));

@@ -180,7 +180,7 @@ pub(crate) async fn follow(api: &Core) {
 
 async fn catch_up(api: &Core) -> Result<(), ApiError> {
     let view = api.storage.view();
-    let own = api.storage.identity().member_id;
+    let local_id = api.storage.identity().member_id;
     let newest = record::newest(&view);
     if api.keys.now().generation < newest.generation {
         let next = newest.open(&api.pki().shared_keys()).ok_or_else(|| {
@@ -195,8 +195,8 @@ async fn catch_up(api: &Core) -> Result<(), ApiError> {
         adopted.map_err(ApiError::internal)?.map_err(ApiError::internal)?;
         tracing::info!(generation = newest.generation, "adopted the rotated cluster keys");
     }
-    if record::held_by(&view, own) < newest.generation {
-        let writes = vec![record::acknowledge(own, newest.generation)?];
+    if record::held_by(&view, local_id) < newest.generation {
+        let writes = vec![record::acknowledge(local_id, newest.generation)?];
         api.storage.propose(Origin::task(CLIENT, "update"), Vec::new(), writes).await?;
     }
     Ok(())

@@ -125,9 +125,9 @@ fn is_of_its_pod(view: &View, namespace: &str, endpoint: &Endpoint) -> bool {
     let Some((_, of, name)) = endpoint.pod() else { return false };
     let address = endpoint.address().ip();
     let Ok(pod) = read(view, "pods", of, name) else { return false };
-    let own = list(&pod["status"]["podIPs"]).iter();
-    let mut own = own.filter_map(|ip| ip["ip"].as_str()?.parse::<IpAddr>().ok());
-    of == namespace && is_proxyable(&address) && own.any(|ip| ip == address)
+    let pod_ips = list(&pod["status"]["podIPs"]).iter();
+    let mut pod_ips = pod_ips.filter_map(|ip| ip["ip"].as_str()?.parse::<IpAddr>().ok());
+    of == namespace && is_proxyable(&address) && pod_ips.any(|ip| ip == address)
 }
 
 /// Returns `None` if the port is invalid.

@@ -204,9 +204,9 @@ fn headers(parts: &Parts, upgrades: bool) -> HeaderMap {
     if let Some(Peer(peer)) = parts.extensions.get::<Peer>() {
         let name = HeaderName::from_static("x-forwarded-for");
         let before = parts.headers.get_all(&name).iter().filter_map(|v| v.to_str().ok());
-        let own = peer.ip().to_canonical().to_string();
-        let all: Vec<&str> = before.chain([own.as_str()]).collect();
-        set(name, &all.join(", "));
+        let client_ip = peer.ip().to_canonical().to_string();
+        let forwarded_for: Vec<&str> = before.chain([client_ip.as_str()]).collect();
+        set(name, &forwarded_for.join(", "));
     }
     if upgrades && let Some(upgrade) = upgrade {
         headers.insert(header::UPGRADE, upgrade);

@@ -76,8 +76,8 @@ impl EncodedChanges {
         put_bytes(out, event.object.header.uid.as_bytes());
         let terms = &event.object.header.index;
         let former = event.previous.iter().flat_map(|previous| &previous.header.index);
-        let all = terms.iter().chain(former.filter(|term| !terms.contains(term)));
-        let owners = all.filter_map(|term| term.strip_prefix(OWNER_TERM));
+        let old_and_new_terms = terms.iter().chain(former.filter(|term| !terms.contains(term)));
+        let owners = old_and_new_terms.filter_map(|term| term.strip_prefix(OWNER_TERM));
         put_count(out, owners.clone().count());
         owners.for_each(|owner| put_bytes(out, owner.as_bytes()));
         out.push(u8::from(event.stamp.is_some()));
@@ -163,11 +163,11 @@ impl<'a> Head<'a> {
     /// Decodes a record's heads, oldest first.
     pub(super) fn all(heads: &'a [u8]) -> Read<Vec<Self>> {
         let mut reader = Reader::new(heads);
-        let mut all = Vec::new();
+        let mut heads = Vec::new();
         while !reader.is_empty() {
-            all.push(Self::read(&mut reader)?);
+            heads.push(Self::read(&mut reader)?);
         }
-        Ok(all)
+        Ok(heads)
     }
 
     fn read(reader: &mut Reader<'a>) -> Read<Self> {

@@ -23,12 +23,12 @@ impl<T> Replica<T> {
 
     /// Proposes this member's info if it differs from the info in the log.
     pub(super) fn publish_member_info(&mut self) {
-        let own = self.config.identity.member_id;
-        let known = self.core.state().roster.info(own);
-        let listed = self.core.members().iter().any(|member| member.id == own);
+        let local_id = self.config.identity.member_id;
+        let known = self.core.state().roster.info(local_id);
+        let listed = self.core.members().iter().any(|member| member.id == local_id);
         if listed && known != Some(&self.config.info) && self.core.leader() != 0 {
             let info = self.config.info.clone();
-            self.propose_own(&MemberChange::Update { id: own, info });
+            self.propose_own(&MemberChange::Update { id: local_id, info });
         }
     }
 
@@ -70,11 +70,11 @@ impl<T> Replica<T> {
 
     /// The most up-to-date voter that is reachable.
     pub(super) fn successor(&self) -> Option<u64> {
-        let own = self.config.identity.member_id;
+        let local_id = self.config.identity.member_id;
         let voters = &self.core.conf_state().voters;
         let others = self.core.progress().into_iter();
         others
-            .filter(|p| p.id != own && p.active && voters.contains(&p.id))
+            .filter(|p| p.id != local_id && p.active && voters.contains(&p.id))
             .max_by_key(|progress| progress.matched)
             .map(|progress| progress.id)
     }
