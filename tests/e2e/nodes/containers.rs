@@ -7,7 +7,7 @@ use crate::run::{eventually, run};
 use rkube_cri::Runtime;
 use rkube_testing::process::{KillOnDrop, with_parent_death_signal};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 pub const TESTS: &[Test] = &[
     ("a_terminal_has_a_size_and_an_exit_code", terminal),
