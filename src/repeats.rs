@@ -159,7 +159,12 @@ mod tests {
         let log = |lines: &mut Lines, line: &str, second| {
             lines.record(Level::ERROR, line.into(), at(second))
         };
-        let written = (0..100).filter(|_| log(&mut lines, "a", 0)).count();
+        let mut written = 0;
+        for _ in 0..100 {
+            if log(&mut lines, "a", 0) {
+                written += 1;
+            }
+        }
         assert_eq!(written, MAX_WRITTEN as usize);
         assert!(log(&mut lines, "b", 0), "a different line is not suppressed");
         assert_eq!(lines.due(at(59)), []);

@@ -31,7 +31,10 @@ pub fn user_data_dir() -> Option<PathBuf> {
     let has_access = geteuid().is_root()
         || access(system, AccessFlags::W_OK).is_ok()
         || access(&system.join("admin.kubeconfig"), AccessFlags::R_OK).is_ok();
-    rkube_process::data_dir::of_user().filter(|_| !has_access)
+    if has_access {
+        return None;
+    }
+    rkube_process::data_dir::of_user()
 }
 
 /// The `--data-dir` flag.

@@ -49,7 +49,10 @@ async fn image_id(client: &Client, node: &str, digest: &str) -> Option<String> {
     let is_genuine = format!("sha256:{:x}", Sha256::digest(&text)) == digest;
     // An index could carry a configuration that containerd does not use.
     let is_manifest = manifest["manifests"].is_null();
-    manifest["config"]["digest"].as_str().filter(|_| is_genuine && is_manifest).map(str::to_owned)
+    if !is_genuine || !is_manifest {
+        return None;
+    }
+    manifest["config"]["digest"].as_str().map(str::to_owned)
 }
 
 /// The result of importing one archive. Only what a majority of the nodes report counts, so that a compromised node

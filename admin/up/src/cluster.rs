@@ -212,20 +212,23 @@ impl Cluster {
 
     /// Prints the suggested next commands.
     pub fn print_welcome(&self) {
-        let found = ["rkubectl", "rkube"].into_iter().all(rkube_process::programs::exists);
-        let demo = std::path::absolute("manifests").ok();
-        let demo = demo.filter(|dir| dir.join("ingress.yaml").exists());
+        let are_in_path = ["rkubectl", "rkube"].into_iter().all(rkube_process::programs::exists);
+        let programs = if are_in_path { None } else { own_program().parent().map(Path::to_owned) };
+        let mut demo = None;
+        if self.registry.is_some()
+            && let Ok(dir) = std::path::absolute("manifests")
+            && dir.join("ingress.yaml").exists()
+        {
+            demo = Some(dir);
+        }
         let count = self.nodes.len();
         let welcome = Welcome {
-            programs: own_program().parent().filter(|_| !found).map(Path::to_owned),
+            programs,
             kubeconfig: (!is_kubeconfig_found(&self.names)).then(|| self.names.kubeconfig()),
             workload: if self.args.simulate {
                 Workload::Simulated
             } else {
-                Workload::Real {
-                    demo: demo.filter(|_| self.registry.is_some()),
-                    port: self.publisher.local_port(80),
-                }
+                Workload::Real { demo, port: self.publisher.local_port(80) }
             },
             kill: self.names.command(&format!("node kill node-{count}")),
         };

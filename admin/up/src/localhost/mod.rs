@@ -154,11 +154,12 @@ fn of_service(service: &Service) -> Vec<(u16, Target)> {
             },
         ))
     };
-    let balanced = ports
-        .clone()
-        .filter(|_| !nodes.is_empty())
-        .filter_map(|port| target(port, port.port, &nodes));
-    balanced.chain(ports.filter_map(|port| target(port, port.node_port?, &[]))).collect()
+    let mut targets = Vec::new();
+    if !nodes.is_empty() {
+        targets.extend(ports.clone().filter_map(|port| target(port, port.port, &nodes)));
+    }
+    targets.extend(ports.filter_map(|port| target(port, port.node_port?, &[])));
+    targets
 }
 
 /// Returns `None` for SCTP, which is not forwarded.
@@ -243,9 +244,12 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
 fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
     let addresses = list(&gateway.object.status["addresses"]).iter();
     let nodes: Vec<IpAddr> = addresses.filter_map(|a| a["value"].as_str()?.parse().ok()).collect();
+    if nodes.is_empty() {
+        return Vec::new();
+    }
     let (namespace, name) = gateway.object.name();
     let target = |listener: &Listener| {
-        let scheme = match gateway.serves(listener).filter(|_| !nodes.is_empty())? {
+        let scheme = match gateway.serves(listener)? {
             Protocol::Http => "http",
             Protocol::Https => "https",
             Protocol::Passthrough => "",
