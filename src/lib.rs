@@ -7,6 +7,7 @@ mod cli;
 mod doctor;
 mod help;
 mod hollow;
+mod machine_facts;
 mod member_join;
 mod peers;
 #[cfg(test)]
@@ -114,6 +115,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Rotate(command) => rotate::run(command).await,
         Command::Image(command) => image::run(command).await,
         Command::Completion { shell } => help::completion(shell),
+        Command::MachineFacts => machine_facts::run(),
         Command::ManPages { dir } => help::man_pages(&dir),
         Command::Cleanup(args) => cleanup::run(args).await,
         Command::Hollow(args) => hollow::run(args).await,

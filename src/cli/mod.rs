@@ -2,11 +2,13 @@
 //!
 //! Most settings also have an environment variable (`RKUBE_…`). Every flag of `up`, `server` and
 //! `agent` is also a key of the `--config` file (see [`rkube_admin::config_file`]). The doc
-//! comments of these types are the help text and the source of docs/reference.
+//! comments of these types are the help text and the source of docs/reference. Each flag of
+//! `server` and `agent` also has an entry in [`setting_rules`].
 
 mod access;
 mod examples;
 pub mod service_config;
+pub mod setting_rules;
 pub mod user_defaults;
 
 use access::AccessArgs;
@@ -136,6 +138,10 @@ pub enum Command {
         /// Shell to print the script for
         shell: clap_complete::Shell,
     },
+    /// Print this machine's installation and the settings that machines share, as JSON for
+    /// `rkubectl cluster` (internal)
+    #[command(hide = true, name = rkube_wire::machine::FACTS_COMMAND)]
+    MachineFacts,
     /// Write the man pages of rkube and rkubectl to a directory
     #[command(hide = true)]
     ManPages { dir: PathBuf },

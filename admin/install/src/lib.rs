@@ -7,6 +7,8 @@ pub mod cleanup;
 mod programs;
 mod systemd;
 
+pub use systemd::service_directory_and_role;
+
 use anyhow::{Context, Error, Result, bail, ensure};
 use args::{CleanupArgs, InstallArgs, Role};
 use rkube_admin::args::DataDir;
@@ -123,8 +125,11 @@ fn with_token(flags: &[String]) -> Result<Vec<String>> {
 
 /// What `rkube doctor` checks for the installed service, if there is one and this user may read its settings.
 pub fn installed_setup(parse: ParseService) -> Result<Option<Setup>> {
-    let role = systemd::role().filter(|_| nix::unistd::geteuid().is_root());
-    role.map(|role| Ok(Service::new(role, &[], parse)?.setup(true))).transpose()
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(None);
+    }
+    let Some(role) = systemd::role() else { return Ok(None) };
+    Ok(Some(Service::new(role, &[], parse)?.setup(true)))
 }
 
 /// `rkube upgrade`. Changes nothing if this version rejects the configuration.

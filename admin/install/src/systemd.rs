@@ -3,6 +3,7 @@
 use crate::args::Role;
 use anyhow::{Context, Result, ensure};
 use rkube_process::oom::SCORE_ADJUSTMENT;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
 
@@ -47,11 +48,29 @@ WantedBy=multi-user.target
     )
 }
 
+/// Returns the command that the installed unit runs, or `None` if no unit is installed.
+fn installed_command() -> Result<Option<String>> {
+    let unit = match std::fs::read_to_string(UNIT_FILE) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        result => result.with_context(|| format!("failed to read {UNIT_FILE}"))?,
+    };
+    Ok(unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).map(String::from))
+}
+
 /// Returns the role that the installed unit runs, or `None` if no unit is installed.
 pub fn role() -> Option<Role> {
-    let unit = std::fs::read_to_string(UNIT_FILE).ok()?;
-    let verb = unit.lines().find_map(|line| line.strip_prefix("ExecStart="))?.split(' ').nth(1)?;
+    let command = installed_command().ok()??;
+    let verb = command.split(' ').nth(1)?;
     [Role::Server, Role::Agent].into_iter().find(|role| role.name() == verb)
+}
+
+/// Returns the directory of the `rkube` that the installed unit runs, and its role. Unlike [`role`], this fails if the unit
+/// is unreadable, and also reports a service whose arguments were edited.
+pub fn service_directory_and_role() -> Result<Option<(String, Role)>> {
+    let Some(command) = installed_command()? else { return Ok(None) };
+    let Some((directory, arguments)) = command.split_once("/rkube ") else { return Ok(None) };
+    let role = if arguments.starts_with("server") { Role::Server } else { Role::Agent };
+    Ok(Some((directory.into(), role)))
 }
 
 /// Runs `systemctl` and returns its output. Does nothing on a machine without systemd.
