@@ -34,11 +34,11 @@ impl Access {
 
     /// Reads the secrets of a member that has scheduled backups.
     pub async fn of(member: &Machine) -> Result<Self> {
-        let passphrase = passphrase::on(member).await?;
+        let passphrase = passphrase::read_from(member).await?;
         let read_credentials =
             format!("grep -E '^{ANY_CREDENTIAL}' {ENVIRONMENT} 2>/dev/null || true");
         Ok(Access {
-            location: rkube_why::object::plain(&member.settings["backup-to"]),
+            location: rkube_why::object::plain(&member.facts.settings["backup-to"]),
             passphrase: passphrase.ok_or_else(|| member.ssh.error("it has no passphrase file"))?,
             credentials: member.ssh.run(&read_credentials).await?,
         })
@@ -46,9 +46,16 @@ impl Access {
 
     /// Runs a script while the directory `$new`, in memory, has the files `passphrase` and `environment`.
     async fn with_files(&self, machine: &Machine, script: &str) -> Result<String> {
-        let named = self.credentials.lines().filter_map(|line| Some(line.split_once('=')?.0));
-        let replaced = Vec::from_iter(named.chain([REGION])).join("|");
-        let kept = if self.credentials.is_empty() {
+        let mut replaced_variables = Vec::new();
+        for line in self.credentials.lines() {
+            if let Some((variable, _)) = line.split_once('=') {
+                replaced_variables.push(variable);
+            }
+        }
+        // A former region must not apply to new credentials that have none.
+        replaced_variables.push(REGION);
+        let replaced = replaced_variables.join("|");
+        let print_kept_variables = if self.credentials.is_empty() {
             format!("cat {ENVIRONMENT} 2>/dev/null || true")
         } else {
             format!("grep -vE '^({replaced})=' {ENVIRONMENT} 2>/dev/null || true")
@@ -56,7 +63,7 @@ impl Access {
         let script = format!(
             "umask 077; new=$(mktemp -d /run/rkube-secrets.XXXXXX); trap 'rm -r $new' EXIT; trap 'exit 1' HUP PIPE TERM; \
              read_line() {{ IFS= read -r line; printf '%s\\n' \"$line\"; }}; read_line >$new/passphrase; \
-             {{ {kept}; echo; cat; }} | sed '/^$/d' >$new/environment; {script}"
+             {{ {print_kept_variables}; echo; cat; }} | sed '/^$/d' >$new/environment; {script}"
         );
         let input = format!("{}\n{}", self.passphrase, self.credentials);
         machine.ssh.feed(&script, input.as_bytes()).await
@@ -92,14 +99,16 @@ pub async fn delete_secrets(machine: &Machine) -> Result<bool> {
          [ -s {ENVIRONMENT} ] || rm {ENVIRONMENT}; fi; rmdir /etc/rkube 2>/dev/null || true"
     );
     machine.ssh.run(&script).await?;
-    Ok(machine.settings["backup-passphrase-file"].as_str().is_some_and(|file| file != PASSPHRASE))
+    let passphrase_file = machine.facts.settings["backup-passphrase-file"].as_str();
+    Ok(passphrase_file.is_some_and(|file| file != PASSPHRASE))
 }
 
 /// The lines for the service's environment.
 fn credentials(location: &str) -> Result<String> {
     if location.starts_with('/') {
         return Ok(String::new());
-    } else if !location.contains("://") {
+    }
+    if !location.contains("://") {
         return Err(Error::msg("the location must be a URL, or an absolute path on the machines"));
     }
     let is_set = |name: &str| std::env::var_os(name).is_some();
@@ -115,11 +124,14 @@ fn credentials(location: &str) -> Result<String> {
     if VOLUME_VARIABLES.into_iter().any(is_set) {
         names.extend(VOLUME_VARIABLES);
     }
-    let line = |name: &str| match std::env::var(name) {
-        Ok(value) if !value.is_empty() && !value.contains(['\'', '\n']) => {
-            Ok(format!("{name}='{value}'\n"))
+    let mut lines = String::new();
+    for name in names {
+        let value = std::env::var(name).unwrap_or_default();
+        let can_be_quoted = !value.contains(['\'', '\n']);
+        if value.is_empty() || !can_be_quoted {
+            return Err(Error::msg(format!("set {name} in this shell")));
         }
-        _ => Err(Error::msg(format!("set {name} in this shell"))),
-    };
-    names.into_iter().map(line).collect()
+        lines += &format!("{name}='{value}'\n");
+    }
+    Ok(lines)
 }

@@ -2,10 +2,10 @@
 
 use super::access::{Access, PASSPHRASE};
 use super::machine::{Machine, unchanged};
-use super::passphrase;
+use super::objects::Member;
+use super::passphrase::KnownPassphrase;
 use super::site::Site;
 use super::ssh::Login;
-use rkube_api::object::name;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::object::plain;
@@ -41,7 +41,9 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
     let access = Access::from_environment(&args.location)?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let mut flags = vec![VOLUMES_FLAG.to_owned()];
-    flags.extend(args.schedule.iter().map(|schedule| format!("--backup-schedule={schedule}")));
+    if let Some(schedule) = &args.schedule {
+        flags.push(format!("--backup-schedule={schedule}"));
+    }
     let mut setup = Setup { access, flags };
     let check = async {
         // A later recovery would take the copy's backups for the newest.
@@ -54,7 +56,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
         for member in &members {
             member.run(&setup.install_command(&["--dry-run"])).await?;
         }
-        let known = passphrase::Known::read(&site, &members).await?;
+        let known = KnownPassphrase::read(&site, &members).await?;
         setup.access.passphrase =
             known.choose(ctx, &args.passphrase_file, args.change_passphrase)?;
         for member in &members {
@@ -70,8 +72,9 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
     entry.ssh.show(&entry.command(&["rkubectl", "volume", "check-location"])).await
 }
 
+/// Whether its settings enable scheduled backups.
 pub fn has_backups(machine: &Machine) -> bool {
-    machine.settings["backup-to"].is_string()
+    machine.facts.settings["backup-to"].is_string()
 }
 
 /// The flags for the times and the number of backups in a member's settings.
@@ -83,9 +86,9 @@ pub fn schedule_flags(settings: &Value) -> Vec<String> {
 
 /// Gives a member the settings of another one, which is about to be removed.
 pub async fn hand_over(site: &mut Site, from: &Machine, to: &Machine) -> Result<()> {
-    let mut setup =
-        Setup { access: Access::of(from).await?, flags: schedule_flags(&from.settings) };
-    if from.settings["backup-volumes"] == true {
+    let access = Access::of(from).await?;
+    let mut setup = Setup { access, flags: schedule_flags(&from.facts.settings) };
+    if from.facts.settings["backup-volumes"] == true {
         setup.flags.push(VOLUMES_FLAG.into());
     }
     // A directory that only `from` has would be created again on `to`, without the backups.
@@ -114,7 +117,7 @@ impl Setup {
     pub async fn test(&self, member: &Machine) -> Result<()> {
         let create = member.command(&["rkube", "backup", "create", "--", &self.access.location]);
         let created = self.access.run(member, &create).await?;
-        member.ssh.say(&format!("created {}", created.trim()));
+        member.ssh.progress(&format!("created {}", created.trim()));
         Ok(())
     }
 
@@ -122,10 +125,10 @@ impl Setup {
     pub async fn enable(&self, site: &mut Site, member: &Machine) -> Result<()> {
         self.access.store(member).await?;
         member.run(&self.install_command(&[])).await?;
-        site.wait(|site| site.trouble(&member.name)).await?;
+        site.wait(|site| site.problem(member.name())).await?;
         let has_volumes = self.flags.iter().any(|flag| flag == VOLUMES_FLAG);
         let volumes = if has_volumes { " and volumes" } else { "" };
-        member.ssh.say(&format!("backs up the cluster's objects{volumes} on schedule"));
+        member.ssh.progress(&format!("backs up the cluster's objects{volumes} on schedule"));
         Ok(())
     }
 }
@@ -133,12 +136,12 @@ impl Setup {
 /// All members, the leader last, so that it changes once.
 pub async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
     let mut members = Vec::from_iter(&site.members);
-    members.sort_by_key(|member| member["status"]["role"] == "leader");
-    let names = Vec::from_iter(members.into_iter().map(name));
+    members.sort_by_key(|member| member.is_leader());
+    let names = Vec::from_iter(members.into_iter().map(Member::name));
     for name in &names {
-        if let Some(trouble) = site.trouble(name) {
+        if let Some(problem) = site.problem(name) {
             return Err(Error::msg(format!(
-                "{trouble}; this command restarts the members, so all must be healthy. If that machine is permanently \
+                "{problem}; this command restarts the members, so all must be healthy. If that machine is permanently \
                  gone, first run `rkubectl cluster remove {name} --lost`"
             )));
         }

@@ -1,31 +1,26 @@
 //! `cluster create` and `cluster add`.
 
+use super::flags::{has_flag, inherited};
 use super::kubeconfig::{ContextArgs, update_members};
-use super::machine::{Machine, Role, all, unchanged, words};
+use super::machine::{Machine, collect_results, unchanged, words};
 use super::network;
 use super::package::{self, Packages, Staged};
 use super::site::Site;
 use super::ssh::Login;
 use futures::future::join_all;
-use rkube_api::object::{is_node_ready, text};
+use rkube_api::object::is_node_ready;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_why::object::plain;
+use rkube_why::remedy::quote;
 use rkube_wire::backups::FORMER_MEMBER_PREFIX;
-use serde_json::Value;
+use rkube_wire::machine::Role;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-
-/// The prefixes of the settings that every new machine takes from a member, and those that only members take.
-const NODE_SETTINGS: &str =
-    "pod-network pod-mtu upstream-timings registry-mirror ingress- allowed-unsafe-sysctls";
-const MEMBER_SETTINGS: &str = "ip-family cluster-cidr service-cidr load-balancer api-address secure-port tls-san \
-    scheduler-config disable-plans authentication- audit- history- default- node-monitor-";
 
 #[derive(clap::Args, Debug)]
 pub struct CreateArgs {
     #[command(flatten)]
-    common: Common,
+    machines: MachineArgs,
     /// Number of machines, from the first, that form the control plane; defaults to 3, or to 1 with fewer machines
     #[arg(long, value_name = "N")]
     members: Option<usize>,
@@ -36,17 +31,17 @@ pub struct CreateArgs {
 #[derive(clap::Args, Debug)]
 pub struct AddArgs {
     #[command(flatten)]
-    common: Common,
+    machines: MachineArgs,
     /// Add machines that only run pods, instead of members of the control plane
     #[arg(long)]
     agent: bool,
 }
 
 #[derive(clap::Args, Debug)]
-struct Common {
+struct MachineArgs {
     /// SSH destinations such as ann@a, each optionally followed by =IP, the address at which the others reach it
-    #[arg(required = true, value_name = "MACHINE", value_parser = wanted)]
-    machines: Vec<(String, Option<IpAddr>)>,
+    #[arg(required = true, value_name = "MACHINE", value_parser = parse_target)]
+    targets: Vec<Target>,
     #[command(flatten)]
     packages: Packages,
     /// Flags of `rkube server`, or with --agent of `rkube agent`
@@ -54,9 +49,19 @@ struct Common {
     flags: Vec<String>,
 }
 
-fn wanted(text: &str) -> Result<(String, Option<IpAddr>), std::net::AddrParseError> {
-    let Some((destination, address)) = text.split_once('=') else { return Ok((text.into(), None)) };
-    Ok((destination.into(), Some(address.parse()?)))
+/// A machine as the user names it.
+#[derive(Clone, Debug)]
+struct Target {
+    destination: String,
+    /// The address at which the other machines reach it.
+    address: Option<IpAddr>,
+}
+
+fn parse_target(text: &str) -> Result<Target, std::net::AddrParseError> {
+    let Some((destination, address)) = text.split_once('=') else {
+        return Ok(Target { destination: text.into(), address: None });
+    };
+    Ok(Target { destination: destination.into(), address: Some(address.parse()?) })
 }
 
 /// A machine that has not joined yet.
@@ -68,16 +73,16 @@ pub struct Joiner {
 
 impl CreateArgs {
     pub fn flags(&self) -> &[String] {
-        &self.common.flags
+        &self.machines.flags
     }
 
     pub fn packages(&self) -> &Packages {
-        &self.common.packages
+        &self.machines.packages
     }
 
     /// The members come first.
     pub async fn connect(&self, login: &Login) -> Result<Vec<Joiner>> {
-        let count = self.common.machines.len();
+        let count = self.machines.targets.len();
         let members = self.members.unwrap_or(if count < 3 { 1 } else { 3 });
         if !(1..=count).contains(&members) {
             return Err(Error::msg("--members must be from 1 to the number of machines"));
@@ -85,7 +90,7 @@ impl CreateArgs {
         let role = |index| {
             if index < members { (Role::Server, self.flags()) } else { (Role::Agent, &[][..]) }
         };
-        connect(login, &self.common, role).await
+        connect(login, &self.machines, role).await
     }
 }
 
@@ -95,7 +100,7 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
         let first = &joiners[0].machine;
         let name = args.context.name_for(ctx, first)?;
         check_first_has_the_cluster(&joiners)?;
-        all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, first)))?;
+        check_belong_to(first, &joiners)?;
         let mut site = responding_site(login, first).await?;
         if let Some(site) = &mut site {
             check_names_are_free(site, &joiners)?;
@@ -112,15 +117,24 @@ pub async fn create(ctx: &Context, login: &Login, args: &CreateArgs) -> Result<(
 
 /// An interrupted command may have started the cluster on a machine that is not named first now.
 fn check_first_has_the_cluster(joiners: &[Joiner]) -> Result<()> {
-    let mut machines = joiners.iter().map(|joiner| &joiner.machine);
-    let has_cluster =
-        |machine: &&Machine| machine.role() == Some(Role::Server) && !machine.authority.is_empty();
-    match machines.find(has_cluster) {
-        Some(member) if joiners[0].machine.authority.is_empty() => Err(member.ssh.error(
-            "it is already a member of a cluster; to add the other machines to that cluster, name it first",
-        )),
-        _ => Ok(()),
+    if joiners[0].machine.has_cluster_data() {
+        return Ok(());
     }
+    for Joiner { machine, .. } in joiners {
+        if machine.role() == Some(Role::Server) && machine.has_cluster_data() {
+            return Err(machine.ssh.error(
+                "it is already a member of a cluster; to add the other machines to that cluster, name it first",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a machine has the data of another cluster than this member's.
+fn check_belong_to(member: &Machine, joiners: &[Joiner]) -> Result<()> {
+    let machines = joiners.iter().map(|joiner| &joiner.machine);
+    collect_results(machines.map(|machine| machine.check_identity(machine.name(), member)))?;
+    Ok(())
 }
 
 /// `None` means that the first machine is to be installed, perhaps again. That also follows any failure to reach its API,
@@ -129,7 +143,8 @@ pub async fn responding_site(login: &Login, first: &Machine) -> Result<Option<Si
     if first.role() != Some(Role::Server) {
         return Ok(None);
     }
-    Ok(Site::of(Machine::connect(login, &first.ssh.destination).await?).await.ok())
+    let entry = Machine::connect(login, &first.ssh.destination).await?;
+    Ok(Site::of(entry).await.ok())
 }
 
 /// Without a `site`, the first machine starts one.
@@ -146,8 +161,9 @@ pub async fn start_all(
             let (first, package) =
                 staged.next().ok_or_else(|| Error::msg("no machine is named"))?;
             first.start(&package, &[], "").await?;
-            let mut site =
-                Site::of(Machine::connect(login, &first.machine.ssh.destination).await?).await?;
+            // The installation has changed the machine's facts.
+            let entry = Machine::connect(login, &first.machine.ssh.destination).await?;
+            let mut site = Site::of(entry).await?;
             first.settle(&mut site).await?;
             site
         }
@@ -160,85 +176,93 @@ pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
     let role = if args.agent { Role::Agent } else { Role::Server };
     let check = async {
         let mut site = Site::open(ctx, login, "").await?;
-        let joiners = connect(login, &args.common, |_| (role, &args.common.flags)).await?;
+        let joiners = connect(login, &args.machines, |_| (role, &args.machines.flags)).await?;
         check_names_are_free(&site, &joiners)?;
-        Ok((remaining(&mut site, joiners).await?, site))
+        let joiners = remaining(&mut site, joiners).await?;
+        Ok((joiners, site))
     };
     let (joiners, mut site) = check.await.map_err(unchanged)?;
-    let packages = upload(&joiners, &args.common.packages, Some(&site)).await?;
+    let packages = upload(&joiners, &args.machines.packages, Some(&site)).await?;
     let staged = prepare(joiners, packages, Some(&site)).await?;
     join(ctx, &mut site, staged).await?;
     update_members(ctx, &site).await
 }
 
-/// `role` returns the role and the flags for a position in the list.
+/// `role_at` returns the role and the flags for a position in the list.
 async fn connect<'a>(
     login: &Login,
-    common: &Common,
-    role: impl Fn(usize) -> (Role, &'a [String]),
+    args: &MachineArgs,
+    role_at: impl Fn(usize) -> (Role, &'a [String]),
 ) -> Result<Vec<Joiner>> {
-    let machines =
-        Machine::connect_all(login, common.machines.iter().map(|(one, _)| one.as_str())).await?;
+    let destinations = args.targets.iter().map(|target| target.destination.as_str());
+    let machines = Machine::connect_all(login, destinations).await?;
     let mut names = BTreeSet::new();
-    all(machines.into_iter().zip(&common.machines).enumerate().map(
-        |(index, (machine, (_, address)))| {
-            if !names.insert(machine.name.clone()) || machine.name == "localhost" {
-                let why = format!(
-                    "its name, {}, is not unique; change it with `hostnamectl hostname NAME`",
-                    machine.name
-                );
-                return Err(machine.ssh.error(&why));
-            }
-            let (role, typed) = role(index);
-            // The name is saved, because the host name may change.
-            let mut flags = vec![format!("--node-name={}", machine.name)];
-            if let Some(address) = address {
-                flags.extend(network::address_flags(role, *address));
-            }
-            flags.extend_from_slice(typed);
-            Ok(Joiner { machine, role, flags })
-        },
-    ))
+    let mut results = Vec::new();
+    for (index, machine) in machines.into_iter().enumerate() {
+        let name = machine.name();
+        let is_repeated = !names.insert(name.to_owned());
+        if is_repeated || name == "localhost" {
+            let message = format!(
+                "its name, {name}, is not unique; change it with `hostnamectl hostname NAME`"
+            );
+            results.push(Err(machine.ssh.error(&message)));
+            continue;
+        }
+        let (role, typed) = role_at(index);
+        // The name is saved, because the host name may change.
+        let mut flags = vec![format!("--node-name={name}")];
+        if let Some(address) = args.targets[index].address {
+            flags.extend(network::address_flags(role, address));
+        }
+        flags.extend_from_slice(typed);
+        results.push(Ok(Joiner { machine, role, flags }));
+    }
+    collect_results(results)
 }
 
 /// A machine without data must not take the name of an existing node.
 fn check_names_are_free(site: &Site, joiners: &[Joiner]) -> Result<()> {
-    let check = |Joiner { machine: Machine { name, authority, ssh, .. }, .. }: &Joiner| {
-        if !authority.is_empty() {
-            return Ok(());
+    let mut errors = Vec::new();
+    for Joiner { machine, .. } in joiners {
+        if machine.has_cluster_data() {
+            continue;
         }
-        let Some(node) = site.node(name) else { return Ok(()) };
+        let name = machine.name();
+        let Some(node) = site.node(name) else { continue };
         let remedy = if is_node_ready(node) {
             "give this machine another name with `hostnamectl hostname NAME`"
         } else {
             "if this machine replaces it, see `rkubectl cluster remove --lost`"
         };
-        Err(ssh.error(&format!("the cluster has another node {name}; {remedy}")))
-    };
-    all(joiners.iter().map(check)).map(drop)
+        errors.push(machine.ssh.error(&format!("the cluster has another node {name}; {remedy}")));
+    }
+    Error::collect(errors)
 }
 
 /// Drops the machines that have joined already, and records how they were reached.
 pub async fn remaining(site: &mut Site, joiners: Vec<Joiner>) -> Result<Vec<Joiner>> {
-    all(joiners.iter().map(|one| one.machine.check_identity(&one.machine.name, &site.entry)))?;
-    for Joiner { machine, .. } in
-        joiners.iter().filter(|joiner| !joiner.machine.authority.is_empty())
-    {
-        if let Some(node) = site.node(&machine.name).filter(|node| is_node_ready(node)) {
+    check_belong_to(&site.entry, &joiners)?;
+    for Joiner { machine, .. } in &joiners {
+        if machine.has_cluster_data()
+            && let Some(node) = site.node(machine.name())
+            && is_node_ready(node)
+        {
             network::check_not_clone(machine, node).await?;
         }
     }
     let mut remaining = Vec::new();
     for joiner in joiners {
-        let Machine { name, ssh, .. } = &joiner.machine;
-        if joiner.machine.role() == Some(joiner.role) && site.trouble(name).is_none() {
-            ssh.say("is already in the cluster, and keeps its settings");
-            site.record(name, Some(&ssh.destination)).await?;
-            // An interrupted command may have left its package.
-            package::clean([&joiner.machine]).await;
-        } else {
+        let machine = &joiner.machine;
+        let has_joined =
+            machine.role() == Some(joiner.role) && site.problem(machine.name()).is_none();
+        if !has_joined {
             remaining.push(joiner);
+            continue;
         }
+        machine.ssh.progress("is already in the cluster, and keeps its settings");
+        site.record_destination(machine.name(), Some(&machine.ssh.destination)).await?;
+        // An interrupted command may have left its package.
+        package::clean([machine]).await;
     }
     Ok(remaining)
 }
@@ -255,7 +279,7 @@ pub async fn upload(
     packages: &Packages,
     site: Option<&Site>,
 ) -> Result<Vec<Staged>> {
-    let running = site.and_then(|site| site.version(&site.entry.name));
+    let running = site.and_then(|site| site.version(site.entry.name()));
     let upload = async |Joiner { machine, .. }: &Joiner| {
         let staged = packages.stage(machine).await?;
         if let Some(running) = &running
@@ -270,7 +294,7 @@ pub async fn upload(
         }
         Ok(staged)
     };
-    match all(join_all(joiners.iter().map(upload)).await) {
+    match collect_results(join_all(joiners.iter().map(upload)).await) {
         Ok(staged) => Ok(staged),
         Err(error) => Err(abandon(joiners, error).await),
     }
@@ -289,7 +313,7 @@ pub async fn prepare(
     let check = async |(joiner, staged): (&Joiner, &Staged)| {
         joiner.machine.ssh.run(&joiner.check_script(staged, site, staged.has_dependencies())).await
     };
-    if let Err(error) = all(join_all(joiners.iter().zip(&packages).map(check)).await) {
+    if let Err(error) = collect_results(join_all(joiners.iter().zip(&packages).map(check)).await) {
         return Err(abandon(&joiners, error).await);
     }
     let staged = Vec::from_iter(joiners.into_iter().zip(packages));
@@ -297,7 +321,8 @@ pub async fn prepare(
         staged.install(&joiner.machine).await?;
         joiner.machine.ssh.show(&joiner.check_script(staged, site, false)).await
     };
-    all(join_all(staged.iter().map(install)).await).map(|_| staged)
+    collect_results(join_all(staged.iter().map(install)).await)?;
+    Ok(staged)
 }
 
 async fn join(
@@ -306,28 +331,28 @@ async fn join(
     joiners: impl IntoIterator<Item = (Joiner, Staged)>,
 ) -> Result<()> {
     for (joiner, staged) in joiners {
-        let (role, flag) =
-            if joiner.role == Role::Server { ("any", "join") } else { ("node", "server") };
-        let url =
-            site.member(&site.entry.name).map_or("", |member| text(&member["spec"]["apiURL"]));
-        let mut flags = inherited(&site.entry.settings, joiner.role, &joiner.flags);
-        flags.extend([format!("--{flag}={url}"), "--token=-".into()]);
-        let create = [
+        let token_role = if joiner.role == Role::Server { "any" } else { "node" };
+        let url_flag = if joiner.role == Role::Server { "join" } else { "server" };
+        let url = site.member(site.entry.name()).map_or("", |member| &member.spec.api_url);
+        let mut flags = joiner.inherited_flags(Some(site));
+        flags.extend([format!("--{url_flag}={url}"), "--token=-".into()]);
+        let create_token = [
             "rkube",
             "token",
             "create",
             "--ttl=10m",
             "--description=rkubectl cluster",
             "--role",
-            role,
+            token_role,
         ];
-        if site.member(&joiner.machine.name).is_none() {
+        if site.member(joiner.machine.name()).is_none() {
             joiner.set_former_member_aside().await?;
         }
-        if let Some(record) = &site.entry.restore {
-            joiner.machine.write_record(record).await?;
+        if let Some(record) = &site.entry.facts.restore {
+            joiner.machine.write_restore_record(record).await?;
         }
-        joiner.start(&staged, &flags, &site.entry.run(&create).await?).await?;
+        let token = site.entry.run(&create_token).await?;
+        joiner.start(&staged, &flags, &token).await?;
         joiner.settle(site).await?;
     }
     if site.members.len().is_multiple_of(2) {
@@ -343,40 +368,37 @@ impl Joiner {
     }
 
     fn inherited_flags(&self, site: Option<&Site>) -> Vec<String> {
-        site.map_or(Vec::new(), |site| inherited(&site.entry.settings, self.role, &self.flags))
+        let Some(site) = site else { return Vec::new() };
+        let member = &site.entry.facts;
+        inherited(&member.settings, &member.setting_rules, self.role, &self.flags)
     }
 
+    /// The script that checks the machine and its flags, and changes nothing.
     fn check_script(&self, staged: &Staged, site: Option<&Site>, skips_programs: bool) -> String {
         let mut flags = self.inherited_flags(site);
-        let pairs = flags.iter().filter_map(|flag| flag.split_once('='));
-        let files = pairs.filter(|(name, _)| name.ends_with("-config") || name.ends_with("-file"));
-        let files = String::from_iter(files.map(|(name, file)| {
-            let why = words([format!("copy {file} from a member, which has it in {name}")]);
-            format!("test -f {} || {{ echo {why} >&2; exit 1; }}; ", words([file]))
-        }));
-        flags.extend(
-            self.flags
-                .iter()
-                .cloned()
-                .chain((self.role == Role::Agent).then(|| "--server=unused".into())),
-        );
+        let file_checks = file_checks(&flags);
+        flags.extend_from_slice(&self.flags);
+        if self.role == Role::Agent {
+            // An agent requires this flag, but the check does not connect.
+            flags.push("--server=unused".into());
+        }
         let program = staged.unpacked();
         let role = self.role.name();
         let skip = if skips_programs { "--skip-programs" } else { "" };
-        format!("{files}{program} install --dry-run {skip} {role} {}", words(flags))
+        format!("{file_checks}{program} install --dry-run {skip} {role} {}", words(flags))
     }
 
     /// A member that was removed cannot rejoin with its state. The data of its node, with the volumes, stays in use.
     pub async fn set_former_member_aside(&self) -> Result<()> {
-        let dir = self.machine.data_dir();
-        let state = format!("{dir}/server");
+        let dir = &self.machine.facts.data_dir;
+        let state = quote(&format!("{dir}/server"));
         let aside = format!(
             "{dir}/{FORMER_MEMBER_PREFIX}{}",
             jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")
         );
-        let notice = words([format!("moved its state as a former member to {aside}")]);
-        let [state, aside] = [state, aside].map(|path| words([path]));
-        let stop = if self.machine.service.is_some() { "systemctl stop rkube;" } else { "" };
+        let notice = quote(&format!("moved its state as a former member to {aside}"));
+        let aside = quote(&aside);
+        let stop = if self.machine.has_service() { "systemctl stop rkube;" } else { "" };
         let script = format!(
             "if [ -e {state}/pki/ca.crt ]; then {stop} mv {state} {aside}; echo {notice}; fi"
         );
@@ -387,7 +409,7 @@ impl Joiner {
     async fn start(&self, staged: &Staged, flags: &[String], token: &str) -> Result<()> {
         let ssh = &self.machine.ssh;
         let role = self.role.name();
-        ssh.say(&format!("starting the {role}"));
+        ssh.progress(&format!("starting the {role}"));
         let script = format!(
             "{} install {role} {}",
             staged.program(),
@@ -397,76 +419,37 @@ impl Joiner {
     }
 
     pub fn has_node(&self) -> bool {
-        !has_flag(&self.flags, "no-agent") && self.machine.settings["no-agent"] != true
+        !has_flag(&self.flags, "no-agent") && self.machine.facts.settings["no-agent"] != true
     }
 
+    /// Waits until the machine is healthy, and records how it was reached.
     async fn settle(&self, site: &mut Site) -> Result<()> {
-        let Machine { name, ssh, .. } = &self.machine;
-        let unregistered = |site: &Site| {
-            (self.has_node() && site.node(name).is_none()).then(|| format!("{name} has no node"))
+        let name = self.machine.name();
+        let ssh = &self.machine.ssh;
+        let problem = |site: &Site| {
+            if let Some(problem) = site.problem(name) {
+                return Some(problem);
+            }
+            let lacks_node = self.has_node() && site.node(name).is_none();
+            lacks_node.then(|| format!("{name} has no node"))
         };
-        site.wait(|site| site.trouble(name).or_else(|| unregistered(site))).await?;
-        site.record(name, Some(&ssh.destination)).await?;
+        site.wait(problem).await?;
+        site.record_destination(name, Some(&ssh.destination)).await?;
         package::clean([&self.machine]).await;
-        ssh.say("ready");
+        ssh.progress("ready");
         Ok(())
     }
 }
 
-/// Whether all machines with this role should have the same value for a setting.
-pub fn is_shared(key: &str, role: Role) -> bool {
-    let shared = [NODE_SETTINGS, if role == Role::Server { MEMBER_SETTINGS } else { "" }];
-    shared.iter().flat_map(|all| all.split_whitespace()).any(|prefix| key.starts_with(prefix))
-}
-
-pub fn has_flag(flags: &[String], key: &str) -> bool {
-    flags.iter().any(|flag| flag.split('=').next() == Some(&format!("--{key}")))
-}
-
-/// The value of a flag, which is written as one word or as two.
-pub fn flag_value<'a>(flags: &'a [String], key: &str) -> Option<&'a str> {
-    let position = flags.iter().rposition(|flag| has_flag(std::slice::from_ref(flag), key))?;
-    match flags[position].split_once('=') {
-        Some((_, value)) => Some(value),
-        None => flags.get(position + 1).map(String::as_str),
+/// The commands that fail if a file that an inherited flag names is missing.
+fn file_checks(flags: &[String]) -> String {
+    let mut script = String::new();
+    for flag in flags {
+        let Some((name, file)) = flag.split_once('=') else { continue };
+        if name.ends_with("-config") || name.ends_with("-file") {
+            let message = quote(&format!("copy {file} from a member, which has it in {name}"));
+            script += &format!("test -f {} || {{ echo {message} >&2; exit 1; }}; ", quote(file));
+        }
     }
-}
-
-/// The flags for those settings of a member that all machines should share, unless they are among `own`.
-pub fn inherited(settings: &Value, role: Role, own: &[String]) -> Vec<String> {
-    let settings = settings
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(key, _)| is_shared(key, role) && !has_flag(own, key));
-    let flags = settings.flat_map(|(key, value)| {
-        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter();
-        values.filter_map(move |value| match value {
-            Value::Null | Value::Bool(false) => None,
-            Value::Bool(true) => Some(format!("--{key}")),
-            value => Some(format!("--{key}={}", plain(value))),
-        })
-    });
-    flags.collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_machine_inherits_shared_settings_but_not_those_of_one_machine() {
-        let settings = serde_json::json!({"cluster-cidr": "10.1.0.0/16", "tls-san": ["x", "y"], "upstream-timings": true,
-            "pod-mtu": 1300, "disable-plans": false, "node-ip": "10.0.0.1", "token": "t", "backup-to": "/b"});
-        let flags = |role, own: &str| {
-            let mut flags = inherited(&settings, role, &[own.into()]);
-            flags.sort();
-            flags.join(" ")
-        };
-        assert_eq!(
-            flags(Role::Server, "--pod-mtu"),
-            "--cluster-cidr=10.1.0.0/16 --tls-san=x --tls-san=y --upstream-timings"
-        );
-        assert_eq!(flags(Role::Agent, ""), "--pod-mtu=1300 --upstream-timings");
-    }
+    script
 }

@@ -1,10 +1,11 @@
 //! Merges a cluster's administrator into the user's kubeconfig.
 
 use super::machine::{Machine, is_same_cluster};
+use super::objects::Member;
 use super::site::{EXTENSION, Site, extension};
 use super::ssh::{self, Login};
 use crate::cmd::user::{cluster_name, endpoint};
-use rkube_api::object::{name, text};
+use rkube_api::object::{list, text};
 use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME};
 use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::context::Context;
@@ -39,12 +40,13 @@ pub struct ContextArgs {
 pub async fn run(ctx: &Context, login: &Login, args: &KubeconfigArgs) -> Result<()> {
     let Some(destination) = &args.machine else {
         let site = Site::open(ctx, login, "").await?;
-        return args.context.select(ctx, &site, &args.context.name_for(ctx, &site.entry)?).await;
+        let name = args.context.name_for(ctx, &site.entry)?;
+        return args.context.select(ctx, &site, &name).await;
     };
     let mut site = Site::of(Machine::connect(login, destination).await?).await?;
     let name = args.context.name_for(ctx, &site.entry)?;
-    let member = site.entry.name.clone();
-    site.record(&member, Some(destination)).await?;
+    let member = site.entry.facts.name.clone();
+    site.record_destination(&member, Some(destination)).await?;
     args.context.select(ctx, &site, &name).await
 }
 
@@ -60,30 +62,41 @@ pub async fn update_members(ctx: &Context, site: &Site) -> Result<()> {
     })
 }
 
-/// The servers for the API, and the content of [`EXTENSION`].
-async fn addresses(site: &Site, endpoint: Option<&str>) -> Result<(Vec<String>, Value)> {
+/// How this computer reaches a cluster.
+struct Addresses {
+    /// The URLs of the API.
+    servers: Vec<String>,
+    /// The content of [`EXTENSION`].
+    ssh: Value,
+}
+
+/// An `endpoint` that the user has chosen replaces the URLs of the members.
+async fn addresses(site: &Site, endpoint: Option<&str>) -> Result<Addresses> {
     let mut servers = Vec::from_iter(endpoint.map(String::from));
     let mut members = json!({});
     for member in &site.members {
-        let destination = site.destination(name(member));
-        members[name(member)] = destination.into();
-        let url = text(&member["spec"]["apiURL"]);
-        let port = url.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(443);
-        servers.extend(match site.recorded(name(member)) {
-            _ if endpoint.is_some() => None,
-            Some(_) => Some(format!(
-                "https://{}",
-                rkube_api::uri::authority(&ssh::host(destination).await?, port)
-            )),
-            None => Some(url.into()),
-        });
+        members[member.name()] = site.destination(member.name()).into();
+        if endpoint.is_none() {
+            servers.push(api_url(site, member).await?);
+        }
     }
-    Ok((servers, json!({"members": members, "endpoint": endpoint})))
+    Ok(Addresses { servers, ssh: json!({"members": members, "endpoint": endpoint}) })
 }
 
-fn set_addresses(cluster: &mut Value, (servers, ssh): &(Vec<String>, Value)) {
+/// Prefers the host to which ssh connects, because the address that a member advertises may be private.
+async fn api_url(site: &Site, member: &Member) -> Result<String> {
+    let advertised = &member.spec.api_url;
+    if site.recorded_destination(member.name()).is_none() {
+        return Ok(advertised.clone());
+    }
+    let host = ssh::host(site.destination(member.name())).await?;
+    let port = advertised.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(443);
+    Ok(format!("https://{}", rkube_api::uri::authority(&host, port)))
+}
+
+fn set_addresses(cluster: &mut Value, Addresses { servers, ssh }: &Addresses) {
     let mut extensions = cluster["extensions"].as_array().cloned().unwrap_or_default();
-    extensions.retain(|one| ![EXTENSION, MEMBERS_EXTENSION].contains(&text(&one["name"])));
+    extensions.retain(|entry| ![EXTENSION, MEMBERS_EXTENSION].contains(&text(&entry["name"])));
     extensions.push(json!({"name": MEMBERS_EXTENSION, "extension": {"servers": servers.get(1..)}}));
     extensions.push(json!({"name": EXTENSION, "extension": ssh}));
     cluster["extensions"] = extensions.into();
@@ -94,7 +107,7 @@ fn set_addresses(cluster: &mut Value, (servers, ssh): &(Vec<String>, Value)) {
 
 impl ContextArgs {
     pub fn name_for(&self, ctx: &Context, member: &Machine) -> Result<String> {
-        self.name_for_cluster(ctx, member, &member.authority, member.rehearsal().is_some())
+        self.name_for_cluster(ctx, member, &member.facts.authority, member.rehearsal().is_some())
     }
 
     /// A rehearsal has the CA of its original, and must not take that one's entry.
@@ -106,11 +119,11 @@ impl ContextArgs {
         is_rehearsal: bool,
     ) -> Result<String> {
         let config = Kubeconfig::load_own(&ctx.flags)?;
-        let machine = (&*member.name, &*member.ssh.destination);
+        let machine = (member.name(), &*member.ssh.destination);
         if is_rehearsal {
             return choose_name(&config, self.name.as_deref(), machine, "", REHEARSAL);
         }
-        choose_name(&config, self.name.as_deref(), machine, authority, &member.name)
+        choose_name(&config, self.name.as_deref(), machine, authority, member.name())
     }
 
     /// Writes the entries of this name, and makes their context the current one.
@@ -133,7 +146,8 @@ impl ContextArgs {
             *named_entry(file, "users", name).0 =
                 Value::from_iter(keys.map(|key| (key, admin["users"][0]["user"][key].clone())));
             let (context, _) = named_entry(file, "contexts", name);
-            (context["cluster"], context["user"]) = (name.into(), name.into());
+            context["cluster"] = name.into();
+            context["user"] = name.into();
             Ok(())
         })?;
         kubeconfig::update(&config.file_of("current-context", ""), |file| {
@@ -145,7 +159,8 @@ impl ContextArgs {
         let flags = GlobalFlags { context: Some(name.into()), ..GlobalFlags::default() };
         let http =
             Http::connect(&Kubeconfig::load_own(&ctx.flags)?, &flags, ctx.io.clone()).await?;
-        if !matches!(tokio::time::timeout(PROBE_TIMEOUT, http.get("/version")).await, Ok(Ok(_))) {
+        let response = tokio::time::timeout(PROBE_TIMEOUT, http.get("/version")).await;
+        if !matches!(response, Ok(Ok(_))) {
             ctx.io.warn(&format!(
                 "this computer cannot reach the API at {}. Open that port, or set another address with `rkubectl \
                  cluster kubeconfig --endpoint URL`",
@@ -159,7 +174,7 @@ impl ContextArgs {
 /// An existing name is reused only if an earlier command has given it to this cluster or to this machine.
 fn choose_name(
     config: &Kubeconfig,
-    wanted: Option<&str>,
+    requested: Option<&str>,
     (member, destination): (&str, &str),
     authority: &str,
     default: &str,
@@ -172,9 +187,11 @@ fn choose_name(
             && is_same_cluster(&String::from_utf8_lossy(&known), authority)
     };
     let existing =
-        || rkube_api::object::list(&config.value["clusters"]).iter().map(|one| text(&one["name"]));
-    let of_original = || existing().filter(|name| *name != REHEARSAL).find(has_authority);
-    let name = wanted.or(existing().find(has_machine)).or_else(of_original).unwrap_or(default);
+        Vec::from_iter(list(&config.value["clusters"]).iter().map(|entry| text(&entry["name"])));
+    let of_machine = existing.iter().copied().find(has_machine);
+    // A rehearsal has the same CA, so its entry must not be taken for that of the original.
+    let of_cluster = existing.iter().copied().filter(|name| *name != REHEARSAL).find(has_authority);
+    let name = requested.or(of_machine).or(of_cluster).unwrap_or(default);
     let is_unused = SECTIONS.iter().all(|(section, _)| config.entry(section, name).is_none());
     if is_unused || has_machine(&name) || has_authority(&name) {
         return Ok(name.into());
@@ -194,8 +211,8 @@ mod tests {
             json!({"extensions": [{"name": EXTENSION, "extension": {"members": {"a": "ann@a"}}}]});
         let value = json!({"clusters": [{"name": "site", "cluster": ours}], "users": [{"name": "b", "user": {}}]});
         let config = Kubeconfig { value, files: Vec::new() };
-        let name = |wanted, machine: (&str, &str)| {
-            choose_name(&config, wanted, machine, "", machine.0).ok()
+        let name = |requested, machine: (&str, &str)| {
+            choose_name(&config, requested, machine, "", machine.0).ok()
         };
         assert_eq!(name(None, ("a", "ann@a")).as_deref(), Some("site"));
         assert_eq!(name(None, ("a", "other")).as_deref(), Some("a"));

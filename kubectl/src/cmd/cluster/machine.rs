@@ -1,68 +1,51 @@
 //! What a machine has installed, and the commands that run on it.
 
-use super::restore_record::RestoreRecord;
+use super::facts::{self, PACKAGE_DIR};
 use super::ssh::{Login, Ssh};
 use rkube_api::authority::ca_hashes;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::quote;
 use rkube_wire::backups::RESTORE_RECORD;
+use rkube_wire::machine::{Facts, RestoreRecord, Role};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-const PROBE: &str = r#"uname -m; uname -n; if [ -d /run/systemd/system ]; then echo systemd; else echo; fi; \
-    echo "$(command -v apt-get || command -v dnf)"; \
-    echo "$(sed -n 's/^ExecStart=//p' /etc/systemd/system/rkube.service 2>/dev/null)"; \
-    cat /etc/rkube/config.yaml 2>/dev/null || true"#;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    Server,
-    Agent,
-}
-
-impl Role {
-    pub fn name(self) -> &'static str {
-        if self == Role::Server { "server" } else { "agent" }
-    }
-}
+/// Prints the architecture, the init system and the package manager on one line each. It needs no rkube.
+const PLATFORM_SCRIPT: &str = "uname -m; if [ -d /run/systemd/system ]; then echo systemd; else echo; fi; \
+    command -v apt-get || command -v dnf || echo";
 
 pub struct Machine {
     pub ssh: Ssh,
-    /// The name of its node and member.
-    pub name: String,
     /// As `uname -m` prints it.
     pub architecture: String,
     /// The path of apt-get or dnf, or empty.
     pub package_manager: String,
-    /// The directory of the installed service's programs, and its role.
-    pub service: Option<(String, Role)>,
-    /// The content of its configuration file.
-    pub settings: Value,
-    /// The CAs of the cluster whose data it has.
-    pub authority: String,
-    /// `None` unless its cluster stems from `cluster restore`.
-    pub restore: Option<RestoreRecord>,
+    /// The state of its installation at the time of the connection.
+    pub facts: Facts,
 }
 
 /// Joins the words of a command for the shell.
-pub fn words(all: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    Vec::from_iter(all.into_iter().map(|word| quote(word.as_ref()))).join(" ")
+pub fn words(command: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    Vec::from_iter(command.into_iter().map(|word| quote(word.as_ref()))).join(" ")
 }
 
 /// Whether two bundles have a CA in common. During a rotation, a bundle has two.
-pub fn is_same_cluster(one: &str, other: &str) -> bool {
-    let other = ca_hashes(other);
-    ca_hashes(one).split(',').any(|hash| !hash.is_empty() && other.contains(hash))
+pub fn is_same_cluster(first_bundle: &str, second_bundle: &str) -> bool {
+    let second_hashes = ca_hashes(second_bundle);
+    ca_hashes(first_bundle).split(',').any(|hash| !hash.is_empty() && second_hashes.contains(hash))
 }
 
 /// Reports the errors of all machines, not only of the first.
-pub fn all<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
+pub fn collect_results<T>(results: impl IntoIterator<Item = Result<T>>) -> Result<Vec<T>> {
+    let mut values = Vec::new();
     let mut errors = Vec::new();
-    let values = results
-        .into_iter()
-        .filter_map(|one| one.map_err(|error| errors.push(error)).ok())
-        .collect();
-    Error::collect(errors).map(|()| values)
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(error) => errors.push(error),
+        }
+    }
+    Error::collect(errors)?;
+    Ok(values)
 }
 
 /// Adds to an error that it occurred during the checks.
@@ -89,60 +72,34 @@ impl Machine {
                 result => results.push(result),
             }
         }
-        all(results)
+        collect_results(results)
     }
 
     async fn examine(ssh: Ssh) -> Result<Self> {
-        let output = ssh.run(&PROBE.replace("\\\n", "")).await?;
-        let [architecture, host, init, manager, command, config] =
-            output.splitn(6, '\n').collect::<Vec<_>>()[..]
+        let output = ssh.run(PLATFORM_SCRIPT).await?;
+        let [architecture, init_system, package_manager] = Vec::from_iter(output.lines())[..]
         else {
             return Err(ssh.error("unexpected output of the shell"));
         };
-        if init.is_empty() {
+        if init_system.is_empty() {
             return Err(
                 ssh.error("it has no systemd; docs/install.md describes the installation by hand")
             );
         }
-        let settings = rkube_api::yaml::parse_value(config.trim_start_matches('\u{feff}'));
-        let settings =
-            settings.map_err(|error| ssh.error(&format!("/etc/rkube/config.yaml: {error}")))?;
-        let service = command.split_once("/rkube ").map(|(dir, arguments)| {
-            (
-                dir.to_owned(),
-                if arguments.starts_with("server") { Role::Server } else { Role::Agent },
-            )
-        });
-        let mut machine = Machine {
-            name: settings["node-name"].as_str().map_or_else(|| host.to_lowercase(), Into::into),
-            architecture: architecture.into(),
-            package_manager: manager.into(),
-            authority: String::new(),
-            restore: None,
-            service,
-            settings,
+        let facts = facts::read(&ssh).await?;
+        Ok(Machine {
             ssh,
-        };
-        let dir = quote(machine.data_dir());
-        let read = format!(
-            "cat {dir}/{RESTORE_RECORD} 2>/dev/null || true; echo; cat {dir}/server/pki/ca.crt {dir}/agent/pki/ca.crt 2>/dev/null || true"
-        );
-        let output = machine.ssh.run(&read).await?;
-        let (record, authority) = output.split_once('\n').unwrap_or_default();
-        machine.authority = authority.into();
-        if !record.is_empty() {
-            let invalid =
-                |error| machine.ssh.error(&format!("{dir}/{RESTORE_RECORD} is invalid: {error}"));
-            machine.restore = Some(serde_json::from_str(record).map_err(invalid)?);
-        }
-        Ok(machine)
+            architecture: architecture.into(),
+            package_manager: package_manager.into(),
+            facts,
+        })
     }
 
-    pub async fn write_record(&self, record: &RestoreRecord) -> Result<()> {
-        let dir = quote(self.data_dir());
+    pub async fn write_restore_record(&self, record: &RestoreRecord) -> Result<()> {
+        let dir = quote(&self.facts.data_dir);
         let file = format!("{dir}/{RESTORE_RECORD}");
         let content = serde_json::json!(record).to_string();
-        // An interrupted connection also ends the input.
+        // An interrupted connection ends the input too, so the size is checked before the file is replaced.
         let script = format!(
             "umask 077; mkdir -p {dir}; cat >{file}.new; [ $(wc -c <{file}.new) = {} ]; sync {file}.new; mv {file}.new {file}",
             content.len()
@@ -150,27 +107,42 @@ impl Machine {
         self.ssh.feed(&script, content.as_bytes()).await.map(drop)
     }
 
+    /// The name of its node and member.
+    pub fn name(&self) -> &str {
+        &self.facts.name
+    }
+
     /// The ID of the rehearsal to which it belongs.
     pub fn rehearsal(&self) -> Option<&str> {
-        self.restore.as_ref().filter(|record| record.is_rehearsal).map(|record| &*record.id)
+        let record = self.facts.restore.as_ref()?;
+        record.is_rehearsal.then_some(&record.id)
     }
 
-    pub fn data_dir(&self) -> &str {
-        self.settings["data-dir"].as_str().unwrap_or("/var/lib/rkube")
-    }
-
+    /// `None` if the service is not installed.
     pub fn role(&self) -> Option<Role> {
-        self.service.as_ref().map(|(_, role)| *role)
+        self.facts.service.as_ref().map(|service| service.role)
+    }
+
+    pub fn has_service(&self) -> bool {
+        self.facts.service.is_some()
+    }
+
+    /// Whether its data directory has the state of a member or a node. Each keeps the CA of its cluster there.
+    pub fn has_cluster_data(&self) -> bool {
+        !self.facts.authority.is_empty()
     }
 
     /// The script that runs the installed `rkube` or `rkubectl`, which is the first word.
     pub fn command(&self, command: &[&str]) -> String {
-        self.command_in(self.service.as_ref().map_or("/usr/bin", |(dir, _)| dir), command)
+        match &self.facts.service {
+            Some(service) => self.command_in(&service.directory, command),
+            None => self.command_in(PACKAGE_DIR, command),
+        }
     }
 
     /// Like [`Self::command`], with the programs in another directory.
     pub fn command_in(&self, programs: &str, command: &[&str]) -> String {
-        let data = quote(self.data_dir());
+        let data = quote(&self.facts.data_dir);
         format!(
             "env RKUBE_DATA_DIR={data} KUBECONFIG={data}/admin.kubeconfig {}/{}",
             quote(programs),
@@ -190,23 +162,23 @@ impl Machine {
 
     /// Fails unless this is the machine of that name in a member's cluster. An address may have passed to another one.
     pub fn check_identity(&self, name: &str, member: &Machine) -> Result<()> {
-        if self.name != name {
+        if self.name() != name {
             return Err(self.ssh.error(&format!(
                 "its name is {}, not {name}; if only its host name has changed, set node-name in /etc/rkube/config.yaml",
-                self.name
+                self.name()
             )));
         }
-        self.check_data_owner(&member.authority, self.rehearsal() == member.rehearsal())
+        self.check_data_owner(&member.facts.authority, self.rehearsal() == member.rehearsal())
     }
 
     /// Fails if the data directory belongs to another cluster than the one with this CA. A rehearsal has the CA of its
-    /// original, so `is_same_copy` tells those apart.
+    /// original, so `is_same_copy` distinguishes the two.
     pub fn check_data_owner(&self, authority: &str, is_same_copy: bool) -> Result<()> {
-        if self.authority.is_empty() {
+        if !self.has_cluster_data() {
             return Ok(());
         }
-        let dir = self.data_dir();
-        if !is_same_cluster(&self.authority, authority) {
+        let dir = &self.facts.data_dir;
+        if !is_same_cluster(&self.facts.authority, authority) {
             return Err(self.ssh.error(&format!("{dir} has the data of another cluster")));
         }
         if !is_same_copy {

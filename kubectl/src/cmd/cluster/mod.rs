@@ -5,15 +5,17 @@
 
 mod access;
 mod backup;
+mod facts;
+mod flags;
 mod join;
 mod kubeconfig;
 mod machine;
 mod network;
+mod objects;
 mod package;
 mod passphrase;
 mod remove;
 mod restore;
-mod restore_record;
 mod site;
 mod ssh;
 mod upgrade;

@@ -1,11 +1,13 @@
 //! Chooses the addresses of new machines, and tests the ports between the machines before any is changed.
 
-use super::join::{Joiner, flag_value, has_flag};
-use super::machine::{Machine, Role, all, words};
+use super::flags::{flag_value, has_flag};
+use super::join::Joiner;
+use super::machine::{Machine, collect_results, words};
 use super::site::Site;
 use futures::future::join_all;
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_wire::machine::Role;
 use serde_json::Value;
 use std::net::{IpAddr, SocketAddr};
 
@@ -40,7 +42,7 @@ pub async fn check_not_clone(machine: &Machine, node: &Value) -> Result<()> {
     else {
         return Err(machine.ssh.error(&format!(
             "cannot determine whether it is node {} or a clone: that node reports no internal IP",
-            machine.name
+            machine.name()
         )));
     };
     let interfaces = machine.ssh.run(&format!("ip -o address show to {address}")).await?;
@@ -51,7 +53,7 @@ pub async fn check_not_clone(machine: &Machine, node: &Value) -> Result<()> {
     Err(machine.ssh.error(&format!(
         "this looks like a clone of {}, which runs at {address}. To add it as a new machine, first run `rkube uninstall \
          --delete-data` on it, which deletes its copy of the volumes",
-        machine.name
+        machine.name()
     )))
 }
 
@@ -113,22 +115,27 @@ pub async fn prepare(joiners: &mut [Joiner], site: Option<&Site>) -> Result<()> 
         let needed = foreign.filter(|port| role == Role::Server || port.purpose == Purpose::Api);
         Vec::from_iter(needed.copied())
     };
-    let mut clients = Vec::from_iter(site.map(|site| (&site.entry, needed_by(None, Role::Server))));
+    let mut clients = Vec::new();
+    if let Some(site) = site {
+        clients.push((&site.entry, needed_by(None, Role::Server)));
+    }
     for (index, joiner) in joiners.iter().enumerate() {
         clients.push((&joiner.machine, needed_by(Some(index), joiner.role)));
     }
-    all(join_all(clients.iter().map(|(machine, ports)| test_ports(machine, ports))).await).map(drop)
+    let tests = clients.iter().map(|(machine, ports)| test_ports(machine, ports));
+    collect_results(join_all(tests).await).map(drop)
 }
 
 /// The ports of the healthy members. One that is down must not prevent its replacement.
 fn ports_of_members(site: &Site) -> Vec<Port> {
     let mut ports = Vec::new();
-    for member in site.members.iter().filter(|member| member["status"]["health"] == "Ok") {
-        let api = text(&member["spec"]["apiURL"]).trim_start_matches("https://");
-        for (address, purpose) in
-            [(api, Purpose::Api), (text(&member["spec"]["peerAddress"]), Purpose::Peer)]
-        {
-            ports.extend(address.parse().map(|address| Port { address, purpose, joiner: None }));
+    for member in site.members.iter().filter(|member| member.is_healthy()) {
+        let api_address = member.spec.api_url.trim_start_matches("https://");
+        if let Ok(address) = api_address.parse() {
+            ports.push(Port { address, purpose: Purpose::Api, joiner: None });
+        }
+        if let Ok(address) = member.spec.peer_address.parse() {
+            ports.push(Port { address, purpose: Purpose::Peer, joiner: None });
         }
     }
     ports
@@ -156,7 +163,7 @@ fn ports_of_joiner(joiner: &Joiner, index: usize, site: Option<&Site>, ip: IpAdd
 /// would use that of its default route, so it gets flags if the two differ.
 async fn choose_address(joiner: &mut Joiner, member: Option<IpAddr>) -> Result<Option<IpAddr>> {
     for flag in ["advertise-address", "node-ip"] {
-        let saved = joiner.machine.settings[flag].as_str();
+        let saved = joiner.machine.facts.settings[flag].as_str();
         if has_flag(&joiner.flags, flag) || saved.is_some() {
             let value = flag_value(&joiner.flags, flag).or(saved).unwrap_or_default();
             return Ok(value.split(',').next().and_then(|primary| primary.parse().ok()));
@@ -166,10 +173,9 @@ async fn choose_address(joiner: &mut Joiner, member: Option<IpAddr>) -> Result<O
     let Some(member) = member else { return Ok(default) };
     let Some(address) = source_towards(&joiner.machine, member).await? else { return Ok(default) };
     if joiner.role == Role::Server && default != Some(address) {
-        joiner
-            .machine
-            .ssh
-            .say(&format!("will use the address {address}, from which it reaches the cluster"));
+        joiner.machine.ssh.progress(&format!(
+            "will use the address {address}, from which it reaches the cluster"
+        ));
         joiner.flags.extend(address_flags(joiner.role, address));
     }
     Ok(Some(address))
@@ -180,8 +186,8 @@ async fn test_ports(machine: &Machine, ports: &[Port]) -> Result<()> {
         let connect =
             words([format!("exec 3<>/dev/tcp/{}/{}", port.address.ip(), port.address.port())]);
         format!(
-            "(code=0; said=$(LC_ALL=C timeout {CONNECT_TIMEOUT_SECONDS} bash -c {connect} 2>&1) || code=$?; \
-             echo {index} $code $said) & "
+            "(code=0; output=$(LC_ALL=C timeout {CONNECT_TIMEOUT_SECONDS} bash -c {connect} 2>&1) || code=$?; \
+             echo {index} $code $output) & "
         )
     };
     let script = String::from_iter(ports.iter().enumerate().map(attempt)) + "wait";

@@ -1,5 +1,6 @@
 //! Selects the package for a machine, uploads it, and installs it.
 
+use super::facts::PACKAGE_DIR;
 use super::machine::Machine;
 use rkube_kubectl_core::error::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -31,19 +32,27 @@ pub struct Staged {
 
 impl Format {
     fn extension(self) -> &'static str {
-        ["deb", "rpm", "tar.gz"][self as usize]
+        match self {
+            Format::Deb => "deb",
+            Format::Rpm => "rpm",
+            Format::Tar => "tar.gz",
+        }
     }
 
     /// The formats that suit a machine, the best first. An upgrade keeps the service's directory.
     fn of(machine: &Machine) -> Vec<Format> {
-        let native = [("apt-get", Format::Deb), ("dnf", Format::Rpm)].into_iter();
-        let native =
-            native.filter(|(name, _)| machine.package_manager.ends_with(name)).map(|one| one.1);
-        match &machine.service {
-            None => native.chain([Format::Tar]).collect(),
-            Some((dir, _)) if dir == "/usr/bin" => native.collect(),
-            Some(_) => vec![Format::Tar],
+        let mut formats = Vec::new();
+        if machine.package_manager.ends_with("apt-get") {
+            formats.push(Format::Deb);
+        } else if machine.package_manager.ends_with("dnf") {
+            formats.push(Format::Rpm);
         }
+        match &machine.facts.service {
+            None => formats.push(Format::Tar),
+            Some(service) if service.directory == PACKAGE_DIR => {}
+            Some(_) => return vec![Format::Tar],
+        }
+        formats
     }
 }
 
@@ -67,11 +76,11 @@ fn select<'a>(
         match Vec::from_iter(files.iter().filter(is_suitable))[..] {
             [] => {}
             [only] => return Ok((only, *format)),
-            [one, other, ..] => {
+            [first, second, ..] => {
                 return Err(Error::msg(format!(
                     "both {} and {} suit it; choose with --package",
-                    one.display(),
-                    other.display()
+                    first.display(),
+                    second.display()
                 )));
             }
         }
@@ -83,30 +92,36 @@ fn select<'a>(
     )))
 }
 
+/// The output of `make package` if rkubectl is in a checkout, and otherwise the working directory.
+fn default_places() -> Result<Vec<PathBuf>> {
+    let program = std::env::current_exe()?;
+    let mut places = Vec::new();
+    if let Some(target) = program.ancestors().find(|dir| dir.ends_with("target")) {
+        let outputs = ["package", "package-amd64", "package-arm64"].map(|name| target.join(name));
+        places.extend(outputs.into_iter().filter(|dir| dir.is_dir()));
+    }
+    if places.is_empty() {
+        places.push(".".into());
+    }
+    Ok(places)
+}
+
+/// The entries of a directory, or else the file itself.
+fn files_at(place: &Path) -> std::io::Result<Vec<PathBuf>> {
+    if !place.metadata()?.is_dir() {
+        return Ok(vec![place.into()]);
+    }
+    place.read_dir()?.map(|entry| Ok(entry?.path())).collect()
+}
+
 impl Packages {
     fn files(&self) -> Result<Vec<PathBuf>> {
-        let mut places = self.package.clone();
-        if places.is_empty() {
-            let program = std::env::current_exe()?;
-            let target = program.ancestors().find(|dir| dir.ends_with("target")).into_iter();
-            let built = target.flat_map(|dir| {
-                ["package", "package-amd64", "package-arm64"].map(|name| dir.join(name))
-            });
-            places.extend(built.filter(|dir| dir.is_dir()));
-            places.extend(places.is_empty().then(|| ".".into()));
-        }
+        let places = if self.package.is_empty() { default_places()? } else { self.package.clone() };
         let mut files = Vec::new();
         for place in places {
-            let list = || {
-                if place.metadata()?.is_dir() {
-                    place.read_dir()?.map(|entry| Ok(entry?.path())).collect()
-                } else {
-                    std::io::Result::Ok(vec![place.clone()])
-                }
-            };
-            files.extend(
-                list().map_err(|error| Error::msg(format!("{}: {error}", place.display())))?,
-            );
+            let found = files_at(&place)
+                .map_err(|error| Error::msg(format!("{}: {error}", place.display())))?;
+            files.extend(found);
         }
         files.sort();
         files.dedup();
@@ -119,7 +134,7 @@ impl Packages {
         let ssh = &machine.ssh;
         let (file, format) = select(&files, &Format::of(machine), &machine.architecture)
             .map_err(|why| ssh.error(&why.unprefixed()))?;
-        ssh.say(&format!("uploading {}", file.display()));
+        ssh.progress(&format!("uploading {}", file.display()));
         let unpack = match format {
             Format::Deb => "dpkg-deb --extract rkube.deb .",
             Format::Rpm => "rpm2archive - <rkube.rpm | tar -xz",
@@ -186,7 +201,7 @@ impl Staged {
             }
             Format::Tar => return Ok(()),
         };
-        machine.ssh.say(&format!("installing the package of {}", self.version));
+        machine.ssh.progress(&format!("installing the package of {}", self.version));
         machine
             .ssh
             .run(&format!("cd {STAGE}; ({script}) >log 2>&1 || {{ tail -n 15 log >&2; exit 1; }}"))

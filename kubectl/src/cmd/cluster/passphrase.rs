@@ -20,15 +20,17 @@ pub fn read_file(path: &Path) -> Result<String> {
 }
 
 /// What a cluster has of its passphrase.
-pub struct Known {
+pub struct KnownPassphrase {
     /// The key of the backups of volumes, which outlives the members that have the passphrase.
     key: Option<Key>,
     on_members: Vec<String>,
 }
 
 /// The passphrase that a member uses.
-pub async fn on(member: &Machine) -> Result<Option<String>> {
-    let Some(file) = member.settings["backup-passphrase-file"].as_str() else { return Ok(None) };
+pub async fn read_from(member: &Machine) -> Result<Option<String>> {
+    let Some(file) = member.facts.settings["backup-passphrase-file"].as_str() else {
+        return Ok(None);
+    };
     let encoded = member.ssh.run(&format!("base64 {}", words([file]))).await?;
     let invalid = || member.ssh.error(&format!("{file} is not a text file"));
     let bytes = super::site::from_base64(&encoded).ok_or_else(invalid)?;
@@ -36,13 +38,14 @@ pub async fn on(member: &Machine) -> Result<Option<String>> {
     Ok(Some(passphrase_in(&text).into()))
 }
 
-impl Known {
+impl KnownPassphrase {
     pub async fn read(site: &Site, members: &[Machine]) -> Result<Self> {
         let mut on_members = Vec::new();
         for member in members {
-            on_members.extend(on(member).await?);
+            on_members.extend(read_from(member).await?);
         }
-        Ok(Known { key: site.volume_backups().await?.map(|settings| settings.key), on_members })
+        let key = site.volume_backups().await?.map(|settings| settings.key);
+        Ok(KnownPassphrase { key, on_members })
     }
 
     fn has_backups(&self) -> bool {
@@ -107,7 +110,7 @@ mod tests {
     fn new_file_gets_a_new_passphrase_only_without_backups_or_on_request() {
         const RIGHT: &str = "correct horse battery";
         let key = Key::of(RIGHT);
-        let known = |has_key: bool, on_members: &[&str]| Known {
+        let known = |has_key: bool, on_members: &[&str]| KnownPassphrase {
             key: has_key.then(|| key.clone()),
             on_members: on_members.iter().map(|text| text.to_string()).collect(),
         };

@@ -1,15 +1,21 @@
 //! `cluster remove`.
+//!
+//! The command deletes the machine's data directory. Unless the machine is lost, it checks before the confirmation, and again
+//! after the moves, that the machine has no volume, no diverged writes and no copy that may be the last. It assumes that no
+//! new volume is created on the drained node after that second check.
 
+use super::facts::PACKAGE_DIR;
 use super::kubeconfig::update_members;
 use super::machine::{Machine, unchanged};
-use super::site::{Site, is_healthy_voter};
+use super::objects::{ClaimRef, Member, Phase, Volume};
+use super::site::Site;
 use super::ssh::Login;
 use super::{access, backup};
 use crate::cmd::undo::confirm;
 use rkube_api::claims::LOCAL_NODE;
 use rkube_api::extensions::standby::{ROLES, Roles};
 use rkube_api::kinds::{CLAIM, NODE, VOLUME};
-use rkube_api::object::{is_node_ready, name, namespace, text};
+use rkube_api::object::{is_node_ready, name, namespace};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_wire::volumes::standby::Status;
@@ -47,104 +53,113 @@ pub struct RemoveArgs {
 
 /// Data that exists only on one node.
 #[derive(Debug, PartialEq)]
-enum Data {
+enum NodeData {
     Claim {
         namespace: String,
         name: String,
         has_standby: bool,
     },
     /// What cannot be moved, with its remedy.
-    Fixed(String),
+    Immovable(String),
 }
 
-impl std::fmt::Display for Data {
+impl std::fmt::Display for NodeData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Data::Claim { namespace, name, .. } => write!(f, "the volume {namespace}/{name}"),
-            Data::Fixed(what) => f.write_str(what),
+            NodeData::Claim { namespace, name, .. } => write!(f, "the volume {namespace}/{name}"),
+            NodeData::Immovable(what) => f.write_str(what),
         }
     }
 }
 
-fn data_on(node: &str, volumes: &[Value], claims: &[Value]) -> Vec<Data> {
-    let own = volumes.iter().filter(|volume| volume["metadata"]["annotations"][LOCAL_NODE] == node);
-    let own = own.map(|volume| {
-        if volume["status"]["phase"] == "Bound" {
-            let [namespace, name] =
-                ["namespace", "name"].map(|key| text(&volume["spec"]["claimRef"][key]).into());
-            Data::Claim {
-                namespace,
-                name,
-                has_standby: volume["metadata"]["annotations"][ROLES].is_string(),
-            }
-        } else {
-            Data::Fixed(format!(
-                "the PersistentVolume {}, which has no claim (bind or delete it)",
-                name(volume)
-            ))
+fn data_on(node: &str, volumes: &[Volume], claims: &[Value]) -> Vec<NodeData> {
+    let mut data = Vec::new();
+    for volume in volumes {
+        if volume.annotation(LOCAL_NODE) != Some(node) {
+            continue;
         }
-    });
-    let has_diverged = |claim: &&Value| {
-        Status::of(claim).is_some_and(|all| all.diverged.iter().any(|one| one.node == node))
-    };
-    let diverged = claims.iter().filter(has_diverged).map(|claim| {
-        Data::Fixed(format!(
-            "writes to {}/{} from before a failover (export or discard them)",
-            namespace(claim),
-            name(claim)
-        ))
-    });
-    own.chain(diverged).collect()
+        match volume.bound_claim() {
+            Some(claim) => data.push(NodeData::Claim {
+                namespace: claim.namespace.clone(),
+                name: claim.name.clone(),
+                has_standby: volume.annotation(ROLES).is_some(),
+            }),
+            None => data.push(NodeData::Immovable(format!(
+                "the PersistentVolume {}, which has no claim (bind or delete it)",
+                volume.metadata.name
+            ))),
+        }
+    }
+    for claim in claims {
+        let Some(status) = Status::of(claim) else { continue };
+        if status.diverged.iter().any(|writes| writes.node == node) {
+            data.push(NodeData::Immovable(format!(
+                "writes to {}/{} from before a failover (export or discard them)",
+                namespace(claim),
+                name(claim)
+            )));
+        }
+    }
+    data
 }
 
-/// The volumes of other nodes of which a node may have a copy. A volume with an unreadable record counts.
-fn copies_on<'a>(node: &str, volumes: &'a [Value]) -> Vec<&'a Value> {
-    let has_copy = |volume: &&Value| {
-        let annotations = &volume["metadata"]["annotations"];
-        let Some(record) = annotations[ROLES].as_str() else { return false };
-        let is_holder = match serde_json::from_str::<Roles>(record) {
-            Ok(record) => record.holders().any(|holder| holder == node),
-            Err(_) => true,
-        };
-        is_holder && annotations[LOCAL_NODE] != node
-    };
-    volumes.iter().filter(has_copy).collect()
+/// The volumes of other nodes of which a node may have a copy.
+fn copies_on<'a>(node: &str, volumes: &'a [Volume]) -> Vec<&'a Volume> {
+    volumes.iter().filter(|volume| may_have_copy(node, volume)).collect()
+}
+
+fn may_have_copy(node: &str, volume: &Volume) -> bool {
+    let is_primary = volume.annotation(LOCAL_NODE) == Some(node);
+    if is_primary {
+        return false;
+    }
+    let Some(roles) = volume.annotation(ROLES) else { return false };
+    match serde_json::from_str::<Roles>(roles) {
+        Ok(roles) => roles.holders().any(|holder| holder == node),
+        // Unreadable roles may name any node.
+        Err(_) => true,
+    }
 }
 
 /// Describes the copy of a volume, unless its primary has the data.
 ///
 /// The proof is that the primary has just measured the data. A node remains ready for a while after it has failed, and
 /// also if it has lost a disk. Only a volume without a claim has no row, so there the readiness must suffice.
-fn last_copy(volume: &Value, rows: &[Row], nodes: &[Value]) -> Option<Data> {
-    let primary = text(&volume["metadata"]["annotations"][LOCAL_NODE]);
-    if volume["status"]["phase"] == "Released" {
-        let is_ready = nodes.iter().any(|node| name(node) == primary && is_node_ready(node));
-        let what = format!(
+fn last_copy(volume: &Volume, rows: &[Row], nodes: &[Value]) -> Option<NodeData> {
+    let primary = volume.annotation(LOCAL_NODE).unwrap_or_default();
+    if volume.status.phase == Phase::Released {
+        let is_primary_ready =
+            nodes.iter().any(|node| name(node) == primary && is_node_ready(node));
+        if is_primary_ready {
+            return None;
+        }
+        return Some(NodeData::Immovable(format!(
             "a copy of the PersistentVolume {}, which may be the last (start node {primary})",
-            name(volume)
-        );
-        return (!is_ready).then_some(Data::Fixed(what));
+            volume.metadata.name
+        )));
     }
-    let namespace = text(&volume["spec"]["claimRef"]["namespace"]);
-    let claim = text(&volume["spec"]["claimRef"]["name"]);
+    // Without a claim no row matches, so the copy counts as the last.
+    let ClaimRef { namespace, name: claim } = volume.spec.claim_ref.clone().unwrap_or_default();
     let row = rows.iter().find(|row| row.namespace == namespace && row.name == claim);
-    let is_measured =
+    let is_measured_on_primary =
         row.is_some_and(|row| row.node.as_deref() == Some(primary) && row.used_bytes.is_some());
-    let what = format!(
+    if is_measured_on_primary {
+        return None;
+    }
+    Some(NodeData::Immovable(format!(
         "a copy of the volume {namespace}/{claim}, which may be the last (start node {primary}, or run `rkubectl \
          volume promote -n {namespace} {claim}`)"
-    );
-    (!is_measured).then_some(Data::Fixed(what))
+    )))
 }
 
-async fn last_copies(site: &Site, node: &str) -> Result<Vec<Data>> {
-    let volumes = site.list(VOLUME).await?;
+async fn last_copies(site: &Site, node: &str) -> Result<Vec<NodeData>> {
+    let volumes: Vec<Volume> = site.list(VOLUME).await?;
     let copies = copies_on(node, &volumes);
     if copies.is_empty() {
         return Ok(Vec::new());
     }
     let rows = site.volume_rows().await?;
-    let nodes = site.list(NODE).await?;
+    let nodes: Vec<Value> = site.list(NODE).await?;
     Ok(copies.into_iter().filter_map(|volume| last_copy(volume, &rows, &nodes)).collect())
 }
 
@@ -156,95 +171,130 @@ async fn check_emptied(site: &Site, node: &str) -> Result<()> {
         tokio::time::sleep(POLL_INTERVAL).await;
         left = last_copies(site, node).await?;
     }
-    left.extend(data(site, node).await?);
+    left.extend(list_data(site, node).await?);
     if left.is_empty() {
         return Ok(());
     }
     Err(Error::msg(format!("{node} was not removed, because it still has:{}", listed(&left))))
 }
 
-fn check_quorum(members: &[Value], removed: &str) -> Result<()> {
-    let others = Vec::from_iter(
-        members.iter().filter(|one| name(one) != removed && one["spec"]["voter"] == true),
+fn check_quorum(members: &[Member], removed: &str) -> Result<()> {
+    let remaining_voters = Vec::from_iter(
+        members.iter().filter(|member| member.name() != removed && member.spec.voter),
     );
-    match others.iter().filter(|one| is_healthy_voter(one)).count() {
-        _ if others.is_empty() => Err(Error::msg(
+    if remaining_voters.is_empty() {
+        return Err(Error::msg(
             "it is the last member; docs/uninstall.md describes how to remove a cluster",
-        )),
-        healthy if healthy * 2 > others.len() => Ok(()),
-        healthy => Err(Error::msg(format!(
-            "only {healthy} of the other {} members are healthy, which is no quorum",
-            others.len()
-        ))),
+        ));
     }
+    let total = remaining_voters.len();
+    let healthy = remaining_voters.iter().filter(|member| member.is_healthy()).count();
+    if healthy * 2 > total {
+        return Ok(());
+    }
+    Err(Error::msg(format!(
+        "only {healthy} of the other {total} members are healthy, which is no quorum"
+    )))
 }
 
-async fn data(site: &Site, node: &str) -> Result<Vec<Data>> {
-    Ok(data_on(node, &site.list(VOLUME).await?, &site.list(CLAIM).await?))
+async fn list_data(site: &Site, node: &str) -> Result<Vec<NodeData>> {
+    let volumes: Vec<Volume> = site.list(VOLUME).await?;
+    let claims: Vec<Value> = site.list(CLAIM).await?;
+    Ok(data_on(node, &volumes, &claims))
 }
 
-fn listed<'a>(data: impl IntoIterator<Item = &'a Data>) -> String {
-    data.into_iter().map(|one| format!("\n  {one}")).collect()
+fn listed<'a>(data: impl IntoIterator<Item = &'a NodeData>) -> String {
+    data.into_iter().map(|item| format!("\n  {item}")).collect()
+}
+
+/// A removal that has passed the checks.
+struct Removal {
+    /// `None` if the machine is lost.
+    machine: Option<Machine>,
+    /// What the user must know before they confirm.
+    effects: Vec<String>,
 }
 
 pub async fn run(ctx: &Context, login: &Login, args: &RemoveArgs) -> Result<()> {
     let name = &args.name;
     super::show_context(ctx).await?;
     let mut site = Site::open(ctx, login, name).await.map_err(unchanged)?;
-    let (machine, effects) = check(login, &site, args).await.map_err(unchanged)?;
-    effects.iter().for_each(|effect| ctx.io.line(effect));
+    let Removal { machine, effects } = check(login, &site, args).await.map_err(unchanged)?;
+    for effect in &effects {
+        ctx.io.line(effect);
+    }
     if !args.yes {
         confirm(ctx)?;
     }
-    if let Some(machine) = &machine
-        && is_last_with_backups(&site, name).await?
-    {
-        let successor = Machine::connect(login, &site.entry.ssh.destination).await?;
-        backup::hand_over(&mut site, machine, &successor).await.map_err(|error| {
-            Error::Plain(format!("{error}\n{name} was not removed; enable backups on the others with `rkubectl cluster backup`."))
-        })?;
-    }
-    let entry = &site.entry;
-    if machine.is_some() && site.node(name).is_some_and(is_node_ready) {
-        // The machine's data is deleted next.
-        let remark = previous_data_remark(name);
-        let show =
-            async |command: &[&str]| entry.ssh.show_without(&entry.command(command), &remark).await;
-        show(&[&DRAIN[..], &[name]].concat()).await?;
-        // A drain moves only the volumes of pods. A move may include several.
-        for _ in 0..data(&site, name).await?.len() {
-            if let Some(Data::Claim { namespace, name, .. }) = data(&site, name).await?.first() {
-                show(&["rkubectl", "volume", "move", "--namespace", namespace, name]).await?;
-            }
+    if let Some(machine) = &machine {
+        if is_last_with_backups(&site, name).await? {
+            hand_over_backups(login, &mut site, machine).await?;
         }
-    }
-    if machine.is_some() {
+        if site.node(name).is_some_and(is_node_ready) {
+            evacuate(&site, name).await?;
+        }
         check_emptied(&site, name).await?;
     }
+    let entry = &site.entry;
     if site.member(name).is_some() {
         entry.ssh.show(&entry.command(&["rkube", "member", "remove", name])).await?;
     }
-    if let Some(machine @ Machine { service: Some((programs, _)), package_manager, .. }) = &machine
-    {
-        machine.ssh.say("uninstalling");
-        machine.run(&["rkube", "uninstall", "--delete-data"]).await?;
-        if backup::has_backups(machine) && access::delete_secrets(machine).await? {
-            machine.ssh.say(&format!(
-                "keeps its passphrase file {}",
-                machine.settings["backup-passphrase-file"]
-            ));
-        }
-        if programs == "/usr/bin" && !package_manager.is_empty() {
-            let remove =
-                if package_manager.ends_with("dnf") { "rpm --erase" } else { "dpkg --purge" };
-            machine.ssh.run(&format!("{remove} rkube")).await?;
-        }
+    if let Some(machine) = &machine {
+        uninstall(machine).await?;
     }
     entry.run(&["rkubectl", "delete", "node", "--ignore-not-found", name]).await?;
     site.forget_backups_of(name).await?;
-    site.record(name, None).await?;
+    site.record_destination(name, None).await?;
     update_members(ctx, &site).await?;
     ctx.io.line(format!("{name} is removed."));
+    Ok(())
+}
+
+async fn hand_over_backups(login: &Login, site: &mut Site, machine: &Machine) -> Result<()> {
+    let name = machine.name();
+    let successor = Machine::connect(login, &site.entry.ssh.destination).await?;
+    backup::hand_over(site, machine, &successor).await.map_err(|error| {
+        Error::Plain(format!("{error}\n{name} was not removed; enable backups on the others with `rkubectl cluster backup`."))
+    })
+}
+
+/// Drains a node, and moves the volumes of its claims to other nodes.
+async fn evacuate(site: &Site, node: &str) -> Result<()> {
+    let entry = &site.entry;
+    // A move remarks that the node keeps the previous data, but this command deletes that data next.
+    let remark = previous_data_remark(node);
+    let drain = [&DRAIN[..], &[node]].concat();
+    entry.ssh.show_without(&entry.command(&drain), &remark).await?;
+    // A drain moves only the volumes of pods. One move may include several volumes, so the list is read again each time.
+    let max_moves = list_data(site, node).await?.len();
+    for _ in 0..max_moves {
+        let data = list_data(site, node).await?;
+        if let Some(NodeData::Claim { namespace, name, .. }) = data.first() {
+            let command = ["rkubectl", "volume", "move", "--namespace", namespace, name];
+            entry.ssh.show_without(&entry.command(&command), &remark).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the service with its data, its secrets and its package. An interrupted command may have done that already.
+async fn uninstall(machine: &Machine) -> Result<()> {
+    let Some(service) = &machine.facts.service else { return Ok(()) };
+    machine.ssh.progress("uninstalling");
+    machine.run(&["rkube", "uninstall", "--delete-data"]).await?;
+    if backup::has_backups(machine) {
+        let keeps_passphrase = access::delete_secrets(machine).await?;
+        if keeps_passphrase {
+            let file = &machine.facts.settings["backup-passphrase-file"];
+            machine.ssh.progress(&format!("keeps its passphrase file {file}"));
+        }
+    }
+    let is_from_package = service.directory == PACKAGE_DIR && !machine.package_manager.is_empty();
+    if is_from_package {
+        let remove =
+            if machine.package_manager.ends_with("dnf") { "rpm --erase" } else { "dpkg --purge" };
+        machine.ssh.run(&format!("{remove} rkube")).await?;
+    }
     Ok(())
 }
 
@@ -253,15 +303,11 @@ async fn is_last_with_backups(site: &Site, name: &str) -> Result<bool> {
     Ok(members.len() == 1 && members.contains(name))
 }
 
-/// Returns the machine unless it is lost, and what the user must know.
-async fn check(
-    login: &Login,
-    site: &Site,
-    args: &RemoveArgs,
-) -> Result<(Option<Machine>, Vec<String>)> {
+async fn check(login: &Login, site: &Site, args: &RemoveArgs) -> Result<Removal> {
     let name = &*args.name;
     let mut effects = Vec::new();
-    if !site.names().contains(name) && site.recorded(name).is_none() {
+    let is_known = site.names().contains(name) || site.recorded_destination(name).is_some();
+    if !is_known {
         return Err(Error::msg(format!(
             "the cluster has no machine {name}, but {}",
             Vec::from_iter(site.names()).join(", ")
@@ -269,77 +315,97 @@ async fn check(
     }
     if site.member(name).is_some() {
         check_quorum(&site.members, name)?;
-        if site.entry.name == name {
+        if site.entry.name() == name {
             return Err(Error::msg(
                 "no other member is known; name one with `rkubectl cluster kubeconfig MACHINE`",
             ));
         }
-        effects.extend(
-            (site.members.len() == 3)
-                .then(|| "The two members that remain tolerate no failure.".into()),
-        );
+        if site.members.len() == 3 {
+            effects.push("The two members that remain tolerate no failure.".into());
+        }
     }
-    let mut data = data(site, name).await?;
+    let mut data = list_data(site, name).await?;
     data.extend(last_copies(site, name).await?);
     if args.lost {
-        if site.node(name).is_some_and(is_node_ready)
-            || site.member(name).is_some_and(is_healthy_voter)
-        {
-            return Err(Error::msg(format!("{name} responds; remove it without --lost")));
-        }
-        effects.push(format!("This removes {name}, which keeps its keys; docs/security.md describes how to revoke them."));
-        if !data.is_empty() {
-            effects.push(format!(
-                "This data is lost, unless you promote a copy or restore a backup:{}",
-                listed(&data)
-            ));
-        }
-        if is_last_with_backups(site, name).await? {
-            effects.push(
-                "The backups of the cluster's objects end; enable them again with `rkubectl cluster backup` and the \
-                 cluster's passphrase file."
-                    .into(),
-            );
-        }
-        return Ok((None, effects));
+        effects.extend(check_lost(site, name, &data).await?);
+        return Ok(Removal { machine: None, effects });
     }
     let hint =
         |error| Error::Plain(format!("{error}\nIf the machine is permanently gone, add --lost."));
     let machine = Machine::connect(login, site.destination(name)).await.map_err(hint)?;
     machine.check_identity(name, &site.entry)?;
-    if machine.service.is_none() && site.trouble(name).is_none() {
+    // A machine that is healthy without a service runs an rkube that this command cannot stop.
+    if !machine.has_service() && site.problem(name).is_none() {
         return Err(machine.ssh.error("rkube is not installed as a service"));
     }
-    let can_move = |one: &&Data| matches!(one, Data::Claim { has_standby, .. } if *has_standby || args.move_volumes);
-    if let kept @ [_, ..] = &Vec::from_iter(data.iter().filter(|one| !can_move(one)))[..] {
-        let has_claims = kept.iter().any(|one| matches!(one, Data::Claim { .. }));
-        let advice =
-            if has_claims { "\n--move-volumes moves the volumes of claims first." } else { "" };
-        return Err(Error::msg(format!(
-            "removing {name} would lose:{}{advice}",
-            listed(kept.iter().copied())
-        )));
-    }
+    check_can_move(&data, args)?;
     if site.node(name).is_some() {
         site.entry.run(&[&DRAIN[..], &["--dry-run=client", name]].concat()).await?;
     }
-    effects.extend(
-        (!data.is_empty()).then(|| format!("This moves to other machines:{}", listed(&data))),
-    );
+    if !data.is_empty() {
+        effects.push(format!("This moves to other machines:{}", listed(&data)));
+    }
     effects.push(format!(
         "This replaces the pods on {name}, and deletes {} there, with standby copies and the data that restores and moves \
          have replaced.",
-        machine.data_dir()
+        machine.facts.data_dir
     ));
     if is_last_with_backups(site, name).await? {
-        effects.push(format!("{} restarts, and takes over the backups.", site.entry.name));
+        effects.push(format!("{} restarts, and takes over the backups.", site.entry.name()));
     }
     if backup::has_backups(&machine) {
         effects.push(
             "Its copies of the passphrase and of the bucket's credentials are deleted.".into(),
         );
     }
-    Ok((Some(machine), effects))
+    Ok(Removal { machine: Some(machine), effects })
+}
+
+/// Fails if the machine responds. Returns the effects of removing it without its data.
+async fn check_lost(site: &Site, name: &str, data: &[NodeData]) -> Result<Vec<String>> {
+    let node_responds = site.node(name).is_some_and(is_node_ready);
+    let member_responds = site.member(name).is_some_and(Member::is_healthy_voter);
+    if node_responds || member_responds {
+        return Err(Error::msg(format!("{name} responds; remove it without --lost")));
+    }
+    let mut effects = vec![format!(
+        "This removes {name}, which keeps its keys; docs/security.md describes how to revoke them."
+    )];
+    if !data.is_empty() {
+        effects.push(format!(
+            "This data is lost, unless you promote a copy or restore a backup:{}",
+            listed(data)
+        ));
+    }
+    if is_last_with_backups(site, name).await? {
+        effects.push(
+            "The backups of the cluster's objects end; enable them again with `rkubectl cluster backup` and the \
+             cluster's passphrase file."
+                .into(),
+        );
+    }
+    Ok(effects)
+}
+
+/// Fails if the removal would delete data, because the data cannot move or the user has not allowed that.
+fn check_can_move(data: &[NodeData], args: &RemoveArgs) -> Result<()> {
+    let mut left_behind = Vec::new();
+    for item in data {
+        let will_move = match item {
+            NodeData::Claim { has_standby, .. } => *has_standby || args.move_volumes,
+            NodeData::Immovable(_) => false,
+        };
+        if !will_move {
+            left_behind.push(item);
+        }
+    }
+    if left_behind.is_empty() {
+        return Ok(());
+    }
+    let has_claims = left_behind.iter().any(|item| matches!(item, NodeData::Claim { .. }));
+    let advice =
+        if has_claims { "\n--move-volumes moves the volumes of claims first." } else { "" };
+    Err(Error::msg(format!("removing {} would lose:{}{advice}", args.name, listed(left_behind))))
 }
 
 #[cfg(test)]
@@ -347,10 +413,19 @@ mod tests {
     use super::*;
     use serde_json::json;
 
+    fn parse<T: serde::de::DeserializeOwned>(object: Value) -> T {
+        serde_json::from_value(object).unwrap()
+    }
+
     #[test]
     fn remaining_members_must_form_a_quorum() {
         let members = |healths: &[&str]| {
-            let member = |(health, name)| json!({"metadata": {"name": name}, "spec": {"voter": true}, "status": {"health": health}});
+            let member = |(health, name)| {
+                let status = json!({"role": "voter", "health": health});
+                parse::<Member>(
+                    json!({"metadata": {"name": name}, "spec": {"voter": true}, "status": status}),
+                )
+            };
             Vec::from_iter(healths.iter().zip(["a", "b", "c"]).map(member))
         };
         let is_allowed = |healths, removed| check_quorum(&members(healths), removed).is_ok();
@@ -359,20 +434,22 @@ mod tests {
     }
 
     /// A volume with the primary a, the standby b and the former holder c.
-    fn replicated(phase: &str) -> Value {
+    fn replicated(phase: &str) -> Volume {
         let policy = json!({"intervalSeconds": 60, "automatic": false, "maxDataLossSeconds": 300});
-        let record = json!({"epoch": 2, "primary": "a", "standby": "b", "armed": false, "former": ["c"], "policy": policy});
-        json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: "a", ROLES: record.to_string()}},
-            "spec": {"claimRef": {"namespace": "shop", "name": "data"}}, "status": {"phase": phase}})
+        let roles = json!({"epoch": 2, "primary": "a", "standby": "b", "armed": false, "former": ["c"], "policy": policy});
+        parse::<Volume>(
+            json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: "a", ROLES: roles.to_string()}},
+            "spec": {"claimRef": {"namespace": "shop", "name": "data"}}, "status": {"phase": phase}}),
+        )
     }
 
     #[test]
     fn standby_and_former_holders_may_have_a_copy() {
         let mut volumes = [replicated("Bound")];
         let holders =
-            |volumes: &[Value]| ["a", "b", "c", "d"].map(|node| copies_on(node, volumes).len());
+            |volumes: &[Volume]| ["a", "b", "c", "d"].map(|node| copies_on(node, volumes).len());
         assert_eq!(holders(&volumes), [0, 1, 1, 0]);
-        volumes[0]["metadata"]["annotations"][ROLES] = "damaged".into();
+        volumes[0].metadata.annotations.insert(ROLES.into(), "damaged".into());
         assert_eq!(holders(&volumes), [0, 1, 1, 1]);
     }
 
@@ -401,8 +478,10 @@ mod tests {
     #[test]
     fn released_volumes_and_diverged_writes_count_as_data() {
         let volume = |node, phase| {
-            json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: node}}, "status": {"phase": phase},
-                "spec": {"claimRef": {"namespace": "shop", "name": "data"}}})
+            parse::<Volume>(
+                json!({"metadata": {"name": "v", "annotations": {LOCAL_NODE: node}}, "status": {"phase": phase},
+                "spec": {"claimRef": {"namespace": "shop", "name": "data"}}}),
+            )
         };
         let status =
             json!({"uid": "u", "diverged": [{"node": "c", "time": "2026-01-01T00:00:00Z"}]})
@@ -417,7 +496,11 @@ mod tests {
         assert!(
             matches!(
                 data[..],
-                [Data::Claim { has_standby: false, .. }, Data::Fixed(_), Data::Fixed(_)]
+                [
+                    NodeData::Claim { has_standby: false, .. },
+                    NodeData::Immovable(_),
+                    NodeData::Immovable(_)
+                ]
             ),
             "{data:?}"
         );

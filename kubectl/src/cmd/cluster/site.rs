@@ -1,6 +1,7 @@
 //! A cluster, as one of its members reports it.
 
-use super::machine::{Machine, Role, all, is_same_cluster};
+use super::machine::{Machine, collect_results, is_same_cluster};
+use super::objects::{DataObject, List, Member};
 use super::ssh::Login;
 use base64::Engine;
 use rkube_api::kinds::{self, CONFIG_MAP, Kind, NODE};
@@ -9,11 +10,12 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::kubeconfig::authority;
 use rkube_wire::backups;
+use rkube_wire::machine::Role;
 use rkube_wire::volumes::settings::{FIELD, Settings};
 use rkube_wire::volumes::{Row, SECRET, Unclaimed};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// In a kubeconfig's cluster: the SSH destinations of the `members`, and the `endpoint` that the user has chosen.
@@ -24,13 +26,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Site {
     /// The member on which commands run.
     pub entry: Machine,
-    pub members: Vec<Value>,
+    pub members: Vec<Member>,
     pub nodes: Vec<Value>,
-    destinations: Value,
+    /// The SSH destination of each machine, by its name.
+    destinations: BTreeMap<String, String>,
 }
 
+/// The content of [`EXTENSION`], or null.
 pub fn extension(cluster: &Value) -> &Value {
-    let found = list(&cluster["extensions"]).iter().find(|one| one["name"] == EXTENSION);
+    let found = list(&cluster["extensions"]).iter().find(|entry| entry["name"] == EXTENSION);
     &found.unwrap_or(&Value::Null)["extension"]
 }
 
@@ -41,27 +45,19 @@ pub fn from_base64(text: &str) -> Option<Vec<u8>> {
         .ok()
 }
 
-pub fn is_healthy_voter(member: &Value) -> bool {
-    member["spec"]["voter"] == true && member["status"]["health"] == "Ok"
-}
-
 impl Site {
-    /// Connects to a member of the current context's cluster, other than the one named `except`.
+    /// Connects to a member of the current context's cluster, other than the one named `except` unless no other is known.
     pub async fn open(ctx: &Context, login: &Login, except: &str) -> Result<Self> {
         let cluster = ctx.kubeconfig().await?.choose(&ctx.flags)?.cluster;
-        let own = String::from_utf8_lossy(&authority(&cluster)?).into_owned();
+        let expected_authority = String::from_utf8_lossy(&authority(&cluster)?).into_owned();
+        let members =
+            Vec::from_iter(extension(&cluster)["members"].as_object().into_iter().flatten());
         let mut errors = Vec::new();
-        let all = extension(&cluster)["members"].as_object().into_iter().flatten();
-        let all = Vec::from_iter(all);
-        for (_, destination) in all.iter().filter(|(name, _)| *name != except || all.len() == 1) {
-            let open = async {
-                let entry = Machine::connect(login, text(destination)).await?;
-                if !is_same_cluster(&entry.authority, &own) {
-                    return Err(entry.ssh.error("its cluster has another CA than your kubeconfig"));
-                }
-                Site::of(entry).await
-            };
-            match open.await {
+        for (name, destination) in &members {
+            if *name == except && members.len() > 1 {
+                continue;
+            }
+            match Site::open_at(login, text(destination), &expected_authority).await {
                 Err(error @ Error::Exit(_)) => return Err(error),
                 Err(error) => errors.push(error),
                 site => return site,
@@ -73,24 +69,35 @@ impl Site {
         Err(Error::Many(errors))
     }
 
+    async fn open_at(login: &Login, destination: &str, expected_authority: &str) -> Result<Self> {
+        let entry = Machine::connect(login, destination).await?;
+        if !is_same_cluster(&entry.facts.authority, expected_authority) {
+            return Err(entry.ssh.error("its cluster has another CA than your kubeconfig"));
+        }
+        Site::of(entry).await
+    }
+
     pub async fn of(entry: Machine) -> Result<Self> {
         if entry.role() != Some(Role::Server) {
             return Err(entry.ssh.error("it is not a member of a control plane"));
         }
         let mut site =
-            Site { entry, members: Vec::new(), nodes: Vec::new(), destinations: Value::Null };
-        site.refresh().await.map(|()| site)
+            Site { entry, members: Vec::new(), nodes: Vec::new(), destinations: BTreeMap::new() };
+        site.refresh().await?;
+        Ok(site)
     }
 
-    async fn get(&self, path: &str) -> Result<Value> {
+    async fn items<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         let output =
             self.entry.run(&["rkubectl", "get", "--request-timeout=30s", "--raw", path]).await?;
-        serde_json::from_str(&output)
-            .map_err(|error| self.entry.ssh.error(&format!("{path}: {error}")))
+        let list: List<T> = serde_json::from_str(&output)
+            .map_err(|error| self.entry.ssh.error(&format!("{path}: {error}")))?;
+        Ok(list.items)
     }
 
-    pub async fn list(&self, kind: Kind) -> Result<Vec<Value>> {
-        Ok(kind.items(self.get(&kind.collection("")).await?))
+    /// The objects of all namespaces.
+    pub async fn list<T: DeserializeOwned>(&self, kind: Kind) -> Result<Vec<T>> {
+        self.items(&kind.collection("")).await
     }
 
     /// The volumes of all namespaces, which their nodes measure for this call.
@@ -109,22 +116,27 @@ impl Site {
     }
 
     pub async fn refresh(&mut self) -> Result<()> {
-        self.members = list(&self.get("/apis/rkube.dev/v1/members").await?["items"]).into();
+        self.members = self.items("/apis/rkube.dev/v1/members").await?;
         self.nodes = self.list(NODE).await?;
         self.destinations = self.data_of(CONFIG_MAP, backups::MACHINES).await?;
         Ok(())
     }
 
-    /// The `data` of a ConfigMap or a Secret, which is null if the object does not exist.
-    async fn data_of(&self, kind: Kind, (namespace, name): (&str, &str)) -> Result<Value> {
+    /// The `data` of a ConfigMap or a Secret, which is empty if the object does not exist.
+    async fn data_of(
+        &self,
+        kind: Kind,
+        (namespace, name): (&str, &str),
+    ) -> Result<BTreeMap<String, String>> {
         let path = format!("{}?fieldSelector=metadata.name={name}", kind.collection(namespace));
-        Ok(self.get(&path).await?["items"][0]["data"].clone())
+        let mut objects: Vec<DataObject> = self.items(&path).await?;
+        Ok(objects.pop().map(|object| object.data).unwrap_or_default())
     }
 
     /// `None` if backups of volumes were never enabled.
     pub async fn volume_backups(&self) -> Result<Option<Settings>> {
         let data = self.data_of(kinds::SECRET, SECRET).await?;
-        let Some(encoded) = data[FIELD].as_str() else { return Ok(None) };
+        let Some(encoded) = data.get(FIELD) else { return Ok(None) };
         let settings = from_base64(encoded).and_then(|json| Settings::parse(&json));
         let invalid =
             || Error::msg(format!("the Secret {}/{} is invalid; delete it", SECRET.0, SECRET.1));
@@ -133,14 +145,14 @@ impl Site {
 
     /// The members that back up the cluster's objects.
     pub async fn backup_members(&self) -> Result<BTreeSet<String>> {
-        let data = self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?;
-        let names = data.as_object().into_iter().flat_map(|statuses| statuses.keys());
-        Ok(names.filter(|name| self.member(name).is_some()).cloned().collect())
+        let statuses = self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?;
+        Ok(statuses.into_keys().filter(|name| self.member(name).is_some()).collect())
     }
 
     pub async fn forget_backups_of(&self, member: &str) -> Result<()> {
         let (namespace, name) = backups::CONFIG_MAP;
-        if self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?[member].is_null() {
+        let statuses = self.data_of(CONFIG_MAP, backups::CONFIG_MAP).await?;
+        if !statuses.contains_key(member) {
             return Ok(());
         }
         let patch = json!({"data": {member: null}}).to_string();
@@ -158,26 +170,29 @@ impl Site {
         self.entry.run(&command).await.map(drop)
     }
 
-    pub fn member(&self, wanted: &str) -> Option<&Value> {
-        self.members.iter().find(|member| name(member) == wanted)
+    pub fn member(&self, member_name: &str) -> Option<&Member> {
+        self.members.iter().find(|member| member.name() == member_name)
     }
 
-    pub fn node(&self, wanted: &str) -> Option<&Value> {
-        self.nodes.iter().find(|node| name(node) == wanted)
+    pub fn node(&self, node_name: &str) -> Option<&Value> {
+        self.nodes.iter().find(|node| name(node) == node_name)
     }
 
+    /// The names of all members and nodes.
     pub fn names(&self) -> BTreeSet<&str> {
-        self.members.iter().chain(&self.nodes).map(name).collect()
+        self.members.iter().map(Member::name).chain(self.nodes.iter().map(name)).collect()
     }
 
-    pub fn recorded(&self, name: &str) -> Option<&str> {
-        self.destinations[name].as_str()
+    pub fn recorded_destination(&self, name: &str) -> Option<&str> {
+        self.destinations.get(name).map(String::as_str)
     }
 
-    /// A machine that was installed by hand is expected under its name.
+    /// A machine that was installed by hand has no recorded destination, and is expected under its name.
     pub fn destination<'a>(&'a self, name: &'a str) -> &'a str {
-        let own = (name == self.entry.name).then_some(&*self.entry.ssh.destination);
-        own.or(self.recorded(name)).unwrap_or(name)
+        if name == self.entry.name() {
+            return &self.entry.ssh.destination;
+        }
+        self.recorded_destination(name).unwrap_or(name)
     }
 
     /// Connects to machines of this cluster, and checks that each is the one with that name.
@@ -185,20 +200,25 @@ impl Site {
         let destinations = names.iter().map(|name| self.destination(name));
         let machines = Machine::connect_all(login, destinations).await?;
         let named = machines.iter().zip(names);
-        all(named.map(|(machine, name)| machine.check_identity(name, &self.entry)))?;
+        collect_results(named.map(|(machine, name)| machine.check_identity(name, &self.entry)))?;
         Ok(machines)
     }
 
-    pub async fn record(&mut self, name: &str, destination: Option<&str>) -> Result<()> {
-        let (namespace, map) = backups::MACHINES;
-        let patch = json!({"data": {name: destination}}).to_string();
-        let [create, patch] = [
-            &["create", "configmap", map][..],
-            &["patch", "configmap", map, "--type=merge", "--patch", &patch],
-        ]
-        .map(|command| {
-            self.entry.command(&[&["rkubectl", "--namespace", namespace], command].concat())
-        });
+    /// Stores the SSH destination of a machine in the cluster, or with `None` deletes it.
+    pub async fn record_destination(
+        &mut self,
+        name: &str,
+        destination: Option<&str>,
+    ) -> Result<()> {
+        let (namespace, config_map) = backups::MACHINES;
+        let rkubectl = |arguments: &[&str]| {
+            self.entry.command(&[&["rkubectl", "--namespace", namespace], arguments].concat())
+        };
+        let change = json!({"data": {name: destination}}).to_string();
+        let create = rkubectl(&["create", "configmap", config_map]);
+        let patch =
+            rkubectl(&["patch", "configmap", config_map, "--type=merge", "--patch", &change]);
+        // The creation fails if the ConfigMap exists. After any other failure, the patch fails too.
         self.entry.ssh.run(&format!("{create} 2>/dev/null || true; {patch}")).await?;
         self.refresh().await
     }
@@ -206,46 +226,55 @@ impl Site {
     /// The version that a machine runs, as members report it.
     pub fn version(&self, name: &str) -> Option<String> {
         if let Some(member) = self.member(name) {
-            return Some(text(&member["status"]["version"]).into());
+            return Some(member.status.version.clone());
         }
-        let (_, version) = text(&self.node(name)?["status"]["nodeInfo"]["kubeletVersion"])
-            .split_once("+rkube.")?;
-        Some(match version.match_indices('.').nth(2) {
-            Some((at, _)) => format!("{}+{}", &version[..at], &version[at + 1..]),
-            None => version.into(),
-        })
+        // The kubelet's version ends with `+rkube.0.2.0.COMMIT` where a member reports `0.2.0+COMMIT`.
+        let kubelet_version = text(&self.node(name)?["status"]["nodeInfo"]["kubeletVersion"]);
+        let (_, version) = kubelet_version.split_once("+rkube.")?;
+        match version.match_indices('.').nth(2) {
+            Some((dot, _)) => Some(format!("{}+{}", &version[..dot], &version[dot + 1..])),
+            None => Some(version.into()),
+        }
     }
 
     /// Why a machine is not healthy.
-    pub fn trouble(&self, name: &str) -> Option<String> {
-        match (self.member(name), self.node(name)) {
-            (None, None) => Some(format!("{name} has not joined")),
-            (Some(member), _) if !is_healthy_voter(member) => {
-                let [role, health] = ["role", "health"].map(|field| text(&member["status"][field]));
-                Some(format!("member {name} is not healthy ({role}, {health})"))
-            }
-            (_, Some(node)) if !is_node_ready(node) => Some(format!(
-                "node {name} is not ready: {}",
-                text(&condition(node, "Ready")["message"])
-            )),
-            _ => None,
+    pub fn problem(&self, name: &str) -> Option<String> {
+        let member = self.member(name);
+        let node = self.node(name);
+        if member.is_none() && node.is_none() {
+            return Some(format!("{name} has not joined"));
         }
+        if let Some(member) = member
+            && !member.is_healthy_voter()
+        {
+            let status = &member.status;
+            return Some(format!(
+                "member {name} is not healthy ({}, {})",
+                status.role, status.health
+            ));
+        }
+        if let Some(node) = node
+            && !is_node_ready(node)
+        {
+            let message = text(&condition(node, "Ready")["message"]);
+            return Some(format!("node {name} is not ready: {message}"));
+        }
+        None
     }
 
-    /// Waits until `trouble` finds none.
-    pub async fn wait(&mut self, trouble: impl Fn(&Site) -> Option<String>) -> Result<()> {
+    /// Waits until `find_problem` finds none. After the timeout, the last problem is the error.
+    pub async fn wait(&mut self, find_problem: impl Fn(&Site) -> Option<String>) -> Result<()> {
         let started = Instant::now();
         loop {
             let error = match self.refresh().await {
-                Ok(()) => trouble(self).map(Error::msg),
+                Ok(()) => find_problem(self).map(Error::msg),
                 Err(error) => Some(error),
             };
-            match error {
-                Some(_) if started.elapsed() < HEALTH_TIMEOUT => {
-                    tokio::time::sleep(POLL_INTERVAL).await
-                }
-                _ => return error.map_or(Ok(()), Err),
+            let Some(error) = error else { return Ok(()) };
+            if started.elapsed() >= HEALTH_TIMEOUT {
+                return Err(error);
             }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -92,14 +92,16 @@ fn read_password(io: &Io) -> Result<String> {
     loop {
         match io.read_chunk(1)?[..] {
             [b'\r' | b'\n'] => return Ok(String::from_utf8_lossy(&typed).into()),
+            // The end of the input, Ctrl-C or Ctrl-D.
             [] | [3 | 4] => return Err(Error::Exit(rkube_kubectl_core::error::INTERRUPTED)),
+            // Backspace removes one character, with the continuation bytes of its UTF-8 encoding.
             [8 | 127] => while typed.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
             [byte, ..] => typed.push(byte),
         }
     }
 }
 
-/// What `ssh_config` says about a destination, one lowercase keyword and its value on each line.
+/// The settings of `ssh_config` for a destination, one lowercase keyword and its value on each line.
 async fn configuration(destination: &str) -> Result<String> {
     // Destinations also come from the cluster, and ssh may pass one to the shell of a ProxyCommand.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:/[]".contains(c);
@@ -107,14 +109,17 @@ async fn configuration(destination: &str) -> Result<String> {
     {
         return Err(Error::msg(format!("{destination:?} is not a destination of ssh")));
     }
-    let ran = Command::new("ssh").args(["-G", destination]).stdin(Stdio::null()).output().await;
-    let ran = ran.map_err(|error| {
+    let output = Command::new("ssh").args(["-G", destination]).stdin(Stdio::null()).output().await;
+    let output = output.map_err(|error| {
         Error::msg(format!("failed to run ssh, which OpenSSH provides: {error}"))
     })?;
-    if ran.status.success() {
-        Ok(String::from_utf8_lossy(&ran.stdout).into())
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into())
     } else {
-        Err(Error::msg(format!("{destination}: {}", String::from_utf8_lossy(&ran.stderr).trim())))
+        Err(Error::msg(format!(
+            "{destination}: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        )))
     }
 }
 
@@ -143,8 +148,10 @@ fn options(configuration: &str) -> Vec<String> {
     options.extend(timeouts.map(|name| format!("{name}=15")));
     // The path of a socket is limited to about 100 bytes, and ssh adds 64.
     let dir = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".ssh"));
-    let dir = dir.filter(|dir| cfg!(unix) && dir.is_dir() && dir.as_os_str().len() < 38);
-    if let Some(dir) = dir
+    if cfg!(unix)
+        && let Some(dir) = dir
+        && dir.is_dir()
+        && dir.as_os_str().len() < 38
         && is_unset("controlpath")
     {
         let path = format!("ControlPath=\"{}/rkube-%C\"", dir.display());
@@ -159,7 +166,7 @@ impl Ssh {
     }
 
     /// Reports progress.
-    pub fn say(&self, message: &str) {
+    pub fn progress(&self, message: &str) {
         self.io.line(format!("{}: {message}", self.destination));
     }
 
@@ -185,7 +192,7 @@ impl Ssh {
     /// Like [`Self::show`], but removes a text from each line.
     pub async fn show_without(&self, script: &str, omitted: &str) -> Result<()> {
         let script = format!("exec 2>&1; {script}");
-        self.exchange(&script, tokio::io::empty(), |line| self.say(&line.replace(omitted, "")))
+        self.exchange(&script, tokio::io::empty(), |line| self.progress(&line.replace(omitted, "")))
             .await
     }
 
@@ -195,7 +202,7 @@ impl Ssh {
         let mut reported = None;
         let on_line = |line: &str| match line.strip_prefix("error: ") {
             Some(message) => reported = Some(Error::msg(message)),
-            None => self.say(line),
+            None => self.progress(line),
         };
         let result = self.exchange(&script, tokio::io::empty(), on_line).await;
         result.map_err(|error| reported.unwrap_or(error))
@@ -221,9 +228,10 @@ impl Ssh {
         else {
             return Err(self.error("failed to open the streams of ssh"));
         };
-        let head = String::from_iter(
-            self.password.as_deref().into_iter().chain([script]).flat_map(|line| [line, "\n"]),
-        );
+        let head = match &self.password {
+            Some(password) => format!("{password}\n{script}\n"),
+            None => format!("{script}\n"),
+        };
         let write =
             async move { tokio::io::copy(&mut head.as_bytes().chain(input), &mut stdin).await };
         let mut last_before_marker = String::new();
@@ -243,17 +251,20 @@ impl Ssh {
             }
             std::io::Result::Ok(has_begun)
         };
-        let mut said = Vec::new();
+        let mut errors = Vec::new();
         let mut stderr = stderr.take(MAX_OUTPUT_BYTES);
-        let (written, has_begun, _) = tokio::join!(write, read, stderr.read_to_end(&mut said));
+        let (written, has_begun, _) = tokio::join!(write, read, stderr.read_to_end(&mut errors));
         let status = child.wait().await?;
-        let said = String::from_utf8_lossy(&said).replace('\r', "");
+        let errors = String::from_utf8_lossy(&errors).replace('\r', "");
         // The forced command of a cloud image's key for root prints which user to use instead.
-        let said = format!("{said}{last_before_marker}");
-        match (status.success() && has_begun?, said.trim()) {
-            (true, _) => Ok(written.map(drop)?),
-            (false, "") => Err(self.error(&format!("a command failed ({status})"))),
-            (false, said) => Err(self.error(said)),
+        let errors = format!("{errors}{last_before_marker}");
+        if status.success() && has_begun? {
+            written?;
+            return Ok(());
+        }
+        match errors.trim() {
+            "" => Err(self.error(&format!("a command failed ({status})"))),
+            message => Err(self.error(message)),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `cluster upgrade`.
 
-use super::machine::{Machine, Role, all, unchanged};
+use super::machine::{Machine, collect_results, unchanged};
+use super::objects::Member;
 use super::package::{self, Packages, Staged};
 use super::site::Site;
 use super::ssh::Login;
@@ -17,10 +18,11 @@ pub struct UpgradeArgs {
     force: bool,
 }
 
-fn trouble(site: &Site) -> Option<String> {
-    site.names().into_iter().find_map(|name| site.trouble(name))
+fn first_problem(site: &Site) -> Option<String> {
+    site.names().into_iter().find_map(|name| site.problem(name))
 }
 
+/// The numbers of a version, without its commit, which has no order.
 fn release(version: &str) -> Vec<u32> {
     version.split(['.', '+', '-']).take(3).filter_map(|number| number.parse().ok()).collect()
 }
@@ -29,64 +31,73 @@ pub async fn run(ctx: &Context, login: &Login, args: &UpgradeArgs) -> Result<()>
     super::show_context(ctx).await?;
     let mut site = Site::open(ctx, login, "").await.map_err(unchanged)?;
     let machines = connect(login, &site).await.map_err(unchanged)?;
-    let upgrade = async {
-        let staged =
-            all(join_all(machines.iter().map(|machine| check(&site, machine, &args.packages)))
-                .await);
-        let staged = staged.map_err(unchanged)?;
-        if staged.iter().any(|other| other.version != staged[0].version) {
-            return Err(unchanged(Error::msg("the packages have different versions")));
-        }
-        for (machine, staged) in machines.iter().zip(&staged) {
-            let is_current =
-                |site: &Site| site.version(&machine.name).as_ref() == Some(&staged.version);
-            if args.force || !is_current(&site) {
-                staged.install(machine).await?;
-                machine.ssh.say("restarting");
-                machine.ssh.run(&format!("{} upgrade", staged.program())).await?;
-                let old = |site: &Site| {
-                    (!is_current(site)).then(|| format!("{} runs another version", machine.name))
-                };
-                site.wait(|site| trouble(site).or_else(|| old(site))).await?;
-            }
-            machine.ssh.say(&format!("runs {}", staged.version));
-        }
-        Ok(())
-    };
-    let result = upgrade.await;
+    let result = upgrade_all(&mut site, &machines, args).await;
     package::clean(&machines).await;
     result
 }
 
+async fn upgrade_all(site: &mut Site, machines: &[Machine], args: &UpgradeArgs) -> Result<()> {
+    let checks = machines.iter().map(|machine| check(site, machine, &args.packages));
+    let packages = collect_results(join_all(checks).await).map_err(unchanged)?;
+    if packages.iter().any(|package| package.version != packages[0].version) {
+        return Err(unchanged(Error::msg("the packages have different versions")));
+    }
+    for (machine, package) in machines.iter().zip(&packages) {
+        if args.force || !runs_version_of(site, machine, package) {
+            upgrade(site, machine, package).await?;
+        }
+        machine.ssh.progress(&format!("runs {}", package.version));
+    }
+    Ok(())
+}
+
+fn runs_version_of(site: &Site, machine: &Machine, package: &Staged) -> bool {
+    site.version(machine.name()).as_ref() == Some(&package.version)
+}
+
+/// Returns once the machine runs the new version, and the whole cluster is healthy again.
+async fn upgrade(site: &mut Site, machine: &Machine, package: &Staged) -> Result<()> {
+    package.install(machine).await?;
+    machine.ssh.progress("restarting");
+    machine.ssh.run(&format!("{} upgrade", package.program())).await?;
+    let problem = |site: &Site| {
+        if let Some(problem) = first_problem(site) {
+            return Some(problem);
+        }
+        let is_upgraded = runs_version_of(site, machine, package);
+        (!is_upgraded).then(|| format!("{} runs another version", machine.name()))
+    };
+    site.wait(problem).await
+}
+
 /// Returns the followers, the leader and then the agents, so that the leader changes once.
 async fn connect(login: &Login, site: &Site) -> Result<Vec<Machine>> {
-    if let Some(trouble) = trouble(site) {
-        return Err(Error::msg(format!("{trouble}; an upgrade needs a healthy cluster")));
+    if let Some(problem) = first_problem(site) {
+        return Err(Error::msg(format!("{problem}; an upgrade needs a healthy cluster")));
     }
     let mut names = Vec::from_iter(site.names());
     names.sort_by_key(|name| {
-        site.member(name).map_or(2, |member| u8::from(member["status"]["role"] == "leader"))
+        let is_agent = site.member(name).is_none();
+        let is_leader = site.member(name).is_some_and(Member::is_leader);
+        (is_agent, is_leader)
     });
     site.connect(login, &names).await
 }
 
 /// Lets the new version check the machine and its settings.
 async fn check(site: &Site, machine: &Machine, packages: &Packages) -> Result<Staged> {
-    let role = machine
-        .role()
-        .map(Role::name)
-        .ok_or_else(|| machine.ssh.error("rkube is not installed as a service"))?;
+    let Some(role) = machine.role() else {
+        return Err(machine.ssh.error("rkube is not installed as a service"));
+    };
     let staged = packages.stage(machine).await?;
-    let running = site.version(&machine.name).unwrap_or_default();
+    let running = site.version(machine.name()).unwrap_or_default();
     if release(&staged.version) < release(&running) {
         return Err(machine.ssh.error(&format!(
             "it runs the later version {running}; docs/upgrade.md describes a rollback"
         )));
     }
     let skip = if staged.has_dependencies() { "--skip-programs" } else { "" };
-    machine
-        .ssh
-        .run(&format!("{} install --dry-run {skip} {role}", staged.unpacked()))
-        .await
-        .map(|_| staged)
+    let script = format!("{} install --dry-run {skip} {}", staged.unpacked(), role.name());
+    machine.ssh.run(&script).await?;
+    Ok(staged)
 }

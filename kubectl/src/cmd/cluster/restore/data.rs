@@ -2,12 +2,12 @@
 
 use super::report::Report;
 use crate::cmd::cluster::access::Access;
-use crate::cmd::cluster::restore_record::RestoreRecord;
 use crate::cmd::cluster::site::Site;
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
 use rkube_kubectl_core::error::Result;
 use rkube_wire::backups::RestoredImage;
+use rkube_wire::machine::RestoreRecord;
 use rkube_wire::volumes::{Row, Status, Unclaimed, standby};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns whether the nodes have all images.
 pub async fn restore_images(site: &Site, access: &Access, report: &mut Report) -> Result<bool> {
     let entry = &site.entry;
-    entry.ssh.say("restoring the images");
+    entry.ssh.progress("restoring the images");
     let command =
         entry.command(&["rkube", "backup", "restore-images", "--json", "--", &access.location]);
     let images: Vec<RestoredImage> = entry.parse(&access.run(entry, &command).await?)?;
@@ -41,9 +41,9 @@ pub async fn restore_volumes(
 ) -> Result<()> {
     let entry = &site.entry;
     let mut failures = BTreeMap::new();
-    for Row { namespace, name, .. } in settled_rows(site).await?.into_iter().filter(|row| row.lost)
-    {
-        entry.ssh.say(&format!("restoring the volume {namespace}/{name}"));
+    let lost_rows = settled_rows(site).await?.into_iter().filter(|row| row.lost);
+    for Row { namespace, name, .. } in lost_rows {
+        entry.ssh.progress(&format!("restoring the volume {namespace}/{name}"));
         let command =
             ["rkubectl", "volume", "restore", "--lost", "--namespace", &namespace, "--", &name];
         if let Err(error) = entry.ssh.show_progress(&entry.command(&command)).await {
@@ -53,7 +53,7 @@ pub async fn restore_volumes(
 
     // The report states what the nodes have now, which includes the work of an interrupted command.
     let rows = settled_rows(site).await?;
-    let claims = site.list(CLAIM).await?;
+    let claims: Vec<Value> = site.list(CLAIM).await?;
     for row in &rows {
         let claim = claims
             .iter()
@@ -63,23 +63,31 @@ pub async fn restore_volumes(
     }
     match site.unclaimed_backups().await {
         Ok(unclaimed) => {
-            unclaimed.iter().for_each(|unclaimed| describe_unclaimed(unclaimed, report))
+            for backup in &unclaimed {
+                describe_unclaimed(backup, report);
+            }
         }
         Err(error) => report.failed("any backups without a claim", error.unprefixed()),
     }
     Ok(())
 }
 
-/// Until the leader has polled the nodes, a claim has the status of the original's standby copy.
+/// Whether a row reflects the new nodes. Until the leader has polled them, a claim has the status of the original's standby
+/// copy.
+fn is_settled(row: &Row) -> bool {
+    if row.lost {
+        let Some(status) = &row.standby else { return true };
+        let has_unconfirmed_copy =
+            status.copied_at.is_some() && status.state != standby::State::Stranded;
+        return !has_unconfirmed_copy;
+    }
+    // A row that is named by a path describes data outside the volumes, which no node measures.
+    let is_built_in = row.node.is_some() && !row.name.contains('/');
+    !is_built_in || row.used_bytes.is_some()
+}
+
+/// The rows once all are settled, or as they are after the timeout.
 async fn settled_rows(site: &Site) -> Result<Vec<Row>> {
-    let is_settled = |row: &Row| {
-        let is_unconfirmed = |standby: &standby::Status| {
-            standby.copied_at.is_some() && standby.state != standby::State::Stranded
-        };
-        let has_unconfirmed_copy = row.standby.as_ref().is_some_and(is_unconfirmed);
-        let is_built_in = row.node.is_some() && !row.name.contains('/');
-        if row.lost { !has_unconfirmed_copy } else { !is_built_in || row.used_bytes.is_some() }
-    };
     let start = Instant::now();
     loop {
         let rows = site.volume_rows().await?;
@@ -120,7 +128,7 @@ fn describe(
         return report
             .failed(what, format!("node {node} does not confirm that it has the data; {see_why}"));
     }
-    // An earlier restore is part of the original's history.
+    // A restore from before the backup of the objects took place in the original, and is unrelated to this one.
     match Status::of(claim).restored.filter(|restored| restored.time > record.description.created) {
         Some(from) => report
             .restored(format!("{what}, from backup {} of {:.0}", from.backup_id, from.backup_time)),

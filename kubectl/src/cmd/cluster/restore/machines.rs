@@ -4,9 +4,9 @@ use super::{RestoreArgs, file_name};
 use crate::cmd::cluster::access::ENVIRONMENT;
 use crate::cmd::cluster::backup::has_backups;
 use crate::cmd::cluster::join::Joiner;
-use crate::cmd::cluster::machine::{Machine, all};
-use crate::cmd::cluster::restore_record::RestoreRecord;
-use rkube_kubectl_core::error::Result;
+use crate::cmd::cluster::machine::{Machine, collect_results};
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_wire::machine::RestoreRecord;
 
 /// The record of the restore that an earlier command has started on the first machine.
 ///
@@ -15,21 +15,24 @@ use rkube_kubectl_core::error::Result;
 pub fn begun_restore(joiners: &[Joiner], args: &RestoreArgs) -> Result<Option<RestoreRecord>> {
     let first = &joiners[0].machine;
     // `rkube uninstall` keeps the record, and the next restore then starts again.
-    let begun = if first.service.is_some() { first.restore.as_ref() } else { None };
-    let check = |Joiner { machine, .. }: &Joiner| {
-        let is_part =
-            machine.restore.as_ref().zip(begun).is_some_and(|(own, begun)| own.id == begun.id);
-        if machine.service.is_none() || is_part {
-            return Ok(());
+    let begun = if first.has_service() { first.facts.restore.as_ref() } else { None };
+    let mut errors = Vec::new();
+    for Joiner { machine, .. } in joiners {
+        let is_part_of_begun = match (&machine.facts.restore, begun) {
+            (Some(record), Some(begun)) => record.id == begun.id,
+            _ => false,
+        };
+        if machine.has_service() && !is_part_of_begun {
+            let remedy = how_to_free(machine, args);
+            errors.push(machine.ssh.error(&format!("rkube is installed here. {remedy}")));
         }
-        Err(machine.ssh.error(&format!("rkube is installed here. {}", how_to_free(machine, args))))
-    };
-    all(joiners.iter().map(check))?;
+    }
+    Error::collect(errors)?;
     let Some(begun) = begun else { return Ok(None) };
     let name = file_name(&begun.backup);
     let is_same_location =
         begun.backup == format!("{}/{name}", args.location.trim_end_matches('/'));
-    let is_same_backup = args.from.as_deref().is_none_or(|wanted| file_name(wanted) == name);
+    let is_same_backup = args.from.as_deref().is_none_or(|requested| file_name(requested) == name);
     if is_same_location && is_same_backup && begun.is_rehearsal == args.rehearse {
         return Ok(Some(begun.clone()));
     }
@@ -57,7 +60,7 @@ pub async fn check_data(joiners: &[Joiner], record: &RestoreRecord) -> Result<()
             results.push(check_has_no_backups(machine).await);
         }
     }
-    all(results).map(drop)
+    collect_results(results).map(drop)
 }
 
 async fn check_has_no_backups(machine: &Machine) -> Result<()> {
@@ -75,7 +78,7 @@ async fn check_has_no_backups(machine: &Machine) -> Result<()> {
 
 /// A machine of the original keeps its settings. With them it would back up an incomplete cluster, perhaps to another location.
 pub async fn drop_former_backup_settings(machine: &Machine) -> Result<()> {
-    if machine.service.is_none() && has_backups(machine) {
+    if !machine.has_service() && has_backups(machine) {
         machine.ssh.run("sed -i '/^backup-/d' /etc/rkube/config.yaml").await?;
     }
     Ok(())

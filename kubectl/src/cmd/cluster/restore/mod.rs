@@ -13,11 +13,11 @@ mod settings;
 
 use super::access::Access;
 use super::backup::{self, Setup, VOLUMES_FLAG};
+use super::facts;
 use super::join::{self, CreateArgs, Joiner};
-use super::machine::{Machine, all, unchanged};
+use super::machine::{Machine, collect_results, unchanged};
 use super::package::Staged;
 use super::passphrase;
-use super::restore_record::RestoreRecord;
 use super::site::Site;
 use super::ssh::Login;
 use crate::cmd::user::random;
@@ -26,6 +26,7 @@ use rkube_api::object::{list, name};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_wire::backups::{Description, RESTORING_TAINT, passphrase_in};
+use rkube_wire::machine::{RestoreRecord, SettingRules};
 use rkube_wire::volumes::settings::Key;
 use std::path::PathBuf;
 
@@ -62,7 +63,7 @@ struct Restore<'a> {
 pub async fn run(ctx: &Context, login: &Login, args: &RestoreArgs) -> Result<()> {
     let restore = Restore { ctx, login, args, access: args.access()? };
     let (mut site, record) = restore.start_cluster().await?;
-    let mut report = Report::new(&record, args.cluster.flags());
+    let mut report = Report::new(&record, &site.entry.facts.setting_rules, args.cluster.flags());
     restore.fill_cluster(&mut site, &record, &mut report).await.map_err(incomplete)?;
     report.finish(ctx)
 }
@@ -117,12 +118,17 @@ impl Restore<'_> {
                 None => self.new_record(&joiners[0].machine, &packages[0], &backups).await?,
             };
             machines::check_data(&joiners, &record).await?;
-            let first = site.as_ref().map_or_else(|| &joiners[0].machine, |site| &site.entry);
+            let first = match &site {
+                Some(site) => &site.entry,
+                None => &joiners[0].machine,
+            };
+            // A name that is taken must fail now, before anything is changed.
             self.context_name(first, &record)?;
-            Ok(record)
+            let rules = setting_rules(&joiners, &packages).await?;
+            Ok((record, rules))
         };
-        let mut record = match check.await {
-            Ok(record) => record,
+        let (mut record, rules) = match check.await {
+            Ok(checked) => checked,
             Err(error) => return Err(join::abandon(&joiners, error).await),
         };
         let verb = if is_new { "Restoring" } else { "Continuing to restore" };
@@ -130,9 +136,13 @@ impl Restore<'_> {
         if record.is_rehearsal {
             ctx.io.line(REHEARSAL_NOTICE);
         }
-        for joiner in &mut joiners {
-            let flags =
-                settings::flags(&record.description.settings, joiner.role, args.cluster.flags());
+        for (joiner, rules) in joiners.iter_mut().zip(&rules) {
+            let flags = settings::flags(
+                &record.description.settings,
+                rules,
+                joiner.role,
+                args.cluster.flags(),
+            );
             joiner.flags.extend(flags);
         }
 
@@ -153,8 +163,12 @@ impl Restore<'_> {
             let command = ["rkube", "backup", "list", "--", &self.access.location];
             self.access.run(machine, &machine.command_in(&package.unpacked_dir(), &command)).await
         };
-        let lists = all(futures::future::join_all(joiners.iter().zip(packages).map(list)).await)?;
-        Ok(lists.first().into_iter().flat_map(|list| list.lines()).map(String::from).collect())
+        let lists = collect_results(
+            futures::future::join_all(joiners.iter().zip(packages).map(list)).await,
+        )?;
+        // No machine is left if an earlier command has joined them all.
+        let Some(first_list) = lists.first() else { return Ok(Vec::new()) };
+        Ok(first_list.lines().map(String::from).collect())
     }
 
     /// Selects and verifies the backup. An older one is never taken in place of one that fails to open.
@@ -164,10 +178,10 @@ impl Restore<'_> {
         package: &Staged,
         backups: &[String],
     ) -> Result<RestoreRecord> {
-        let wanted = self.args.from.as_deref().map(file_name);
+        let requested = self.args.from.as_deref().map(file_name);
         let position = backups
             .iter()
-            .rposition(|backup| wanted.is_none_or(|wanted| file_name(backup) == wanted));
+            .rposition(|backup| requested.is_none_or(|requested| file_name(backup) == requested));
         let Some(position) = position else {
             let names = Vec::from_iter(backups.iter().map(|backup| file_name(backup)));
             return Err(Error::msg(format!(
@@ -214,24 +228,26 @@ impl Restore<'_> {
     ) -> Result<()> {
         let (first, package) = &staged[0];
         let machine = &first.machine;
-        // If this command is interrupted, the record shows that the data directory is its own.
-        machine.write_record(record).await?;
+        // The record comes first: after an interruption, it shows that the data directory belongs to this restore.
+        machine.write_restore_record(record).await?;
         first.set_former_member_aside().await?;
-        machine.ssh.say("restoring the objects");
-        let nodes = staged.iter().map(|(joiner, _)| joiner).filter(|joiner| joiner.has_node());
-        let nodes = Vec::from_iter(nodes.map(|joiner| &*joiner.machine.name));
-        let nodes = format!("--machines={}", nodes.join(","));
-        let mut command = vec!["rkube", "backup", "restore", "--json", &nodes];
+        machine.ssh.progress("restoring the objects");
+        let mut nodes = Vec::new();
+        for (joiner, _) in staged {
+            if joiner.has_node() {
+                nodes.push(joiner.machine.name());
+            }
+        }
+        let machines_flag = format!("--machines={}", nodes.join(","));
+        let mut command = vec!["rkube", "backup", "restore", "--json", &machines_flag];
         if record.is_rehearsal {
             command.push("--rehearse");
         }
         command.extend(["--", &record.backup]);
-        let output = self
-            .access
-            .run(machine, &machine.command_in(&package.unpacked_dir(), &command))
-            .await?;
+        let script = machine.command_in(&package.unpacked_dir(), &command);
+        let output = self.access.run(machine, &script).await?;
         record.omissions = machine.parse(&output)?;
-        machine.write_record(record).await
+        machine.write_restore_record(record).await
     }
 
     async fn fill_cluster(
@@ -273,13 +289,14 @@ impl Restore<'_> {
             ),
             None => {}
         }
-        let active = site.backup_members().await?;
+        let members_with_backups = site.backup_members().await?;
         for member in backup::connect(self.login, site).await? {
             // The test would fail for a missing image, which must not prevent the backups of everything else.
             if has_all_images {
                 setup.test(&member).await?;
             }
-            let is_enabled = backup::has_backups(&member) && active.contains(&member.name);
+            let is_enabled =
+                backup::has_backups(&member) && members_with_backups.contains(member.name());
             if !is_enabled {
                 setup.enable(site, &member).await?;
             }
@@ -294,6 +311,15 @@ impl Restore<'_> {
     }
 }
 
+/// The rules of the version that each machine is about to run. It may have no rkube yet, or another version.
+async fn setting_rules(joiners: &[Joiner], packages: &[Staged]) -> Result<Vec<SettingRules>> {
+    let mut rules = Vec::new();
+    for (joiner, package) in joiners.iter().zip(packages) {
+        rules.push(facts::setting_rules(&joiner.machine.ssh, &package.unpacked_dir()).await?);
+    }
+    Ok(rules)
+}
+
 /// Removes the taint from all nodes.
 async fn admit_pods(site: &mut Site) -> Result<()> {
     site.refresh().await?;
@@ -305,8 +331,8 @@ async fn admit_pods(site: &mut Site) -> Result<()> {
         return Ok(());
     }
     let removal = format!("{RESTORING_TAINT}-");
-    site.entry
-        .run(&[&["rkubectl", "taint", "nodes"], &*tainted, &[&removal]].concat())
-        .await
-        .map(drop)
+    let mut command = vec!["rkubectl", "taint", "nodes"];
+    command.extend(tainted);
+    command.push(&removal);
+    site.entry.run(&command).await.map(drop)
 }

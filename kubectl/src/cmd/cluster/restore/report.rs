@@ -1,10 +1,10 @@
 //! What a restore ends with: what it has restored, and what it has not.
 
 use super::settings;
-use crate::cmd::cluster::restore_record::RestoreRecord;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_wire::backups::Omission;
+use rkube_wire::machine::{RestoreRecord, SettingRules};
 
 pub struct Report {
     restored: Vec<String>,
@@ -16,13 +16,14 @@ pub struct Report {
 
 impl Report {
     /// `typed` has the user's flags for the members.
-    pub fn new(record: &RestoreRecord, typed: &[String]) -> Self {
+    pub fn new(record: &RestoreRecord, rules: &SettingRules, typed: &[String]) -> Self {
         let backup = &record.description;
+        let mut omissions = record.omissions.clone();
+        omissions.extend(settings::omissions(&backup.settings, rules, typed));
         Report {
             restored: vec![format!("the objects, from {:.0}", backup.created)],
             failures: Vec::new(),
-            omissions: [record.omissions.clone(), settings::omissions(&backup.settings, typed)]
-                .concat(),
+            omissions,
         }
     }
 
@@ -40,8 +41,8 @@ impl Report {
 
     /// Prints the report, and fails if anything has failed.
     pub fn finish(self, ctx: &Context) -> Result<()> {
-        let lines = |all: &[Omission]| {
-            Vec::from_iter(all.iter().map(|Omission { what, why }| format!("{what}: {why}")))
+        let lines = |entries: &[Omission]| {
+            Vec::from_iter(entries.iter().map(|Omission { what, why }| format!("{what}: {why}")))
         };
         for (heading, lines) in [
             ("Restored", self.restored),

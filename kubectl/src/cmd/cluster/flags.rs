@@ -1,0 +1,74 @@
+//! Reads the flags of `rkube server` and `rkube agent`, and derives them from settings.
+
+use rkube_why::object::plain;
+use rkube_wire::machine::{Role, SettingRules};
+use serde_json::Value;
+
+/// Whether a word is `--KEY` or `--KEY=VALUE`.
+fn is_flag(word: &str, key: &str) -> bool {
+    let name = word.split_once('=').map_or(word, |(name, _)| name);
+    name.strip_prefix("--") == Some(key)
+}
+
+pub fn has_flag(flags: &[String], key: &str) -> bool {
+    flags.iter().any(|word| is_flag(word, key))
+}
+
+/// The last value of a flag, which is written as one word or as two.
+pub fn flag_value<'a>(flags: &'a [String], key: &str) -> Option<&'a str> {
+    let position = flags.iter().rposition(|word| is_flag(word, key))?;
+    match flags[position].split_once('=') {
+        Some((_, value)) => Some(value),
+        None => flags.get(position + 1).map(String::as_str),
+    }
+}
+
+/// The flags for those settings of a member that a machine with this role shares, except for the `explicit` flags.
+pub fn inherited(
+    settings: &Value,
+    rules: &SettingRules,
+    role: Role,
+    explicit: &[String],
+) -> Vec<String> {
+    let Some(settings) = settings.as_object() else { return Vec::new() };
+    let mut flags = Vec::new();
+    for (key, setting) in settings {
+        if !rules.is_shared(key, role) || has_flag(explicit, key) {
+            continue;
+        }
+        let values = match setting {
+            Value::Array(values) => values.as_slice(),
+            value => std::slice::from_ref(value),
+        };
+        for value in values {
+            match value {
+                Value::Null | Value::Bool(false) => {}
+                Value::Bool(true) => flags.push(format!("--{key}")),
+                value => flags.push(format!("--{key}={}", plain(value))),
+            }
+        }
+    }
+    flags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cmd::cluster::facts::legacy;
+
+    #[test]
+    fn new_machine_inherits_shared_settings_but_not_those_of_one_machine() {
+        let settings = serde_json::json!({"cluster-cidr": "10.1.0.0/16", "tls-san": ["x", "y"], "upstream-timings": true,
+            "pod-mtu": 1300, "disable-plans": false, "node-ip": "10.0.0.1", "token": "t", "backup-to": "/b"});
+        let flags = |role, typed: &str| {
+            let mut flags = inherited(&settings, &legacy::setting_rules(), role, &[typed.into()]);
+            flags.sort();
+            flags.join(" ")
+        };
+        assert_eq!(
+            flags(Role::Server, "--pod-mtu"),
+            "--cluster-cidr=10.1.0.0/16 --tls-san=x --tls-san=y --upstream-timings"
+        );
+        assert_eq!(flags(Role::Agent, ""), "--pod-mtu=1300 --upstream-timings");
+    }
+}
