@@ -47,8 +47,8 @@ pub fn read_files(
     environment: &Environment,
 ) -> Result<(), Error> {
     let lookup = |name: &str| {
-        let own = || service.find(&["environment", name])?.as_str().map(String::from);
-        environment.get(name).cloned().or_else(own)
+        let of_service = || service.find(&["environment", name])?.as_str().map(String::from);
+        environment.get(name).cloned().or_else(of_service)
     };
     let mut variables = Map::new();
     for file in service.items("env_file") {
@@ -65,9 +65,9 @@ pub fn read_files(
         dotenv::read(context, path, &|_| None, &mut labels).map_err(|e| e.or_at(&file.at))?;
     }
     for (key, mut entries) in [("environment", variables), ("labels", labels)] {
-        let own = service.section(key);
-        entries.append(own);
-        *own = entries;
+        let section = service.section(key);
+        entries.append(section);
+        *section = entries;
     }
     Ok(())
 }

@@ -101,12 +101,12 @@ fn check_key(schema: &Type, key: &str) -> Result<(), Error> {
 /// Converts a value that has no parts with types of their own.
 fn scalar(context: &mut Context, scope: Scope, node: &Node, schema: &Type) -> Result<Kind, Error> {
     let invalid =
-        |text: &str, wanted: &str| node.error(format!("expected {wanted}, found {text:?}"));
+        |text: &str, expected: &str| node.error(format!("expected {expected}, found {text:?}"));
     Ok(match schema {
         Type::String => node.string()?.into(),
-        Type::Checked(is_valid, wanted) => match node.string()? {
+        Type::Checked(is_valid, expected) => match node.string()? {
             text if is_valid(text) => text.into(),
-            text => return Err(invalid(text, wanted)),
+            text => return Err(invalid(text, expected)),
         },
         Type::Choice(choices) => match node.string()? {
             text if choices.contains(&text) => text.into(),

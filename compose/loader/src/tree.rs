@@ -65,7 +65,7 @@ impl Node {
     }
 
     /// The error for a value of the wrong type.
-    pub fn expected(&self, wanted: &str) -> Error {
+    pub fn expected(&self, expected: &str) -> Error {
         let found = match self.kind {
             Kind::Null => "no value",
             Kind::Bool(_) => "a boolean",
@@ -74,7 +74,7 @@ impl Node {
             Kind::List(_) => "a list",
             Kind::Map(_) => "a mapping",
         };
-        self.error(format!("expected {wanted}, found {found}"))
+        self.error(format!("expected {expected}, found {found}"))
     }
 
     pub fn is_null(&self) -> bool {

@@ -194,11 +194,11 @@ fn apply_merge_key(context: &mut Context, node: &mut Node) -> Result<(), Error> 
         for (key, value) in entries {
             match node.fields().get_mut(&key) {
                 // Compose removes a key with `!reset` before it applies `<<`.
-                Some(own) if own.tag == Some(Tag::Reset) => {
+                Some(existing) if existing.tag == Some(Tag::Reset) => {
                     let message =
                         format!("!reset does not remove {key:?}, which << adds; use !override");
-                    context.warn(&own.at, message);
-                    *own = Node { tag: Some(Tag::Override), ..value };
+                    context.warn(&existing.at, message);
+                    *existing = Node { tag: Some(Tag::Override), ..value };
                 }
                 Some(_) => {}
                 None => _ = node.fields().insert(key, value),

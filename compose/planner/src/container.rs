@@ -54,7 +54,8 @@ impl Planner<'_> {
                 key.warn("the hook runs for every replica, not once for the service");
             }
             // The loader fills in the service's image where the hook has none.
-            let other_image = hook.image.as_ref().filter(|_| hook.image != member.service.image);
+            let has_service_image = hook.image == member.service.image;
+            let other_image = if has_service_image { None } else { hook.image.as_ref() };
             let service = hook_service(member.service, hook, other_image.is_some());
             let image = member.image.clone();
             let key = member.key.clone();

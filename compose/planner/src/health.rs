@@ -25,11 +25,15 @@ pub(crate) struct Health {
 impl Health {
     /// `None` if the service has no health check, or disables it.
     pub fn of(member: &Member) -> Option<Health> {
-        let own: HealthCheck = member.service.healthcheck.clone().unwrap_or_default();
+        let configured: HealthCheck = member.service.healthcheck.clone().unwrap_or_default();
         let image: ImageHealthCheck = member.image.healthcheck.clone().unwrap_or_default();
-        let test = if own.test.is_empty() { image.test.unwrap_or_default() } else { own.test };
+        let test = if configured.test.is_empty() {
+            image.test.unwrap_or_default()
+        } else {
+            configured.test
+        };
         let command = match test.split_first()? {
-            (form, _) if own.disable || form == "NONE" => return None,
+            (form, _) if configured.disable || form == "NONE" => return None,
             (form, arguments) if form == "CMD" && !arguments.is_empty() => arguments.to_vec(),
             (form, script) if form == "CMD-SHELL" && !script.is_empty() => {
                 let shell = member.image.shell.clone().filter(|shell| !shell.is_empty());
@@ -41,19 +45,20 @@ impl Health {
                 return None;
             }
         };
-        let seconds = |own: Option<Interval>, image: u64, default: i32| {
-            let both = own.into_iter().chain([Interval(Duration::from_nanos(image))]);
+        let seconds = |configured: Option<Interval>, image: u64, default: i32| {
+            let both = configured.into_iter().chain([Interval(Duration::from_nanos(image))]);
             both.map(Interval::seconds).find(|seconds| *seconds > 0).unwrap_or(default)
         };
-        let retries = own.retries.into_iter().chain([image.retries]).find(|retries| *retries > 0);
+        let retries =
+            configured.retries.into_iter().chain([image.retries]).find(|retries| *retries > 0);
         Some(Health {
             command,
-            interval: seconds(own.interval, image.interval, DEFAULT_INTERVAL),
-            timeout: seconds(own.timeout, image.timeout, DEFAULT_TIMEOUT),
+            interval: seconds(configured.interval, image.interval, DEFAULT_INTERVAL),
+            timeout: seconds(configured.timeout, image.timeout, DEFAULT_TIMEOUT),
             retries: retries.unwrap_or(DEFAULT_RETRIES).try_into().unwrap_or(i32::MAX),
-            start_period: seconds(own.start_period, image.start_period, 0),
+            start_period: seconds(configured.start_period, image.start_period, 0),
             start_interval: seconds(
-                own.start_interval,
+                configured.start_interval,
                 image.start_interval,
                 DEFAULT_START_INTERVAL,
             ),

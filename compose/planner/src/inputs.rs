@@ -27,7 +27,8 @@ pub struct Inputs {
     pub storage_class: Option<String>,
     /// The classes that a volume may name. `None` if they are unknown.
     pub classes: Option<BTreeSet<String>>,
-    /// The ports of each service's current [`Record`](crate::labels::Record). A port that was chosen is kept.
+    /// The ports of each service's current [`WorkloadRecord`](crate::labels::WorkloadRecord).
+    /// A port that was chosen is kept.
     pub allocated_ports: BTreeMap<String, Vec<PublishedPort>>,
     /// Ports that other applications use, which are never chosen.
     pub taken_ports: BTreeSet<(u16, Protocol)>,

@@ -45,7 +45,7 @@ pub const URL: &str = "compose.rkube.dev/url";
 /// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.
 pub const CONFIG_HASH: &str = "compose.rkube.dev/config-hash";
 
-/// The version of the [`Record`] that this crate writes and reads.
+/// The version of the [`WorkloadRecord`] that this crate writes and reads.
 const RECORD_VERSION: u32 = 1;
 
 /// The label selector of all objects of a project.
@@ -58,10 +58,10 @@ pub fn pod_selector(workload: &str) -> String {
     format!("{SERVICE}={workload}")
 }
 
-/// What a workload stands for.
+/// The services and replicas that a workload stands for. It is stored in the annotation [`RECORD`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Record {
+pub struct WorkloadRecord {
     version: u32,
     /// The number of pods while the workload is not stopped.
     pub replicas: u32,
@@ -132,9 +132,9 @@ impl ServiceRecord {
     }
 }
 
-impl Record {
+impl WorkloadRecord {
     pub(crate) fn new(replicas: u32, services: Vec<ServiceRecord>) -> Self {
-        Record { version: RECORD_VERSION, replicas, offset: 0, services, on_failure: None }
+        WorkloadRecord { version: RECORD_VERSION, replicas, offset: 0, services, on_failure: None }
     }
 
     /// Parses the value of the annotation [`RECORD`].

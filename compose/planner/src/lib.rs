@@ -2,7 +2,7 @@
 //!
 //! [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed [`Model`]. The client
 //! then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply. Commands that work
-//! without the project's files read the labels and the [`Record`](labels::Record) of those objects.
+//! without the project's files read the labels and the [`WorkloadRecord`](labels::WorkloadRecord) of those objects.
 
 mod check;
 mod constraints;

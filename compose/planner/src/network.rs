@@ -175,20 +175,20 @@ impl Planner<'_> {
         if service.network_mode() != NetworkMode::Networks {
             return None;
         }
-        let mut own = vec![(owner.key.clone(), owner.name.to_owned())];
-        own.extend(service.hostname.clone().map(|name| (owner.key.at("hostname"), name)));
-        own.extend(full_hostname(owner).map(|name| (owner.key.at("hostname"), name)));
+        let mut common_names = vec![(owner.key.clone(), owner.name.to_owned())];
+        common_names.extend(service.hostname.clone().map(|name| (owner.key.at("hostname"), name)));
+        common_names.extend(full_hostname(owner).map(|name| (owner.key.at("hostname"), name)));
         let numbered = || names::container(&self.model.name, owner.name, 1);
-        own.push((
+        common_names.push((
             owner.key.at("container_name"),
             service.container_name.clone().unwrap_or_else(numbered),
         ));
 
         let mut aliases = NetworkAliases::new();
         for (network, attachment) in &service.networks {
-            let mut all = own.clone();
+            let mut names_in_network = common_names.clone();
             let key = owner.key.at("networks").at(network).at("aliases");
-            all.extend(
+            names_in_network.extend(
                 attachment
                     .iter()
                     .flat_map(|a| &a.aliases)
@@ -199,18 +199,20 @@ impl Planner<'_> {
             {
                 let links = other.links.iter().filter_map(|link| link.split_once(':'));
                 let key = self.root.at("services").at(name).at("links");
-                all.extend(
+                names_in_network.extend(
                     links
                         .filter(|(to, _)| *to == owner.name)
                         .map(|(_, alias)| (key.clone(), alias.into())),
                 );
             }
-            for (key, name) in all.iter().filter(|(_, name)| !docker::is_host_name(name)) {
+            for (key, name) in
+                names_in_network.iter().filter(|(_, name)| !docker::is_host_name(name))
+            {
                 key.reject(format!(
                     "{name:?} is not a DNS name; use letters, digits, `-`, `_` and `.`"
                 ));
             }
-            let unique = BTreeSet::from_iter(all.into_iter().map(|(_, name)| name));
+            let unique = BTreeSet::from_iter(names_in_network.into_iter().map(|(_, name)| name));
             aliases.insert(self.segment(network).name, unique.into_iter().collect());
         }
         let mut metadata = metadata.clone();
@@ -247,16 +249,16 @@ fn full_hostname(member: &Member) -> Option<String> {
 }
 
 fn hostname(member: &Member) -> Option<String> {
-    let wanted = full_hostname(member)?;
+    let requested = full_hostname(member)?;
     let key = member.key.at("hostname");
     if member.service.network_mode() == NetworkMode::Host {
         key.warn("ignored: with `network_mode: host`, a pod has the node's host name");
         return None;
     }
-    let valid = names::external(&wanted);
-    if valid != wanted {
+    let valid = names::external(&requested);
+    if valid != requested {
         key.warn(format!(
-            "the host name is {valid:?}, because Kubernetes rejects {wanted:?}; both resolve"
+            "the host name is {valid:?}, because Kubernetes rejects {requested:?}; both resolve"
         ));
     }
     Some(valid)

@@ -70,8 +70,13 @@ impl Metadata {
     }
 
     /// Adds the `annotations` of a Compose file.
-    pub fn with_user_annotations(mut self, all: &BTreeMap<String, String>, key: &Key) -> Self {
-        self.annotations.extend(all.clone().into_iter().filter(|(name, _)| accepts(name, key)));
+    pub fn with_user_annotations(
+        mut self,
+        annotations: &BTreeMap<String, String>,
+        key: &Key,
+    ) -> Self {
+        self.annotations
+            .extend(annotations.clone().into_iter().filter(|(name, _)| accepts(name, key)));
         self
     }
 

@@ -1,6 +1,6 @@
 //! The pod of `compose run`.
 
-use crate::labels::{self, Record};
+use crate::labels::{self, WorkloadRecord};
 use crate::model::{Mount, NetworkMode, Port, Service};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
@@ -133,7 +133,8 @@ impl Planner<'_> {
         let mut needs = Needs::default();
         let mut spec = self.pod_spec(&members, &bindings, &self.sharing(), &mut pod, &mut needs);
         spec["restartPolicy"] = json!("Never");
-        pod.metadata.set_json(labels::RECORD, &Record::new(1, self.records(&members, &bindings)));
+        pod.metadata
+            .set_json(labels::RECORD, &WorkloadRecord::new(1, self.records(&members, &bindings)));
         let object = self.object("Pod", &name, &pod.metadata, json!({"spec": spec}));
 
         let mut owned = pod.objects;

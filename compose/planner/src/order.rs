@@ -27,7 +27,7 @@ impl Planner<'_> {
     /// What must hold before a pod is created: the dependencies of all its services on other pods.
     pub fn pod_dependencies(&self, members: &[Member]) -> BTreeMap<String, Dependency> {
         let owner = members[0].name;
-        let mut all = BTreeMap::<String, Dependency>::new();
+        let mut dependencies_by_service = BTreeMap::<String, Dependency>::new();
         for member in members {
             for (name, dependency) in &member.service.depends_on {
                 let key = member.key.at("depends_on").at(name);
@@ -42,13 +42,13 @@ impl Planner<'_> {
                 {
                     key.warn(format!("ignored: this service starts together with {owner:?}, on which {name:?} depends"));
                 } else {
-                    let merged = all.entry(name.clone()).or_insert(*dependency);
+                    let merged = dependencies_by_service.entry(name.clone()).or_insert(*dependency);
                     merged.condition = merged.condition.max(dependency.condition);
                     merged.required |= dependency.required;
                     merged.restart |= dependency.restart;
                 }
             }
         }
-        all
+        dependencies_by_service
     }
 }

@@ -120,7 +120,7 @@ impl Planner<'_> {
 
         // A volume of another class may move between nodes, but is attached to one at a time.
         let may_move = group.claims.values().any(|claim| self.class_of(claim) != DIRECTORY_CLASS);
-        let leader = group.claims.keys().next().filter(|_| may_move);
+        let leader = if may_move { group.claims.keys().next() } else { None };
         let together = leader.map(|claim| {
             let value = names::label_value(claim);
             pod.metadata.labels.insert(labels::VOLUME_GROUP.into(), value.clone());
@@ -149,9 +149,9 @@ impl Planner<'_> {
     /// Whether a pod's services mount anonymous volumes of their own, and whether they mount any other claim.
     pub fn claims_of(&self, members: &[Member]) -> (bool, bool) {
         let mut mounts = members.iter().flat_map(|member| self.mounts(member).into_values());
-        let own = Purpose::Anonymous { is_lent: false };
+        let unshared = Purpose::Anonymous { is_lent: false };
         let has_own =
-            mounts.any(|m| matches!(m.source, Source::Claim(claim) if claim.purpose == own));
+            mounts.any(|m| matches!(m.source, Source::Claim(claim) if claim.purpose == unshared));
         (has_own, !self.ties(members).claims.is_empty())
     }
 }

@@ -97,9 +97,11 @@ impl Plan {
 
     /// Every object once, in the order in which to apply them.
     pub fn all_objects(&self) -> Vec<&Value> {
-        let all = self.objects.iter().chain(self.services.iter().flat_map(|s| &s.objects));
+        let objects = self.objects.iter().chain(self.services.iter().flat_map(|s| &s.objects));
         let mut seen = BTreeSet::new();
-        all.filter(|o| seen.insert((o["kind"].as_str(), o["metadata"]["name"].as_str()))).collect()
+        objects
+            .filter(|o| seen.insert((o["kind"].as_str(), o["metadata"]["name"].as_str())))
+            .collect()
     }
 }
 

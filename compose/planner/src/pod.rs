@@ -99,7 +99,7 @@ impl Planner<'_> {
         let has_stop_signal = members.iter().any(|member| member.service.stop_signal.is_some());
         let architectures = Vec::from_iter(members.iter().filter_map(architecture));
         let runtime_classes = Vec::from_iter(members.iter().filter_map(runtime_class));
-        let own = json!({
+        let base = json!({
             "initContainers": pod.init_containers,
             "containers": pod.containers,
             "volumes": Vec::from_iter(volumes),
@@ -113,7 +113,7 @@ impl Planner<'_> {
             "enableServiceLinks": false,
             "automountServiceAccountToken": false,
         });
-        let parts = [own, self.connect(members, &mut pod.metadata), security::of_pod(members)];
+        let parts = [base, self.connect(members, &mut pod.metadata), security::of_pod(members)];
         compact(parts.iter().filter_map(Value::as_object).flat_map(Clone::clone).collect())
     }
 }

@@ -64,7 +64,7 @@ impl Planner<'_> {
         requests.sort_by_key(|request| (request.range.len() > 1, earlier(request).is_empty()));
 
         let mut users = BTreeMap::<(u16, Protocol), Vec<(PublishedPort, &str)>>::new();
-        let mut all = BTreeMap::<String, Vec<Binding>>::new();
+        let mut by_service = BTreeMap::<String, Vec<Binding>>::new();
         for request in requests {
             let protocol = request.entry.protocol;
             let is_unused = |number: &u16| !users.contains_key(&(*number, protocol));
@@ -95,12 +95,12 @@ impl Planner<'_> {
                 None => {
                     others.push((port, request.service));
                     let binding = Binding { port, entry: request.entry.clone() };
-                    all.entry(request.service.into()).or_default().push(binding);
+                    by_service.entry(request.service.into()).or_default().push(binding);
                 }
             }
         }
-        all.values_mut().for_each(|bindings| bindings.sort_by_key(|binding| binding.port));
-        all
+        by_service.values_mut().for_each(|bindings| bindings.sort_by_key(|binding| binding.port));
+        by_service
     }
 
     fn requests<'m>(&self, member: &Member<'m>) -> Vec<Request<'m>> {
@@ -207,15 +207,19 @@ impl<'a> Request<'a> {
         let address = entry.host_ip.as_deref().filter(|text| !text.is_empty());
         let address =
             address.map(|text| text.trim_matches(['[', ']']).parse::<IpAddr>()).transpose();
-        match (range.filter(|_| entry.target > 0), address) {
-            (Some(range), Ok(address)) => {
-                let host_ip = address.filter(|address| !address.is_unspecified());
-                return Some(Request { service, key, entry, host_ip, range });
+        let range = match range {
+            Some(range) if entry.target > 0 => range,
+            _ => {
+                key.reject("expected ports between 1 and 65535");
+                return None;
             }
-            (None, _) => key.reject("expected ports between 1 and 65535"),
-            (_, Err(_)) => key.reject("`host_ip` is not an IP address"),
-        }
-        None
+        };
+        let Ok(address) = address else {
+            key.reject("`host_ip` is not an IP address");
+            return None;
+        };
+        let host_ip = address.filter(|address| !address.is_unspecified());
+        Some(Request { service, key, entry, host_ip, range })
     }
 
     fn port(&self, published: u16) -> PublishedPort {

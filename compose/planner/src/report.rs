@@ -61,8 +61,9 @@ impl<'a> Report<'a> {
     /// The result and the warnings, unless something was rejected. Equal warnings are merged.
     pub fn finish<T>(&self, result: Option<T>) -> Result<(T, Vec<Diagnostic>), Rejections> {
         let rejections = self.rejections.take();
-        let Some(result) = result.filter(|_| rejections.is_empty()) else {
-            return Err(Rejections(rejections));
+        let result = match result {
+            Some(result) if rejections.is_empty() => result,
+            _ => return Err(Rejections(rejections)),
         };
         let mut merged = Vec::<Diagnostic>::new();
         for warning in self.warnings.take() {

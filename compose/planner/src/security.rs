@@ -178,8 +178,10 @@ pub(crate) fn of_pod(members: &[Member]) -> Value {
 }
 
 fn sysctls(members: &[Member], is_host_network: bool) -> Vec<Value> {
-    let defaults = NETWORK_SYSCTLS.into_iter().filter(|_| !is_host_network);
-    let mut all = BTreeMap::from_iter(defaults.map(|(name, value)| (name.to_owned(), value)));
+    let mut values = BTreeMap::new();
+    if !is_host_network {
+        values.extend(NETWORK_SYSCTLS.map(|(name, value)| (name.to_owned(), value)));
+    }
     for member in members {
         for (name, value) in &member.service.sysctls {
             let key = member.key.at("sysctls").at(name);
@@ -193,8 +195,8 @@ fn sysctls(members: &[Member], is_host_network: bool) -> Vec<Value> {
                     "the pod starts only on nodes with this sysctl in --allowed-unsafe-sysctls; `rkube up` allows net.*",
                 ),
             }
-            all.insert(sysctl::normalize(name), value);
+            values.insert(sysctl::normalize(name), value);
         }
     }
-    all.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
+    values.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect()
 }

@@ -145,13 +145,13 @@ impl Planner<'_> {
             Purpose::Named(name) => {
                 if let Some(volume) = self.model.volumes.get(name) {
                     let key = self.root.at("volumes").at(name).at("labels");
-                    let mut own = volume.labels.clone();
+                    let mut user_labels = volume.labels.clone();
                     for setting in [BACKUP_MODE, BACKUP_COMMAND] {
-                        if let Some(value) = own.remove(setting) {
+                        if let Some(value) = user_labels.remove(setting) {
                             metadata = metadata.annotation(setting, &value);
                         }
                     }
-                    metadata = metadata.with_user_labels(&own, &key);
+                    metadata = metadata.with_user_labels(&user_labels, &key);
                     if let Some(size) = &volume.extension.size {
                         spec["resources"]["requests"]["storage"] = json!(size);
                         metadata = metadata.annotation(labels::REQUESTED, "class,size");

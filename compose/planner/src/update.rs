@@ -43,8 +43,8 @@ impl Planner<'_> {
         let config = &deploy.update_config;
         let key = owner.key.at("deploy").at("update_config");
         for member in &members[1..] {
-            let own = &member.service.deploy.update_config;
-            if own.starts_first() || own.failure_action.is_some() {
+            let member_config = &member.service.deploy.update_config;
+            if member_config.starts_first() || member_config.failure_action.is_some() {
                 let key = member.key.at("deploy").at("update_config");
                 key.warn(format!("ignored: the service is updated with {:?}", owner.name));
             }

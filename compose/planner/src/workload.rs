@@ -1,7 +1,7 @@
 //! The workload of a service, chosen by its restart policy, and the objects around it.
 
 use crate::health::Health;
-use crate::labels::{self, Record, ServiceRecord};
+use crate::labels::{self, ServiceRecord, WorkloadRecord};
 use crate::model::Dependency;
 use crate::object::compact;
 use crate::placement::Sharing;
@@ -281,11 +281,14 @@ impl Planner<'_> {
         let mut metadata = metadata
             .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))
             .annotation(labels::CONFIG_HASH, &config_hash);
-        let mut record = Record::new(replicas, self.records(members, bindings));
-        (record.offset, record.on_failure) = (number - 1, update.on_failure.clone());
+        let mut record = WorkloadRecord::new(replicas, self.records(members, bindings));
+        record.offset = number - 1;
+        record.on_failure = update.on_failure.clone();
         metadata.set_json(labels::RECORD, &record);
-        for member in members.iter().filter(|_| self.inputs.keeps_containers) {
-            metadata.set_json(&kept::key(member.object_name), &control(member));
+        if self.inputs.keeps_containers {
+            for member in members {
+                metadata.set_json(&kept::key(member.object_name), &control(member));
+            }
         }
         let object = self.object(kind_name, &name, &metadata, json!({"spec": compact(spec)}));
         (
@@ -301,10 +304,10 @@ impl Planner<'_> {
         const NODES: &str = "/template/spec/affinity/nodeAffinity";
         let digest = |spec: &Value| names::digest(json!([spec, facts]).to_string(), HASH_DIGITS);
         let mut pinned = spec.clone();
-        if let Some(((hash, nodes), own)) =
+        if let Some(((hash, nodes), node_affinity)) =
             self.inputs.pinned.get(name).zip(pinned.pointer_mut(NODES))
         {
-            own.clone_from(nodes);
+            node_affinity.clone_from(nodes);
             if digest(&pinned) == *hash {
                 *spec = pinned;
             }

@@ -7,7 +7,7 @@ use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::object::{
     condition, is_finished, is_node_unreachable, is_terminating, list, name, number, text, uid,
 };
-use rkube_compose_planner::labels::{self, Record, ServiceRecord};
+use rkube_compose_planner::labels::{self, ServiceRecord, WorkloadRecord};
 use rkube_compose_planner::names;
 use rkube_kubectl_core::RESTARTED_AT;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ const GENERATED_LABELS: [&str; 4] = [
 #[derive(Clone, Debug)]
 pub struct Workload<T> {
     pub object: T,
-    pub record: Record,
+    pub record: WorkloadRecord,
 }
 
 /// A workload that does not borrow from a [`Snapshot`].
@@ -37,8 +37,8 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
     pub fn new(object: T) -> Result<Self, String> {
         let value = object.borrow();
         let failed = |error| format!("failed to read {}: {error}", rkube_why::object::shown(value));
-        let record =
-            Record::parse(annotation(value, labels::RECORD).unwrap_or_default()).map_err(failed)?;
+        let record = WorkloadRecord::parse(annotation(value, labels::RECORD).unwrap_or_default())
+            .map_err(failed)?;
         if record.services.is_empty() {
             return Err(failed("its record names no service".into()));
         }
@@ -55,6 +55,11 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     pub fn name(&self) -> &str {
         name(self.value())
+    }
+
+    /// Whether one of `workloads` has this workload's name.
+    pub fn is_among(&self, workloads: &[OwnedWorkload]) -> bool {
+        workloads.iter().any(|workload| workload.name() == self.name())
     }
 
     pub fn pod_spec(&self) -> &Value {
@@ -183,8 +188,8 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
         let mut spec = self.scaled_spec(replicas);
         if self.is_job() {
             let labels = Value::from_iter(GENERATED_LABELS.map(|key| (key, Value::Null)));
-            (spec["selector"], spec["template"]) =
-                (Value::Null, json!({"metadata": {"labels": labels}}));
+            spec["selector"] = Value::Null;
+            spec["template"] = json!({"metadata": {"labels": labels}});
         }
         let annotations = json!({labels::RECORD: json!(record).to_string()});
         json_patch::merge(
@@ -196,8 +201,10 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// Docker's name of one of the workload's containers.
     pub fn container_name(&self, project: &str, service: &ServiceRecord, number: u32) -> String {
+        if self.is_one_off() {
+            return self.name().to_owned();
+        }
         match &service.container_name {
-            _ if self.is_one_off() => self.name().to_owned(),
             Some(name) => name.clone(),
             None => names::container(project, &service.name, number),
         }
@@ -246,8 +253,11 @@ impl<'a> Snapshot<'a> {
     }
 
     /// The workload or one-off pod with a UID.
-    pub fn by_uid(&self, wanted: &str) -> Option<&Workload<&'a Value>> {
-        self.workloads.iter().chain(&self.one_offs).find(|workload| uid(workload.object) == wanted)
+    pub fn by_uid(&self, object_uid: &str) -> Option<&Workload<&'a Value>> {
+        self.workloads
+            .iter()
+            .chain(&self.one_offs)
+            .find(|workload| uid(workload.object) == object_uid)
     }
 
     /// Copies of the workloads.
@@ -260,8 +270,8 @@ impl<'a> Snapshot<'a> {
         self.others.iter().copied().filter(|object| object["kind"] == "Service")
     }
 
-    pub fn pod(&self, wanted: &str) -> Option<&'a Value> {
-        self.pods.iter().copied().find(|pod| uid(pod) == wanted)
+    pub fn pod(&self, pod_uid: &str) -> Option<&'a Value> {
+        self.pods.iter().copied().find(|pod| uid(pod) == pod_uid)
     }
 
     /// The pods of a workload, and those that an earlier workload of its name has left.
@@ -299,8 +309,7 @@ impl<'a> Snapshot<'a> {
 
     /// Whether no container of a workload runs, and none will until the workload is started.
     pub fn has_exited(&self, workload: &Workload<&'a Value>) -> bool {
-        let is_idle =
-            |pod: &Value| is_terminal(pod) || Rest::of_pod(pod).is_some() || !is_scheduled(pod);
+        let is_idle = |pod: &Value| is_at_rest(pod) || !is_scheduled(pod);
         let pods = if workload.is_one_off() {
             vec![workload.object]
         } else {
@@ -311,12 +320,13 @@ impl<'a> Snapshot<'a> {
 
     /// Whether a Job must be created again in order to start, because it has permanently lost a pod.
     pub fn is_spent(&self, workload: &Workload<&'a Value>) -> bool {
+        if !workload.is_job() {
+            return false;
+        }
+        let has_ended = workload.condition(&["Complete", "Failed", "FailureTarget"]).is_some();
         let mut pods = self.replicas(workload).into_iter().flatten();
-        workload.is_job()
-            && (workload.is_suspended()
-                || workload.has_ended_index()
-                || workload.condition(&["Complete", "Failed", "FailureTarget"]).is_some()
-                || pods.any(|pod| is_finished(pod) || is_terminating(pod)))
+        let has_lost_pod = pods.any(|pod| is_finished(pod) || is_terminating(pod));
+        workload.is_suspended() || workload.has_ended_index() || has_ended || has_lost_pod
     }
 
     /// Whether a rolling update has failed or was interrupted, so that pods of an earlier version still run.
@@ -345,9 +355,13 @@ impl<'a> Snapshot<'a> {
         // A Deployment replaces its evicted pods, but does not delete them.
         pods.retain(|pod| workload.is_suspended() || !is_terminal(pod));
         pods.sort_by_key(|pod| (is_terminating(pod), created(pod), name(pod)));
-        let has_extra_pods = workload.is_rolling() || workload.is_global();
-        let active = pods.iter().filter(|pod| has_extra_pods && !is_terminating(pod)).count();
-        (0..indexes.len().max(active)).map(|index| pods.get(index).copied()).collect()
+        let mut count = indexes.len();
+        let may_have_extra_pods = workload.is_rolling() || workload.is_global();
+        if may_have_extra_pods {
+            let active = pods.iter().filter(|pod| !is_terminating(pod)).count();
+            count = count.max(active);
+        }
+        (0..count).map(|index| pods.get(index).copied()).collect()
     }
 
     /// The containers of a workload, by service and replica.
@@ -393,6 +407,11 @@ pub fn is_scheduled(pod: &Value) -> bool {
 pub fn is_terminal(pod: &Value) -> bool {
     let mut containers = list(&pod["status"]["containerStatuses"]).iter();
     is_finished(pod) && containers.all(|status| status["state"]["running"].is_null())
+}
+
+/// Whether a pod has ended, or all of its kept containers are at [`Rest`].
+pub fn is_at_rest(pod: &Value) -> bool {
+    is_terminal(pod) || Rest::of_pod(pod).is_some()
 }
 
 /// The status of a pod's container; null if it has none.
@@ -487,18 +506,17 @@ impl<'a> Container<'a> {
 
     /// Whether the container has not begun the run that a command has requested.
     pub fn is_pending(&self) -> bool {
-        self.control()
-            .is_some_and(|c| !c.stopped && (self.id().is_none() || self.attempt() < c.from.into()))
+        let Some(control) = self.control() else { return false };
+        let has_begun = self.id().is_some() && self.attempt() >= i64::from(control.from);
+        !control.stopped && !has_begun
     }
 
     /// The record of the latest exit since a command started the container; null if there is none.
     pub fn exit(&self) -> &'a Value {
         let is_first_run = self.restarts() == 0 && self.status()["state"]["running"].is_object();
-        if self.is_pending() || is_first_run && self.control().is_some() {
-            &Value::Null
-        } else {
-            last_exit(self.status())
-        }
+        // During the first run that a control has requested, the status still has the exit of the run before.
+        let is_exit_outdated = is_first_run && self.control().is_some();
+        if self.is_pending() || is_exit_outdated { &Value::Null } else { last_exit(self.status()) }
     }
 
     pub fn exit_code(&self) -> Option<i64> {
@@ -507,14 +525,24 @@ impl<'a> Container<'a> {
 
     /// Whether the container does not run, and will not until it is started.
     pub fn is_idle(&self) -> bool {
-        let control =
-            self.control().or(self.workload.control(self.service).filter(|_| self.pod.is_none()));
-        let is_certain =
-            !self.pod.is_some_and(is_scheduled) || self.condition()["status"] == "False";
         match self.reported_state() {
-            State::Created => control.is_some_and(|control| control.stopped) && is_certain,
-            state => matches!(state, State::Exited(_)),
+            State::Exited(_) => true,
+            State::Created => self.stays_created(),
+            _ => false,
         }
+    }
+
+    /// Whether a container that has not started is stopped, and no node can be about to start it.
+    fn stays_created(&self) -> bool {
+        // A pod that does not exist yet will get the workload's control.
+        let control = match self.pod {
+            Some(_) => self.control(),
+            None => self.workload.control(self.service),
+        };
+        let is_stopped = control.is_some_and(|control| control.stopped);
+        let has_node = self.pod.is_some_and(is_scheduled);
+        let is_confirmed_by_node = self.condition()["status"] == "False";
+        is_stopped && (!has_node || is_confirmed_by_node)
     }
 
     /// The name of the container's node; empty if it has none.
@@ -536,14 +564,18 @@ impl<'a> Container<'a> {
 
     /// The state that the container's node has reported last.
     fn reported_state(&self) -> State {
+        if self.status()["state"]["running"].is_object() {
+            return State::Running;
+        }
+        if self.is_pending() {
+            return State::Created;
+        }
         let workload = self.workload;
         let is_over = workload.is_suspended()
             || workload.condition(&["Complete", "Failed"]).is_some()
             || self.pod.is_none() && workload.has_ended_index();
         let always_restarts = !workload.is_job() && !workload.is_one_off();
         match (self.exit_code(), self.condition()["status"].as_str()) {
-            _ if self.status()["state"]["running"].is_object() => State::Running,
-            _ if self.is_pending() => State::Created,
             (Some(code), Some("False")) => State::Exited(Some(code)),
             (Some(code), Some(_)) => State::Restarting(code),
             (code, _) if is_over => State::Exited(code),

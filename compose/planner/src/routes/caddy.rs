@@ -126,13 +126,13 @@ fn addresses(site: &Label) -> Vec<(String, Option<Tls>)> {
             Some(Tls::Automatic),
         )),
     };
-    let all: Option<_> =
+    let parsed: Option<_> =
         site.value.split(',').flat_map(str::split_whitespace).map(address).collect();
-    if all.is_none() {
+    if parsed.is_none() {
         site.key
             .reject("expected host names, without wildcards, paths or other ports than 80 and 443");
     }
-    all.unwrap_or_default()
+    parsed.unwrap_or_default()
 }
 
 fn prefix(matcher: &str) -> Option<String> {

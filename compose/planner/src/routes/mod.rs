@@ -232,9 +232,11 @@ fn resolve(routers: &[Router]) -> Vec<Route> {
 }
 
 /// The router with the highest priority.
-fn winner<'r, 'a>(mut all: impl Iterator<Item = &'r Router<'a>> + Clone) -> Option<&'r Router<'a>> {
-    let best = all.clone().max_by_key(|router| router.priority)?;
-    if all.any(|other| other.priority == best.priority && other.target != best.target) {
+fn winner<'r, 'a>(
+    mut routers: impl Iterator<Item = &'r Router<'a>> + Clone,
+) -> Option<&'r Router<'a>> {
+    let best = routers.clone().max_by_key(|router| router.priority)?;
+    if routers.any(|other| other.priority == best.priority && other.target != best.target) {
         best.key.reject(format!(
             "{}{} has another route of the same priority; remove one",
             best.host, best.prefix

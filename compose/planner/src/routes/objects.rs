@@ -14,9 +14,9 @@ use std::collections::BTreeSet;
 impl Planner<'_> {
     /// The routes to a service, each with its port.
     pub fn routes_of(&self, member: &Member) -> Vec<(&Route, u16)> {
-        let own = self.model.routes.iter().filter(|route| route.target.service == member.name);
+        let routes = self.model.routes.iter().filter(|route| route.target.service == member.name);
         let port = |route: &Route| route.target.port.unwrap_or_else(|| self.default_port(member));
-        own.map(|route| (route, port(route))).collect()
+        routes.map(|route| (route, port(route))).collect()
     }
 
     fn default_port(&self, member: &Member) -> u16 {
@@ -123,7 +123,7 @@ impl Planner<'_> {
             .annotations
             .extend(options.into_iter().map(|(key, value)| ([nginx::PREFIX, key].concat(), value)));
 
-        let tls = tls.filter(|_| !host.is_empty());
+        let tls = if host.is_empty() { None } else { *tls };
         // Each host has its own certificate, so that one wrong DNS record does not affect the others.
         let secret = format!("tls.{host}");
         match tls {
@@ -165,7 +165,7 @@ fn path(Route { prefix, target, .. }: &Route) -> (&'static str, String) {
 
 fn lowest_port(Member { service, image, .. }: &Member) -> Option<u16> {
     let exposed =
-        service.expose.iter().chain(image.exposed_ports.iter().flat_map(|all| all.keys()));
+        service.expose.iter().chain(image.exposed_ports.iter().flat_map(|ports| ports.keys()));
     let exposed = exposed
         .filter(|port| !port.ends_with("/udp"))
         .filter_map(|port| port.split(['-', '/']).next()?.parse().ok());

@@ -28,19 +28,25 @@ pub fn prefix(text: &str) -> Option<String> {
 /// The alternatives of a rule that consists of `Host`, `PathPrefix`, `&&`, `||` and parentheses.
 pub fn parse(rule: &str) -> Option<Vec<Match>> {
     let mut parser = (rule.matches('(').count() <= MAX_TERMS).then_some(Parser(rule))?;
-    parser.alternatives().filter(|_| parser.0.trim().is_empty())
+    let alternatives = parser.alternatives()?;
+    parser.is_at_end().then_some(alternatives)
 }
 
 /// Parses a text that is one call, such as ``Label(`a`, `b`)``.
 pub fn call(text: &str) -> Option<(&str, Vec<&str>)> {
     let mut parser = Parser(text);
-    parser.call().filter(|_| parser.0.trim().is_empty())
+    let call = parser.call()?;
+    parser.is_at_end().then_some(call)
 }
 
 /// The remaining text.
 struct Parser<'a>(&'a str);
 
 impl<'a> Parser<'a> {
+    fn is_at_end(&self) -> bool {
+        self.0.trim().is_empty()
+    }
+
     fn skip(&mut self, token: &str) -> bool {
         self.0.trim_start().strip_prefix(token).map(|rest| self.0 = rest).is_some()
     }
@@ -52,28 +58,30 @@ impl<'a> Parser<'a> {
     }
 
     fn alternatives(&mut self) -> Option<Vec<Match>> {
-        let mut all = self.conjunction()?;
+        let mut matches = self.conjunction()?;
         while self.skip("||") {
-            all.extend(self.conjunction()?);
+            matches.extend(self.conjunction()?);
         }
-        Some(all)
+        Some(matches)
     }
 
     fn conjunction(&mut self) -> Option<Vec<Match>> {
-        let mut all = self.term()?;
+        let mut matches = self.term()?;
         while self.skip("&&") {
-            let others = self.term().filter(|others| others.len() * all.len() <= MAX_TERMS)?;
-            all = all
+            let others = self.term().filter(|others| others.len() * matches.len() <= MAX_TERMS)?;
+            matches = matches
                 .iter()
-                .flat_map(|one| others.iter().filter_map(|other| both(one, other)))
+                .flat_map(|left| others.iter().filter_map(|right| both(left, right)))
                 .collect();
         }
-        Some(all)
+        Some(matches)
     }
 
     fn term(&mut self) -> Option<Vec<Match>> {
         if self.skip("(") {
-            return self.alternatives().filter(|_| self.skip(")"));
+            let alternatives = self.alternatives()?;
+            let is_closed = self.skip(")");
+            return is_closed.then_some(alternatives);
         }
         let (function, arguments) = self.call()?;
         let matcher = |argument: &str| match function.to_ascii_lowercase().as_str() {
@@ -107,6 +115,6 @@ fn matches_everything(expression: &str) -> bool {
 fn both(a: &Match, b: &Match) -> Option<Match> {
     let host = (&a.0).max(&b.0);
     let prefix = (&a.1).max(&b.1);
-    let fits = |one: &Match| (one.0.is_empty() || one.0 == *host) && prefix.starts_with(&one.1);
+    let fits = |side: &Match| (side.0.is_empty() || side.0 == *host) && prefix.starts_with(&side.1);
     (fits(a) && fits(b)).then(|| (host.clone(), prefix.clone()))
 }

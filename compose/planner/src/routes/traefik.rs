@@ -28,11 +28,11 @@ fn items(list: &str) -> impl DoubleEndedIterator<Item = String> {
 }
 
 fn find<'d, 'l, 'a>(
-    all: &'d Definitions<'l, 'a>,
+    definitions: &'d Definitions<'l, 'a>,
     name: &str,
     user: &Key,
 ) -> Option<&'d Fields<'l, 'a>> {
-    let found = all.get(&name.trim_end_matches("@docker").to_ascii_lowercase());
+    let found = definitions.get(&name.trim_end_matches("@docker").to_ascii_lowercase());
     if found.is_none() {
         user.reject(format!("no label of this project defines {name:?}; copy its definition here"));
     }
@@ -45,37 +45,39 @@ pub fn translate<'a>(
     labels: &[Label<'a>],
 ) -> Vec<Router<'a>> {
     let (routers, services, middlewares) = Default::default();
-    let mut all = Labels {
+    let mut parsed = Labels {
         model,
         options: proxy.map_or_else(Options::assumed, Options::of),
         routers,
         services,
         middlewares,
     };
-    for own in labels.chunk_by(|a, b| a.service == b.service) {
-        let service = model.services.get(&own[0].service).or(proxy.map(|proxy| &proxy.service));
+    for of_service in labels.chunk_by(|a, b| a.service == b.service) {
+        let service =
+            model.services.get(&of_service[0].service).or(proxy.map(|proxy| &proxy.service));
         let has_label = |(name, value): &(String, String)| {
             service.is_some_and(|s| s.labels.get(name) == Some(value))
         };
-        let enable = own.iter().find(|label| label.name.eq_ignore_ascii_case("traefik.enable"));
+        let enable =
+            of_service.iter().find(|label| label.name.eq_ignore_ascii_case("traefik.enable"));
         match enable.map(|label| is_true(&label.value)) {
             Some(false) => {}
-            None if !all.options.exposes_by_default => {
-                own[0].key.warn("ignored: the service lacks traefik.enable=true")
+            None if !parsed.options.exposes_by_default => {
+                of_service[0].key.warn("ignored: the service lacks traefik.enable=true")
             }
-            _ if !all.options.constraint.iter().all(has_label) => {
-                own[0].key.warn("ignored: the proxy's constraint excludes the service")
+            _ if !parsed.options.constraint.iter().all(has_label) => {
+                of_service[0].key.warn("ignored: the proxy's constraint excludes the service")
             }
-            _ => own.iter().for_each(|label| all.add(label)),
+            _ => of_service.iter().for_each(|label| parsed.add(label)),
         }
     }
-    all.routers.values().filter_map(|fields| all.router(fields)).flatten().collect()
+    parsed.routers.values().filter_map(|fields| parsed.router(fields)).flatten().collect()
 }
 
 impl<'l, 'a> Labels<'l, 'a> {
     fn add(&mut self, label: &'l Label<'a>) {
         let path = label.name.to_ascii_lowercase();
-        let (all, name, field) = match Vec::from_iter(path.splitn(5, '.'))[1..] {
+        let (definitions, name, field) = match Vec::from_iter(path.splitn(5, '.'))[1..] {
             ["http", "routers", name, field] => (&mut self.routers, name, field),
             ["http", "services", name, field] => (&mut self.services, name, field),
             ["http", "middlewares", name, field] => (&mut self.middlewares, name, field),
@@ -85,7 +87,7 @@ impl<'l, 'a> Labels<'l, 'a> {
             }
             _ => return label.key.reject(UNTRANSLATED),
         };
-        let fields = all.entry(name.into()).or_default();
+        let fields = definitions.entry(name.into()).or_default();
         let may_repeat = path.starts_with("traefik.http.middlewares.");
         let is_shared = !may_repeat && fields.values().any(|other| other.service != label.service);
         if fields.insert(field.into(), label).is_some_and(|other| other.value != label.value)
@@ -132,7 +134,10 @@ impl<'l, 'a> Labels<'l, 'a> {
         for entry in &entries {
             let tls = tls.or(entry.tls);
             let is_unused = tls.is_none() && (entry.redirects || entry.is_for_https);
-            for (host, prefix) in matches.iter().filter(|_| !is_unused).cloned() {
+            if is_unused {
+                continue;
+            }
+            for (host, prefix) in matches.iter().cloned() {
                 let mut router = Router {
                     key: rule.key.clone(),
                     host,
@@ -162,12 +167,12 @@ impl<'l, 'a> Labels<'l, 'a> {
 
     /// The public entry points among those that a label names, or among all.
     fn entry_points(&self, label: Option<&Label>, router: &Key) -> Vec<&EntryPoint> {
-        let all = &self.options.entry_points;
+        let entry_points = &self.options.entry_points;
         let mut found = match label {
-            None => Vec::from_iter(all.values().map(Some)),
-            Some(label) => {
-                items(&label.value).map(|name| all.get(&name.to_ascii_lowercase())).collect()
-            }
+            None => Vec::from_iter(entry_points.values().map(Some)),
+            Some(label) => items(&label.value)
+                .map(|name| entry_points.get(&name.to_ascii_lowercase()))
+                .collect(),
         };
         let is_private =
             found.iter().any(|entry| entry.is_none_or(|entry| entry.reach == Reach::Restricted));
@@ -182,14 +187,14 @@ impl<'l, 'a> Labels<'l, 'a> {
 
     /// The named service, or else the only one of the rule's container.
     fn backend(&self, rule: &Label, name: Option<&str>) -> Target {
-        let own = self
+        let of_container = self
             .services
             .values()
             .filter(|fields| fields.values().any(|label| label.service == rule.service));
         let candidates = match name {
             Some("noop@internal") => return Target::default(),
             Some(name) => Vec::from_iter(find(&self.services, name, &rule.key)),
-            None => own.collect(),
+            None => of_container.collect(),
         };
         if candidates.len() > 1 {
             rule.key.reject(
@@ -251,15 +256,20 @@ fn set(router: &mut Router, field: &str, value: &str) -> bool {
             return guard(&mut target.ranges);
         }
         ("basicauth.realm", _) => target.realm = Some(value.into()),
-        ("redirectscheme.scheme", "https") => drop(router.target.take_if(|_| router.tls.is_none())),
+        ("redirectscheme.scheme", "https") => {
+            if router.tls.is_none() {
+                router.target = None;
+            }
+        }
         ("redirectscheme.permanent", _) | ("redirectscheme.port", "443") => {}
         ("stripprefix.prefixes", _) if target.stripped.is_empty() => {
-            let own = &router.prefix;
-            let first =
-                list.iter().find(|prefix| own.starts_with(*prefix) || prefix.starts_with(own));
+            let route_prefix = &router.prefix;
+            let first = list.iter().find(|prefix| {
+                route_prefix.starts_with(*prefix) || prefix.starts_with(route_prefix)
+            });
             target.stripped = first.cloned().unwrap_or_default();
             // A longer prefix would apply to only some of the route's requests.
-            return own.starts_with(&target.stripped);
+            return route_prefix.starts_with(&target.stripped);
         }
         _ => return false,
     }

@@ -41,9 +41,9 @@ impl Options {
     /// The usual configuration, for a proxy in another project.
     pub fn assumed() -> Self {
         let tls = Some(Tls::Provided);
-        let all = [("web", None), ("http", None), ("websecure", tls), ("https", tls)];
+        let defaults = [("web", None), ("http", None), ("websecure", tls), ("https", tls)];
         let entry_points =
-            all.map(|(name, tls)| (name.into(), EntryPoint::new(Reach::Public, tls))).into();
+            defaults.map(|(name, tls)| (name.into(), EntryPoint::new(Reach::Public, tls))).into();
         Options { entry_points, exposes_by_default: false, constraint: None }
     }
 
@@ -133,7 +133,7 @@ impl Options {
 fn settings<'a>(proxy: &Proxy<'a>) -> Vec<(Key<'a>, String, String)> {
     let words = proxy.key.items("command", proxy.service.command.as_deref().unwrap_or_default());
     let mut words = words.into_iter().skip_while(|(_, word)| *word == "traefik").peekable();
-    let mut all = Vec::new();
+    let mut from_flags = Vec::new();
     while let Some((key, word)) = words.next() {
         let flag = word.trim_start_matches('-');
         let (name, value) = flag.split_once('=').unwrap_or_else(|| {
@@ -142,7 +142,7 @@ fn settings<'a>(proxy: &Proxy<'a>) -> Vec<(Key<'a>, String, String)> {
                 words.next_if(|(_, next)| !next.starts_with('-')).map_or("true", |(_, next)| next),
             )
         });
-        all.push((key, name.to_owned(), value.to_owned()));
+        from_flags.push((key, name.to_owned(), value.to_owned()));
     }
     let variables = proxy.service.environment.iter().filter_map(|(name, value)| {
         Some((
@@ -151,5 +151,5 @@ fn settings<'a>(proxy: &Proxy<'a>) -> Vec<(Key<'a>, String, String)> {
             value.clone()?,
         ))
     });
-    if all.is_empty() { variables.collect() } else { all }
+    if from_flags.is_empty() { variables.collect() } else { from_flags }
 }

@@ -1,7 +1,7 @@
 //! Workloads, containers, dependencies and one-off pods.
 
 use super::*;
-use crate::labels::{self, Record};
+use crate::labels::{self, WorkloadRecord};
 use crate::model::Condition;
 use crate::{OneOff, WorkloadKind, plan_one_off};
 use rkube_api::extensions::docker::CONTAINER_OPTIONS;
@@ -61,9 +61,10 @@ fn scale_overrides_the_file_and_is_recorded() {
     let plan = planned_with(&web("scale: 2"), &inputs);
     let job = workload(&plan, "web");
     assert_eq!([&job["spec"]["completions"], &job["spec"]["parallelism"]], [4, 4]);
-    let record = Record::parse(job["metadata"]["annotations"][labels::RECORD].as_str().unwrap());
-    assert_eq!(record, Ok(Record::new(4, vec![plan.services[0].record.clone()])));
-    assert!(Record::parse(r#"{"version": 2}"#).unwrap_err().contains("upgrade"));
+    let record =
+        WorkloadRecord::parse(job["metadata"]["annotations"][labels::RECORD].as_str().unwrap());
+    assert_eq!(record, Ok(WorkloadRecord::new(4, vec![plan.services[0].record.clone()])));
+    assert!(WorkloadRecord::parse(r#"{"version": 2}"#).unwrap_err().contains("upgrade"));
     let unknown = Inputs { scale: [("db".into(), 4)].into(), ..Inputs::default() };
     assert!(crate::plan(&load(&web("")), &unknown).is_err());
 }
