@@ -2,6 +2,21 @@
 //!
 //! A pod stays until its workload is removed or replaced. Its containers are [kept](rkube_api::extensions::kept) ones, which their
 //! controls stop and start. The workload has the same controls, for the pods that it creates later.
+//!
+//! # Guarantees
+//!
+//! - Except in a rolling update, a workload is created only after the tracker has lost the pods of its predecessor.
+//! - A pod on an unreachable node is deleted by force only if [`stranded`] allows it.
+//! - A step that replaces a workload holds [`Session::replacements`] from the removal until the creation has returned.
+//!   A failure of another step, and `--wait-timeout`, wait for that lock before they cancel the work.
+//!   [`Lifecycle::remove_all`] does not take the lock.
+//! - No request deletes a claim.
+//!
+//! # Assumptions
+//!
+//! - A pod whose object is gone has stopped, unless it was deleted by force.
+//! - A replacement is not atomic. If the creation fails or the process is killed, the workload is missing until the
+//!   next `up`.
 
 use super::args::WaitFlags;
 use super::conditions::{Goal, PORT_TIMEOUT, UNSUPPORTED};
@@ -74,6 +89,10 @@ impl<'a> Lifecycle<'a> {
             .ok_or_else(|| Error::msg(format!("the workload {name} was removed meanwhile")))
     }
 
+    fn still_exists(&self, workload: &OwnedWorkload) -> Result<bool> {
+        self.tracker.read(|snapshot| snapshot.by_uid(uid(workload.value())).is_some())
+    }
+
     fn pods(&self, workload: &OwnedWorkload) -> Result<Vec<Value>> {
         self.tracker
             .read(|snapshot| snapshot.pods_to_remove(workload).into_iter().cloned().collect())
@@ -108,14 +127,14 @@ impl<'a> Lifecycle<'a> {
         if let Some(previous) = previous {
             live = self.supervise(step, &previous, live).await?;
         }
-        let only = Some(&step.starts).filter(|starts| !starts.is_empty());
+        let only = if step.starts.is_empty() { None } else { Some(&step.starts) };
         for service in chosen(&live, only) {
             let started = wait(self.session, self.tracker, &live, &service.name, goal).await;
             match started {
                 Err(error) if is_optional(&live, workloads) => {
                     self.warn_optional(&service.name, &error)
                 }
-                other => other?,
+                result => result?,
             }
         }
         let event = match step.action {
@@ -135,12 +154,17 @@ impl<'a> Lifecycle<'a> {
         dependent: &OwnedWorkload,
         among: &[OwnedWorkload],
     ) -> Result<()> {
-        let edges = among
-            .iter()
-            .flat_map(|other| dependencies(dependent, other).map(move |edge| (other, edge)));
-        let edges = edges.filter(|(_, (_, dependency))| dependency.condition != Condition::Started);
-        let waits = edges.map(|(other, (service, dependency))| async move {
-            let live = self.existing(other.name())?;
+        let mut awaited = Vec::new();
+        for provider in among {
+            for (service, dependency) in dependencies(dependent, provider) {
+                // The order of the steps already ensures that a dependency has started.
+                if dependency.condition != Condition::Started {
+                    awaited.push((provider, service, dependency));
+                }
+            }
+        }
+        let waits = awaited.into_iter().map(|(provider, service, dependency)| async move {
+            let live = self.existing(provider.name())?;
             match self.await_goal(&live, service, dependency.condition.into()).await {
                 Err(error) if !dependency.required => self.warn_optional(service, &error),
                 Err(Error::Message(cause)) => {
@@ -149,7 +173,7 @@ impl<'a> Lifecycle<'a> {
                         "a dependency of service {dependent:?} failed: {cause}"
                     )));
                 }
-                other => other?,
+                result => result?,
             }
             Ok(())
         });
@@ -157,10 +181,8 @@ impl<'a> Lifecycle<'a> {
     }
 
     fn warn_optional(&self, service: &str, error: &Error) {
-        self.session
-            .ctx
-            .io
-            .warn(&format!("the optional dependency {service:?} failed: {}", error.unprefixed()));
+        let cause = error.unprefixed();
+        self.session.ctx.io.warn(&format!("the optional dependency {service:?} failed: {cause}"));
     }
 
     async fn await_goal(&self, live: &OwnedWorkload, service: &str, goal: Goal) -> Result<()> {
@@ -232,11 +254,7 @@ impl<'a> Lifecycle<'a> {
         session.report("Service", service, "Updating");
         let cause = match update::settle(session, tracker, &live).await {
             Ok(()) => return Ok(live),
-            Err(Error::Message(cause))
-                if self.tracker.read(|s| s.by_uid(uid(live.value())).is_some())? =>
-            {
-                cause
-            }
+            Err(Error::Message(cause)) if self.still_exists(&live)? => cause,
             Err(error) => return Err(error),
         };
         let outcome = match &live.record.on_failure {
@@ -266,12 +284,15 @@ impl<'a> Lifecycle<'a> {
     ) -> Result<()> {
         let session = self.session;
         let workload = previous.definition(previous.replicas());
-        if uid(previous.value()) != uid(live.value()) {
+        let was_recreated = uid(previous.value()) != uid(live.value());
+        if was_recreated {
             let restored = self.seen(self.replace(Some(live), &workload).await?).await?;
             return update::settle(session, self.tracker, &restored).await;
         }
         let mut paced = workload.clone();
-        pace.iter().for_each(|(field, value)| paced.object["spec"][field] = value.clone());
+        for (field, value) in pace {
+            paced.object["spec"][field] = value.clone();
+        }
         let restored = self.seen(update::overwrite(session, live, &paced).await?).await?;
         let settled = update::settle(session, self.tracker, &restored).await;
         update::overwrite(session, &restored, &workload).await?;
@@ -286,28 +307,22 @@ impl<'a> Lifecycle<'a> {
 
     /// Executes a step. Returns the cluster's workload, which the tracker has seen.
     async fn execute(&self, step: &Step) -> Result<OwnedWorkload> {
-        let wanted = &step.workload;
-        let is_spent =
-            |s: &Snapshot<'_>| s.workload(wanted.name()).is_some_and(|live| s.is_spent(live));
-        let is_kept =
-            step.action == Action::Update || step.keeps_pods() && !self.tracker.read(is_spent)?;
-        let written = match self.live(wanted.name())? {
+        let desired = &step.workload;
+        let is_kept = self.keeps_workload(step)?;
+        let written = match self.live(desired.name())? {
             Some(live) if step.action == Action::Keep => return Ok(live),
             Some(live) if is_kept => self.update(&live, step).await?,
             Some(live) if update::is_in_place(&live, step) => {
-                update::overwrite(
-                    self.session,
-                    &live,
-                    &update::next(&live, wanted, self.session.ctx.now()),
-                )
-                .await?
+                let next = update::next(&live, desired, self.session.ctx.now());
+                update::overwrite(self.session, &live, &next).await?
             }
-            live => self.replace(live.as_ref(), wanted).await?,
+            live => self.replace(live.as_ref(), desired).await?,
         };
-        if wanted.control(wanted.owner()).is_some_and(|control| control.stopped) {
-            ports::release(self.session, self.tracker, wanted.name()).await?;
+        let is_stopped = desired.control(desired.owner()).is_some_and(|control| control.stopped);
+        if is_stopped {
+            ports::release(self.session, self.tracker, desired.name()).await?;
         } else {
-            ports::reclaim(self.session, self.tracker, wanted.name()).await?;
+            ports::reclaim(self.session, self.tracker, desired.name()).await?;
         }
         let written = self.seen(written).await?;
         if is_kept {
@@ -316,56 +331,75 @@ impl<'a> Lifecycle<'a> {
         Ok(written)
     }
 
+    /// Whether a step leaves the existing workload and its pods in place. A spent Job can start only as a new one.
+    fn keeps_workload(&self, step: &Step) -> Result<bool> {
+        if step.action == Action::Update {
+            return Ok(true);
+        }
+        if !step.keeps_pods() {
+            return Ok(false);
+        }
+        let is_spent = self.tracker.read(|snapshot| {
+            snapshot.workload(step.workload.name()).is_some_and(|live| snapshot.is_spent(live))
+        })?;
+        Ok(!is_spent)
+    }
+
     /// Creates a workload after removing `live`, or else the pods that an earlier one has left.
-    async fn replace(&self, live: Option<&OwnedWorkload>, wanted: &OwnedWorkload) -> Result<Value> {
+    async fn replace(
+        &self,
+        live: Option<&OwnedWorkload>,
+        desired: &OwnedWorkload,
+    ) -> Result<Value> {
         let _uninterrupted = self.session.replacements.read().await;
         match live {
             Some(live) => self.remove(live).await?,
-            None => self.delete_pods(wanted).await?,
+            None => self.delete_pods(desired).await?,
         }
-        self.session.create(wanted.value()).await
+        self.session.create(desired.value()).await
     }
 
     /// The control that an existing container needs for a step.
     fn control_for(&self, step: &Step, container: &Container<'_>) -> Option<Control> {
-        let wanted = step.workload.control(container.service)?;
+        let desired = step.workload.control(container.service)?;
         let old = container.control().unwrap_or_default();
         if !step.starts.contains(&container.service.name) {
             return Some(Control {
                 from: old.from,
                 stopped: old.stopped,
                 grace_seconds: old.grace_seconds,
-                ..wanted
+                ..desired
             });
         }
         let needs_run = step.action == Action::Restart || old.stopped || container.is_idle();
         let next = u32::try_from(container.attempt()).ok()?.saturating_add(1);
         let from = if needs_run && container.id().is_some() { next } else { old.from };
-        Some(Control { from, grace_seconds: self.grace_seconds.filter(|_| needs_run), ..wanted })
+        let grace_seconds = if needs_run { self.grace_seconds } else { None };
+        Some(Control { from, grace_seconds, ..desired })
     }
 
     /// Waits until the tracker has a workload or a pod at least as a write has returned it.
     async fn until_seen(&self, written: &Value) -> Result<()> {
         let revision =
             |object: &Value| text(&object["metadata"]["resourceVersion"]).parse::<u64>().ok();
-        let is_seen = |s: &Snapshot<'_>| match s
-            .by_uid(uid(written))
-            .map(|w| w.object)
-            .or(s.pod(uid(written)))
-        {
-            Some(live) => revision(live) >= revision(written),
-            None => written["kind"] == "Pod",
+        let is_seen = |snapshot: &Snapshot<'_>| {
+            let workload = snapshot.by_uid(uid(written)).map(|workload| workload.object);
+            match workload.or(snapshot.pod(uid(written))) {
+                Some(live) => revision(live) >= revision(written),
+                // Only pods that the tracker had are written, so a missing one is gone. A workload may be new.
+                None => written["kind"] == "Pod",
+            }
         };
         self.tracker.wait_for(is_seen).await
     }
 
-    /// Writes the controls of a workload's containers where `wanted` returns a different one.
+    /// Writes the controls of a workload's containers where `control_of` returns a different one.
     async fn write_controls(
         &self,
         workload: &OwnedWorkload,
-        wanted: impl Fn(&Container<'_>) -> Option<Control>,
+        control_of: impl Fn(&Container<'_>) -> Option<Control>,
     ) -> Result<()> {
-        let changes = self.tracker.read(|snapshot| changes(snapshot, workload, &wanted))?;
+        let changes = self.tracker.read(|snapshot| changes(snapshot, workload, &control_of))?;
         let writes = changes.iter().map(async |(pod, key, control)| {
             let patch = json!({"metadata": {"annotations": {key: control.encode()}}});
             match self.session.patch(pod, patch).await? {
@@ -378,17 +412,17 @@ impl<'a> Lifecycle<'a> {
 
     /// Sets the number of replicas, the record and the controls of a workload.
     async fn update(&self, live: &OwnedWorkload, step: &Step) -> Result<Value> {
-        let wanted = &step.workload;
-        let mut spec = live.scaled_spec(wanted.replicas());
+        let desired = &step.workload;
+        let mut spec = live.scaled_spec(desired.replicas());
         if step.starts.is_empty() && live.is_suspended() {
             spec = json!({});
         } else if !live.is_job() {
-            self.order_deletions(live, wanted).await?;
+            self.order_deletions(live, desired).await?;
         }
-        let mut annotations = json!({labels::RECORD: json!(wanted.record).to_string()});
-        for service in &wanted.record.services {
+        let mut annotations = json!({labels::RECORD: json!(desired.record).to_string()});
+        for service in &desired.record.services {
             annotations[kept::key(&service.container)] =
-                json!(wanted.control(service).map(Control::encode));
+                json!(desired.control(service).map(Control::encode));
         }
         let patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
         let patched = self.session.patch(live.value(), patch).await?;
@@ -398,15 +432,17 @@ impl<'a> Lifecycle<'a> {
     }
 
     /// Deletes a Deployment's terminated pods, and marks its last replicas for removal first, as in Docker.
-    async fn order_deletions(&self, live: &OwnedWorkload, wanted: &OwnedWorkload) -> Result<()> {
+    async fn order_deletions(&self, live: &OwnedWorkload, desired: &OwnedWorkload) -> Result<()> {
         let mut ended = self.pods(live)?;
         ended.retain(is_terminal);
         self.delete_and_wait(&ended).await?;
         let surplus = self.tracker.read(|snapshot| {
-            let containers = containers(snapshot, live).into_iter();
-            let last =
-                containers.filter(|c| !live.is_global() && !wanted.numbers().contains(&c.number));
-            Vec::from_iter(last.filter_map(|container| container.active_pod().cloned()))
+            if live.is_global() {
+                return Vec::new();
+            }
+            let mut surplus = containers(snapshot, live);
+            surplus.retain(|container| !desired.numbers().contains(&container.number));
+            Vec::from_iter(surplus.iter().filter_map(|container| container.active_pod().cloned()))
         })?;
         let patch = json!({"metadata": {"annotations": {DELETION_COST: "-1"}}});
         try_join_all(surplus.iter().map(|pod| self.session.patch(pod, patch.clone())))
@@ -475,58 +511,66 @@ impl<'a> Lifecycle<'a> {
                 self.until_seen(&written).await?;
             }
         }
-        let stopping = async {
-            loop {
-                let is_forced = self.force.is_cancelled();
-                let grace_seconds = if is_forced { Some(0) } else { self.grace_seconds };
-                let stopped = |container: &Container<'_>| {
-                    let old = container.control().unwrap_or_default();
-                    // Another command may have chosen a shorter period.
-                    let shortest = grace_seconds
-                        .into_iter()
-                        .chain(old.grace_seconds.filter(|_| old.stopped))
-                        .min();
-                    is_chosen(container.service, only).then_some(Control {
-                        stopped: true,
-                        grace_seconds: shortest,
-                        ..old
-                    })
-                };
-                self.write_controls(workload, stopped).await?;
-                let is_done = self.tracker.until(|snapshot| {
-                    if !changes(snapshot, workload, &stopped).is_empty() {
-                        return Some(false);
-                    }
-                    let mut chosen = containers(snapshot, workload);
-                    chosen.retain(|container| is_chosen(container.service, only));
-                    chosen.iter().all(|c| c.is_idle() || c.is_stranded).then_some(true)
-                });
-                tokio::select! {
-                    is_done = is_done => if is_done? { return Ok(()) },
-                    () = self.force.cancelled(), if !is_forced => {}
-                }
-            }
-        };
-        let unsupported = async {
-            tokio::time::sleep(OVERDUE_DELAY).await;
-            let ignores_control = |c: &Container<'_>| {
-                c.control().is_some() && c.id().is_some() && c.condition().is_null()
-            };
-            let project = &self.session.project;
-            self.tracker
-                .until(|s| {
-                    containers(s, workload)
-                        .into_iter()
-                        .find(ignores_control)
-                        .map(|c| c.name(project))
-                })
-                .await
-        };
+        let stopping = self.stop_containers(workload, only);
         let pods = self.pods(workload)?;
         tokio::select! {
             result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping) => result,
-            name = unsupported => Err(Error::msg(format!("container {} {UNSUPPORTED}", name?))),
+            name = self.find_unsupported(workload) => Err(Error::msg(format!("container {} {UNSUPPORTED}", name?))),
         }
+    }
+
+    /// Writes the controls of a workload's pods, and again for each new pod, until the containers are idle or stranded.
+    async fn stop_containers(
+        &self,
+        workload: &OwnedWorkload,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<()> {
+        loop {
+            let is_forced = self.force.is_cancelled();
+            let grace_seconds = if is_forced { Some(0) } else { self.grace_seconds };
+            let stopped = |container: &Container<'_>| {
+                if !is_chosen(container.service, only) {
+                    return None;
+                }
+                let old = container.control().unwrap_or_default();
+                // Another command may have chosen a shorter period.
+                let earlier = if old.stopped { old.grace_seconds } else { None };
+                let shortest = grace_seconds.into_iter().chain(earlier).min();
+                Some(Control { stopped: true, grace_seconds: shortest, ..old })
+            };
+            self.write_controls(workload, stopped).await?;
+            let is_done = self.tracker.until(|snapshot| {
+                let needs_write = !changes(snapshot, workload, &stopped).is_empty();
+                if needs_write {
+                    return Some(false);
+                }
+                let mut chosen = containers(snapshot, workload);
+                chosen.retain(|container| is_chosen(container.service, only));
+                chosen
+                    .iter()
+                    .all(|container| container.is_idle() || container.is_stranded)
+                    .then_some(true)
+            });
+            tokio::select! {
+                is_done = is_done => if is_done? { return Ok(()) },
+                () = self.force.cancelled(), if !is_forced => {}
+            }
+        }
+    }
+
+    /// After a delay, waits for a container whose node reports nothing about its control. Returns the container's name.
+    async fn find_unsupported(&self, workload: &OwnedWorkload) -> Result<String> {
+        tokio::time::sleep(OVERDUE_DELAY).await;
+        let ignores_control = |container: &Container<'_>| {
+            container.control().is_some()
+                && container.id().is_some()
+                && container.condition().is_null()
+        };
+        let name = self.tracker.until(|snapshot| {
+            let container = containers(snapshot, workload).into_iter().find(ignores_control)?;
+            Some(container.name(&self.session.project))
+        });
+        name.await
     }
 
     /// Waits for a pod's termination, and reports if that takes much longer than its grace period. Later it fails.
@@ -535,8 +579,8 @@ impl<'a> Lifecycle<'a> {
         pod: &Value,
         termination: impl Future<Output = Result<()>>,
     ) -> Result<()> {
-        let own_grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0);
-        let grace = Duration::from_secs(self.grace_seconds.map_or(own_grace, u64::from));
+        let pod_grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(0);
+        let grace = Duration::from_secs(self.grace_seconds.map_or(pod_grace, u64::from));
         let mut termination = std::pin::pin!(termination);
         if let Ok(result) =
             tokio::time::timeout(grace.saturating_add(OVERDUE_DELAY), &mut termination).await
@@ -587,10 +631,10 @@ impl<'a> Lifecycle<'a> {
                 .delete_with(workload.value(), json!({"propagationPolicy": "Foreground"}))
                 .await?;
             let gone = self.tracker.wait_for(|snapshot| snapshot.by_uid(id).is_none());
-            let is_own = |pod: &Value| workload_of(pod) == Some(workload.name());
+            let is_of_workload = |pod: &Value| workload_of(pod) == Some(workload.name());
             tokio::select! {
                 result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), gone) => result?,
-                Err(error) = self.abandon_stranded(is_own, &replaced) => return Err(error),
+                Err(error) = self.abandon_stranded(is_of_workload, &replaced) => return Err(error),
             }
         }
         self.delete_pods(workload).await
@@ -673,21 +717,25 @@ fn is_idle(
     containers.iter().filter(|c| is_chosen(c.service, only)).all(Container::is_idle)
 }
 
-/// The pod, the annotation and the control of each container for which `wanted` returns a new control.
+/// The pod, the annotation and the control of each container for which `control_of` returns a new control.
 fn changes(
     snapshot: &Snapshot<'_>,
     workload: &OwnedWorkload,
-    wanted: &impl Fn(&Container<'_>) -> Option<Control>,
+    control_of: &impl Fn(&Container<'_>) -> Option<Control>,
 ) -> Vec<(Value, String, Control)> {
     let change = |container: &Container<'_>| {
-        let control = wanted(container).filter(|control| container.control() != Some(*control))?;
+        let control = control_of(container)?;
+        if container.control() == Some(control) {
+            return None;
+        }
         Some((container.active_pod()?.clone(), kept::key(&container.service.container), control))
     };
     containers(snapshot, workload).iter().filter_map(change).collect()
 }
 
 /// Whether other workloads depend on a workload, and none of them requires it.
-fn is_optional(workload: &OwnedWorkload, all: &[OwnedWorkload]) -> bool {
-    let mut edges = all.iter().flat_map(|other| dependencies(other, workload)).peekable();
+fn is_optional(workload: &OwnedWorkload, workloads: &[OwnedWorkload]) -> bool {
+    let mut edges =
+        workloads.iter().flat_map(|dependent| dependencies(dependent, workload)).peekable();
     edges.peek().is_some() && edges.all(|(_, dependency)| !dependency.required)
 }

@@ -3,7 +3,7 @@
 use super::args::ProjectFlags;
 use super::binds;
 use super::project::Deployed;
-use super::rollout::decide::{reference, unused};
+use super::rollout::decide::{counterpart, reference, unused};
 use super::session::{Session, annotation, kind_named, kind_of};
 use super::state::pod_of;
 use super::tracker::Tracker;
@@ -54,8 +54,11 @@ impl Namespace {
     /// to give a project access to the Secrets and network of another application.
     pub async fn check(self, session: &Session<'_>, has_objects: bool) -> Result<()> {
         let namespace = &session.namespace;
-        if self != Namespace::Foreign || has_objects || session.ctx.namespace().await? == *namespace
-        {
+        if self != Namespace::Foreign || has_objects {
+            return Ok(());
+        }
+        let is_chosen = session.ctx.namespace().await? == *namespace;
+        if is_chosen {
             return Ok(());
         }
         Err(Error::msg(format!(
@@ -69,20 +72,19 @@ impl Namespace {
 pub async fn check_ownership(
     session: &Session<'_>,
     planned: &[Value],
-    own: &[Value],
+    owned: &[Value],
 ) -> Result<()> {
-    let own = BTreeSet::from_iter(own.iter().map(reference));
+    let owned = BTreeSet::from_iter(owned.iter().map(reference));
+    let unknown = planned.iter().filter(|object| !owned.contains(&reference(object)));
     let checks =
-        planned.iter().filter(|object| !own.contains(&reference(object))).map(async |object| {
-            match session.get(kind_of(object)?, name(object)).await? {
-                Some(other) if !session.owns(&other) => Err(Error::msg(format!(
-                    "{} exists in the namespace {} and does not belong to the project {}",
-                    rkube_why::object::shown(object),
-                    session.namespace,
-                    session.project
-                ))),
-                _ => Ok(()),
-            }
+        unknown.map(async |object| match session.get(kind_of(object)?, name(object)).await? {
+            Some(live) if !session.owns(&live) => Err(Error::msg(format!(
+                "{} exists in the namespace {} and does not belong to the project {}",
+                rkube_why::object::shown(object),
+                session.namespace,
+                session.project
+            ))),
+            _ => Ok(()),
         });
     try_join_all(checks).await.map(drop)
 }
@@ -104,13 +106,13 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
             };
             Error::msg(format!("{what} does not exist; create it with `{create}`"))
         })?;
-        match key
-            .as_ref()
-            .filter(|key| object["data"][key].is_null() && object["binaryData"][key].is_null())
+        if let Some(key) = key
+            && object["data"][key].is_null()
+            && object["binaryData"][key].is_null()
         {
-            Some(key) => Err(Error::msg(format!("{what} has no key {key:?}"))),
-            None => Ok(()),
+            return Err(Error::msg(format!("{what} has no key {key:?}")));
         }
+        Ok::<_, Error>(())
     });
     try_join_all(checks).await.map(drop)
 }
@@ -119,20 +121,15 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
 pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) -> Result<()> {
     let session = Deployed::find(ctx, flags, &[]).await?.session;
     if Namespace::read(&session).await? == Namespace::Missing {
-        let (labels, annotations) = (
-            json!({labels::PROJECT: names::label_value(&session.project)}),
-            json!({labels::NAME: session.project}),
-        );
+        let labels = json!({labels::PROJECT: names::label_value(&session.project)});
+        let annotations = json!({labels::NAME: session.project});
         let metadata =
             json!({"name": session.namespace, "labels": labels, "annotations": annotations});
         create_namespace(&session, &kinds::NAMESPACE.typed(json!({"metadata": metadata}))).await?;
     }
     binds::ensure_directory_class(ctx).await?;
-    report_volume(
-        &session,
-        &session.create(&external_claim(&session.project, volume)).await?,
-        "Created",
-    );
+    let claim = session.create(&external_claim(&session.project, volume)).await?;
+    report_volume(&session, &claim, "Created");
     Ok(())
 }
 
@@ -157,15 +154,15 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
     let mut changed = Vec::new();
     for object in planned {
         let hash = format!("{:x}", Sha256::digest(object.to_string()));
-        match existing.iter().find(|other| reference(other) == reference(object)) {
-            Some(other) if is_terminating(other) => {
-                let shown = rkube_why::object::shown(other);
+        match counterpart(existing, object) {
+            Some(live) if is_terminating(live) => {
+                let shown = rkube_why::object::shown(live);
                 return Err(Error::msg(format!(
                     "{shown} is being deleted; try again when it is gone"
                 )));
             }
-            Some(other) if other["kind"] == kinds::CLAIM.name => {}
-            Some(other) if annotation(other, APPLIED_HASH) == Some(&hash) => {}
+            Some(live) if live["kind"] == kinds::CLAIM.name => {}
+            Some(live) if annotation(live, APPLIED_HASH) == Some(&hash) => {}
             _ => {
                 let mut object = object.clone();
                 object["metadata"]["annotations"][APPLIED_HASH] = json!(hash);
@@ -217,7 +214,7 @@ pub async fn await_removal(
         Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
     for claim in claims {
         let gone = remaining
-            .wait_for(|snapshot| snapshot.others.iter().all(|other| uid(other) != uid(claim)));
+            .wait_for(|snapshot| snapshot.others.iter().all(|live| uid(live) != uid(claim)));
         tokio::time::timeout(timeout, gone)
             .await
             .map_err(|_| Error::msg(timed_out(name(claim))))??;
@@ -235,8 +232,8 @@ pub async fn prune(
     current: &BTreeSet<&str>,
 ) -> Result<()> {
     let unused = tracker.read(|snapshot| {
-        let all = existing.iter().chain(snapshot.services());
-        Vec::from_iter(unused(all, planned, current, snapshot).into_iter().cloned())
+        let candidates = existing.iter().chain(snapshot.services());
+        Vec::from_iter(unused(candidates, planned, current, snapshot).into_iter().cloned())
     })?;
     let (routes, others) = split_routes(&unused);
     for route in routes {

@@ -18,9 +18,19 @@ pub fn dependencies<'a>(
     dependent: &'a OwnedWorkload,
     on: &'a OwnedWorkload,
 ) -> impl Iterator<Item = (&'a str, Dependency)> {
-    let all =
+    let declared =
         dependent.owner().depends_on.iter().map(|(name, dependency)| (name.as_str(), *dependency));
-    all.filter(move |(name, _)| dependent.name() != on.name() && on.service(name).is_some())
+    declared.filter(move |(name, _)| dependent.name() != on.name() && on.service(name).is_some())
+}
+
+/// Whether a workload depends on a service of another one.
+pub fn depends_on(dependent: &OwnedWorkload, on: &OwnedWorkload) -> bool {
+    dependencies(dependent, on).next().is_some()
+}
+
+/// Whether a workload depends on a service of another one with `restart: true`.
+pub fn restarts_with(dependent: &OwnedWorkload, on: &OwnedWorkload) -> bool {
+    dependencies(dependent, on).any(|(_, dependency)| dependency.restart)
 }
 
 /// For each workload, the indexes of those that must be handled before it. Workloads from different versions of a file
@@ -30,17 +40,18 @@ pub fn predecessors(workloads: &[OwnedWorkload], direction: Direction) -> Vec<Ve
         let later = &workloads[later];
         let earlier = &workloads[earlier];
         match direction {
-            Direction::DependenciesFirst => dependencies(later, earlier).next().is_some(),
-            Direction::DependentsFirst => dependencies(earlier, later).next().is_some(),
+            Direction::DependenciesFirst => depends_on(later, earlier),
+            Direction::DependentsFirst => depends_on(earlier, later),
         }
     };
     let mut result = vec![Vec::new(); workloads.len()];
     let mut placed = Vec::new();
     let mut pending = Vec::from_iter(0..workloads.len());
     while !pending.is_empty() {
-        let is_free = |&index: &usize| !pending.iter().any(|&other| must_follow(index, other));
+        let is_free = |&index: &usize| !pending.iter().any(|&earlier| must_follow(index, earlier));
         let next = pending.remove(pending.iter().position(is_free).unwrap_or(0));
-        result[next] = placed.iter().copied().filter(|&other| must_follow(next, other)).collect();
+        result[next] =
+            placed.iter().copied().filter(|&earlier| must_follow(next, earlier)).collect();
         placed.push(next);
     }
     result
@@ -56,24 +67,30 @@ pub async fn in_order(
     let done = watch::Sender::new(BTreeSet::new());
     let done = &done;
     let operation = &operation;
-    let all = predecessors(workloads, direction).into_iter().enumerate().map(
-        |(index, before)| async move {
-            let mut progress = done.subscribe();
-            drop(progress.wait_for(|done| before.iter().all(|other| done.contains(other))).await);
-            operation(index).await.inspect(|()| done.send_modify(|done| _ = done.insert(index)))
-        },
-    );
-    try_join_all(all).await.map(drop)
+    let predecessors = predecessors(workloads, direction);
+    let operations = predecessors.into_iter().enumerate().map(|(index, before)| async move {
+        let mut progress = done.subscribe();
+        drop(progress.wait_for(|done| before.iter().all(|earlier| done.contains(earlier))).await);
+        let result = operation(index).await;
+        if result.is_ok() {
+            done.send_modify(|done| {
+                done.insert(index);
+            });
+        }
+        result
+    });
+    try_join_all(operations).await.map(drop)
 }
 
-/// Extends `selected` with the workloads of `all` that are related to a selected one, directly or indirectly.
+/// Extends `selected` with the `candidates` that are related to a selected workload, directly or indirectly.
+/// `is_related` receives the selected workload first.
 pub fn closure(
     mut selected: Vec<OwnedWorkload>,
-    all: &[OwnedWorkload],
+    candidates: &[OwnedWorkload],
     is_related: impl Fn(&OwnedWorkload, &OwnedWorkload) -> bool,
 ) -> Vec<OwnedWorkload> {
-    while let Some(next) = all.iter().find(|candidate| {
-        selected.iter().all(|member| member.name() != candidate.name())
+    while let Some(next) = candidates.iter().find(|candidate| {
+        !candidate.is_among(&selected)
             && selected.iter().any(|member| is_related(member, candidate))
     }) {
         selected.push(next.clone());

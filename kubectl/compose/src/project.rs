@@ -109,9 +109,9 @@ impl Checked {
                 ("configs", &self.model.configs, &service.configs, &mut inputs.configs),
             ] {
                 for key in references.iter().map(|reference| &reference.source) {
-                    contents.extend(
-                        self.content(section, key, sources)?.map(|bytes| (key.clone(), bytes)),
-                    );
+                    if let Some(bytes) = self.content(section, key, sources)? {
+                        contents.insert(key.clone(), bytes);
+                    }
                 }
             }
         }
@@ -195,7 +195,8 @@ impl<'a> Deployed<'a> {
         let workloads = tracker.read(|snapshot| snapshot.owned_workloads())?;
         for name in services {
             let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
-            if !is_deployed && !project.as_ref().is_some_and(|project| is_defined(project, name)) {
+            let is_in_file = project.as_ref().is_some_and(|project| is_defined(project, name));
+            if !is_deployed && !is_in_file {
                 return Err(no_such_service(name));
             }
         }
@@ -220,27 +221,29 @@ impl<'a> Deployed<'a> {
     pub fn running(&self, names: &[String], index: Option<u32>) -> Result<Vec<Running>> {
         let running = self.tracker.read(|snapshot| {
             let mut containers = snapshot.all_containers();
-            containers.retain(|c| {
-                c.state() == State::Running && index.is_none_or(|index| index == c.number)
+            containers.retain(|container| {
+                let is_named = names.is_empty() || names.contains(&container.service.name);
+                let has_index = index.is_none_or(|index| index == container.number);
+                is_named && has_index && container.state() == State::Running
             });
-            containers.retain(|c| names.is_empty() || names.contains(&c.service.name));
-            Vec::from_iter(containers.iter().map(|c| Running {
-                name: c.name(&self.session.project),
-                service: c.service.clone(),
-                pod: c.pod.cloned().unwrap_or_default(),
+            Vec::from_iter(containers.iter().map(|container| Running {
+                name: container.name(&self.session.project),
+                service: container.service.clone(),
+                pod: container.pod.cloned().unwrap_or_default(),
             }))
         })?;
-        let Some(name) = names.iter().find(|name| running.iter().all(|c| c.service.name != **name))
-        else {
-            return Ok(running);
-        };
-        let replica = index.map(|index| format!(" container #{index}")).unwrap_or_default();
-        Err(Error::msg(format!("service {name:?} is not running{replica}")))
+        for name in names {
+            if !running.iter().any(|container| container.service.name == *name) {
+                let replica = index.map(|index| format!(" container #{index}")).unwrap_or_default();
+                return Err(Error::msg(format!("service {name:?} is not running{replica}")));
+            }
+        }
+        Ok(running)
     }
 
     /// Whether the Compose file defines none of a workload's services.
     pub fn is_orphan(&self, workload: &OwnedWorkload) -> bool {
-        let mut services = workload.record.services.iter();
-        self.project.as_ref().is_some_and(|project| !services.any(|s| is_defined(project, &s.name)))
+        let Some(project) = &self.project else { return false };
+        !workload.record.services.iter().any(|service| is_defined(project, &service.name))
     }
 }

@@ -34,8 +34,9 @@ pub async fn reread(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
             return Ok(());
         }
     };
-    let is_file =
-        |o: &Value| (o["kind"] == "Secret" || o["kind"] == "ConfigMap") && o["immutable"] != true;
+    let is_file = |object: &Value| {
+        (object["kind"] == "Secret" || object["kind"] == "ConfigMap") && object["immutable"] != true
+    };
     planned.supporting.retain(is_file);
     let count = planned.supporting.len() + planned.uploads.len();
     planned.supporting.retain(|object| used.contains(&reference(object)));

@@ -10,6 +10,7 @@ use rkube_kubectl_core::client::{Http, PatchType, escape};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::simulation::Simulation;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::RwLock;
 
@@ -31,6 +32,13 @@ pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"][key].as_str()
+}
+
+/// Parses an object. The error names it.
+pub fn typed<T: DeserializeOwned>(object: Value) -> Result<T> {
+    let shown = rkube_why::object::shown(&object);
+    serde_json::from_value(object)
+        .map_err(|error| Error::msg(format!("failed to read {shown}: {error}")))
 }
 
 /// The namespace of a project: that of `--namespace`, or else one with the project's name. The namespace of the
@@ -100,12 +108,12 @@ impl<'a> Session<'a> {
                 list => list.map(|list| kind.items(list)),
             }
         });
-        let mut all = futures::future::try_join_all(lists).await?.concat();
+        let mut objects = futures::future::try_join_all(lists).await?.concat();
         // A user may have given an Ingress of their own the project's label.
-        all.retain(|one| {
-            one["kind"] != kinds::INGRESS.name || annotation(one, labels::URL).is_some()
+        objects.retain(|object| {
+            object["kind"] != kinds::INGRESS.name || annotation(object, labels::URL).is_some()
         });
-        Ok(all)
+        Ok(objects)
     }
 
     pub async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>> {

@@ -2,10 +2,19 @@
 //!
 //! Only its node can stop a pod. A command that removes one therefore either deletes the pod's object, so that the node
 //! stops it when it returns, or fails. It fails if the pod may still write data that a successor would use.
+//!
+//! # Guarantees
+//!
+//! [`check_pod`] accepts a pod only if it is at rest, or if none of its `containers` has a writable mount of a host
+//! path, of an NFS share, or of a claim that the command keeps. [`check`] also accepts the pods in [`replaced`].
+//!
+//! # Assumptions
+//!
+//! - A pod that its node last reported at rest has not started since.
+//! - Init containers, and volumes of other types, write no data that a successor would use. They are not examined.
 
 use super::session::printable;
-use super::state::{OwnedWorkload, Snapshot, is_scheduled, is_terminal};
-use rkube_api::extensions::kept::Rest;
+use super::state::{OwnedWorkload, Snapshot, is_at_rest, is_scheduled};
 use rkube_api::object::{is_terminating, list, name, namespace, text, uid};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;
@@ -37,9 +46,9 @@ pub fn check(
 pub fn replaced(snapshot: &Snapshot<'_>, workload: &OwnedWorkload) -> BTreeSet<String> {
     let Some(live) = snapshot.workload(workload.name()) else { return BTreeSet::new() };
     let mut containers = snapshot.containers(live).into_iter();
-    if !containers
-        .all(|container| container.pod.is_some_and(is_scheduled) && !container.is_stranded)
-    {
+    let is_fully_replaced = containers
+        .all(|container| container.pod.is_some_and(is_scheduled) && !container.is_stranded);
+    if !is_fully_replaced {
         return BTreeSet::new();
     }
     let pods = snapshot.pods_of(workload.name()).into_iter();
@@ -49,9 +58,8 @@ pub fn replaced(snapshot: &Snapshot<'_>, workload: &OwnedWorkload) -> BTreeSet<S
 
 /// Rejects leaving a pod behind that may still write data.
 pub fn check_pod(pod: &Value, discarded: &Discarded) -> Result<()> {
-    let is_at_rest = is_terminal(pod) || Rest::of_pod(pod).is_some();
     let paths = written_paths(pod, discarded);
-    if is_at_rest || paths.is_empty() {
+    if is_at_rest(pod) || paths.is_empty() {
         return Ok(());
     }
     let node = text(&pod["spec"]["nodeName"]);

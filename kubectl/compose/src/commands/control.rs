@@ -3,7 +3,7 @@
 use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
 use crate::file_sync::Route;
 use crate::lifecycle::Lifecycle;
-use crate::order::{closure, dependencies};
+use crate::order::{closure, depends_on, restarts_with};
 use crate::ports;
 use crate::project::Deployed;
 use crate::reread::reread;
@@ -23,24 +23,27 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
     let names = &args.services.names;
     let deployed = Deployed::find(ctx, flags, names).await?;
     let Deployed { session, tracker, workloads, .. } = &deployed;
-    if let Some(name) =
-        names.iter().find(|name| !workloads.iter().any(|w| w.service(name).is_some()))
-    {
-        return Err(Error::msg(format!("service {name:?} has no container to start; run `up`")));
+    for name in names {
+        let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
+        if !is_deployed {
+            return Err(Error::msg(format!(
+                "service {name:?} has no container to start; run `up`"
+            )));
+        }
     }
-    let is_needed = |member: &OwnedWorkload, other: &OwnedWorkload| {
-        dependencies(member, other).next().is_some()
-    };
-    let selected = closure(deployed.select(names), workloads, is_needed);
+    let selected = closure(deployed.select(names), workloads, depends_on);
     if selected.is_empty() {
         return Err(Error::msg(format!(
             "project {:?} has no container to start; run `up`",
             session.project
         )));
     }
-    let owners = selected.iter().map(OwnedWorkload::owner);
-    let needed = owners.flat_map(|owner| owner.depends_on.keys().chain([&owner.name])).cloned();
-    let services = services_of(&selected, names).into_iter().chain(needed).collect();
+    let mut services = services_of(&selected, names);
+    for workload in &selected {
+        let owner = workload.owner();
+        services.insert(owner.name.clone());
+        services.extend(owner.depends_on.keys().cloned());
+    }
     let steps = resume(&deployed, &selected, &services)?;
     let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
     check_ports(&deployed, &started).await?;
@@ -61,10 +64,10 @@ async fn check_ports(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
 }
 
 /// The services of some workloads that are among `names`; all of them if there are no names.
-fn services_of(workloads: &[OwnedWorkload], names: &[String]) -> BTreeSet<String> {
-    let all =
-        workloads.iter().flat_map(|workload| &workload.record.services).map(|s| s.name.clone());
-    all.filter(|name| names.is_empty() || names.contains(name)).collect()
+pub fn services_of(workloads: &[OwnedWorkload], names: &[String]) -> BTreeSet<String> {
+    let services = workloads.iter().flat_map(|workload| &workload.record.services);
+    let service_names = services.map(|service| service.name.clone());
+    service_names.filter(|name| names.is_empty() || names.contains(name)).collect()
 }
 
 pub async fn stop(
@@ -100,15 +103,19 @@ pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Resul
 pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) -> Result<()> {
     let names = &args.services.names;
     let deployed = Deployed::find(ctx, flags, names).await?;
-    let follows = |member: &OwnedWorkload, other: &OwnedWorkload| {
-        !args.no_deps && dependencies(other, member).any(|(_, dependency)| dependency.restart)
-    };
-    let selected = closure(deployed.select(names), &deployed.workloads, follows);
+    let mut selected = deployed.select(names);
+    if !args.no_deps {
+        selected = closure(selected, &deployed.workloads, |member, candidate| {
+            restarts_with(candidate, member)
+        });
+    }
     let dependents = selected.iter().filter(|workload| !workload.runs_any(names));
     let mut services = services_of(&selected, names);
     services.extend(dependents.map(|workload| workload.owner().name.clone()));
     let mut steps = resume(&deployed, &selected, &services)?;
-    steps.iter_mut().for_each(|step| step.action = Action::Restart);
+    for step in &mut steps {
+        step.action = Action::Restart;
+    }
     check_ports(&deployed, &steps).await?;
     reread(&deployed, &steps).await?;
     Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds).launch(&steps).await
@@ -120,14 +127,14 @@ fn resume(
     workloads: &[OwnedWorkload],
     services: &BTreeSet<String>,
 ) -> Result<Vec<Step>> {
-    // A Deployment that `rkubectl scale` has emptied gets its planned replicas back.
-    let replicas = |w: &OwnedWorkload| match w.replicas() {
-        count @ 1.. if !w.is_global() => count,
-        _ => w.record.replicas,
-    };
-    let wanted =
-        Vec::from_iter(workloads.iter().map(|workload| workload.definition(replicas(workload))));
-    deployed.tracker.read(|snapshot| steps(snapshot, &wanted, |_| Recreate::Never, services))
+    let mut definitions = Vec::new();
+    for workload in workloads {
+        // A Deployment that `rkubectl scale` has emptied gets its planned replicas back.
+        let uses_record = workload.is_global() || workload.replicas() == 0;
+        let replicas = if uses_record { workload.record.replicas } else { workload.replicas() };
+        definitions.push(workload.definition(replicas));
+    }
+    deployed.tracker.read(|snapshot| steps(snapshot, &definitions, |_| Recreate::Never, services))
 }
 
 /// Waits until the containers have stopped, and exits with the first code that is not 0.
@@ -138,28 +145,32 @@ pub async fn wait(ctx: &Context, flags: &ProjectFlags, args: &WaitArgs) -> Resul
     let exits = deployed.tracker.until(|snapshot| {
         let mut containers = snapshot.all_containers();
         containers.retain(|container| services.contains(&container.service.name));
-        let exit = |c: &Container<'_>| (c.name(&deployed.session.project), c.exit_code());
-        containers
-            .iter()
-            .all(Container::is_idle)
-            .then(|| Vec::from_iter(containers.iter().map(exit)))
+        if !containers.iter().all(Container::is_idle) {
+            return None;
+        }
+        let project = &deployed.session.project;
+        let exits =
+            containers.iter().map(|container| (container.name(project), container.exit_code()));
+        Some(Vec::from_iter(exits))
     });
     let exits = exits.await?;
-    let mut worst = 0;
     if exits.is_empty() {
         return Err(Error::msg(format!(
             "no containers for project {:?}",
             deployed.session.project
         )));
     }
+    let mut exit_code = 0;
     for (name, code) in exits {
         let code =
             code.ok_or_else(|| Error::msg(format!("container {name:?} has no exit code")))?;
         ctx.io.line(format!("container {name:?} exited with status code {code}"));
-        worst = if worst == 0 { u8::try_from(code).unwrap_or(1) } else { worst };
+        if exit_code == 0 {
+            exit_code = u8::try_from(code).unwrap_or(1);
+        }
     }
     if args.down_project {
         super::down::down(ctx, flags, &Default::default()).await?;
     }
-    if worst == 0 { Ok(()) } else { Err(Error::Exit(worst)) }
+    if exit_code == 0 { Ok(()) } else { Err(Error::Exit(exit_code)) }
 }

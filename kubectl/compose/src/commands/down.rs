@@ -1,16 +1,28 @@
-//! `compose down` and `rm`.
+//! `compose down` and `rm`, and the functions with which they and `up` delete or retire volumes.
+//!
+//! # Guarantees
+//!
+//! - `down` and `rm` request the deletion of a claim only with `--volumes`, and only if [`is_deletable_volume`] holds
+//!   for it. `rm` deletes only anonymous volumes. Without the flag, anonymous volumes are marked as dangling.
+//! - A claim is neither deleted nor marked while the tracker has a workload or a pod of the project that uses it.
+//! - Each request carries the claim's UID, so it cannot affect a later claim of the same name.
+//!
+//! # Assumptions
+//!
+//! - No other command starts to use a claim between the check and the request. Nothing locks the project.
+//! - Pods outside the project are not checked. The claim's protection finalizer delays a deletion until they are gone.
+//! - The data of an ephemeral volume is not protected: the garbage collector deletes its claim with the pod.
 
 use crate::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use crate::lifecycle::Lifecycle;
 use crate::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
-use crate::order::{closure, dependencies};
+use crate::order::{closure, depends_on};
 use crate::project::{Deployed, active_services};
-use crate::rollout::decide::{is_deletable_volume, reference, references};
+use crate::rollout::decide::{is_deletable_volume, reference, references, references_in};
 use crate::session::Session;
-use crate::state::{OwnedWorkload, Snapshot, Workload, is_terminal};
+use crate::state::{OwnedWorkload, Workload, is_at_rest};
 use crate::tracker::Tracker;
-use rkube_api::extensions::kept::Rest;
-use rkube_api::kinds::{self};
+use rkube_api::kinds;
 use rkube_api::object::name;
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::context::Context;
@@ -25,27 +37,8 @@ const CLAIM_DELETION_TIMEOUT: Duration = Duration::from_secs(60);
 pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Result<()> {
     let names = &args.services.names;
     let deployed = Deployed::find(ctx, flags, names).await?;
-    let Deployed { session, tracker, workloads, .. } = &deployed;
-    let is_dependent = |member: &OwnedWorkload, other: &OwnedWorkload| {
-        !names.is_empty() && dependencies(other, member).next().is_some()
-    };
-    let mut removed = closure(deployed.select(names), workloads, is_dependent);
-    let is_new = |w: &&OwnedWorkload| removed.iter().all(|other| other.name() != w.name());
-    let mut orphans =
-        Vec::from_iter(workloads.iter().filter(is_new).filter(|w| deployed.is_orphan(w)).cloned());
-    for one_off in
-        tracker.read(|snapshot| Vec::from_iter(snapshot.one_offs.iter().map(Workload::owned)))?
-    {
-        let is_stopped = is_terminal(one_off.value()) || Rest::of_pod(one_off.value()).is_some();
-        if !names.is_empty() && !one_off.runs_any(names) {
-            continue;
-        }
-        if is_stopped {
-            removed.push(one_off);
-        } else {
-            orphans.push(one_off);
-        }
-    }
+    let Deployed { session, tracker, .. } = &deployed;
+    let (mut removed, mut orphans) = removed_and_orphans(&deployed, names)?;
     if args.remove_orphans {
         removed.append(&mut orphans);
     } else {
@@ -53,31 +46,16 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
     }
 
     let claims = session.list_metadata(&[kinds::CLAIM]).await?;
-    let discarded = if args.volumes {
-        let mounted = references(removed.iter().map(Workload::value));
-        let deletable = claims.iter().filter(|claim| is_deletable_volume(claim, true));
-        deletable.filter(|claim| names.is_empty() || mounted.contains(&reference(claim))).collect()
-    } else {
+    let discarded = if !args.volumes {
         anonymous_volumes(&claims, &removed)
+    } else if names.is_empty() {
+        deletable_volumes(&claims)
+    } else {
+        mounted_by(deletable_volumes(&claims), &removed)
     };
     let lifecycle = Lifecycle::new(session, tracker, args.timeout.seconds).discarding(&discarded);
     lifecycle.remove_all(&removed).await?;
-    let is_empty =
-        |snapshot: &Snapshot<'_>| snapshot.workloads.is_empty() && snapshot.one_offs.is_empty();
-    let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
-    if tracker.read(is_empty)? {
-        // An interrupted command may have left pods, and the objects of a one-off pod, without an owner.
-        let (pods, services) = tracker.read(|snapshot| {
-            let pods = Vec::from_iter(snapshot.pods.iter().copied().cloned());
-            (pods, Vec::from_iter(snapshot.services().cloned()))
-        })?;
-        lifecycle.delete_and_wait(&pods).await?;
-        session
-            .delete_all(existing.iter().filter(|object| !is_claim(object)).chain(&services))
-            .await?;
-    } else {
-        prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
-    }
+    delete_supporting_objects(session, tracker, &lifecycle).await?;
     if args.volumes {
         delete_volumes(session, tracker, discarded).await?;
     } else {
@@ -89,14 +67,73 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
     }
 }
 
+/// The workloads and one-off pods that `down` removes in any case, and those that it removes with `--remove-orphans`.
+fn removed_and_orphans(
+    deployed: &Deployed<'_>,
+    names: &[String],
+) -> Result<(Vec<OwnedWorkload>, Vec<OwnedWorkload>)> {
+    let is_whole_project = names.is_empty();
+    let mut removed = deployed.select(names);
+    if !is_whole_project {
+        removed = closure(removed, &deployed.workloads, |member, candidate| {
+            depends_on(candidate, member)
+        });
+    }
+    let mut orphans = Vec::new();
+    for workload in &deployed.workloads {
+        if !workload.is_among(&removed) && deployed.is_orphan(workload) {
+            orphans.push(workload.clone());
+        }
+    }
+    let one_offs = deployed
+        .tracker
+        .read(|snapshot| Vec::from_iter(snapshot.one_offs.iter().map(Workload::owned)))?;
+    for one_off in one_offs {
+        let is_selected = is_whole_project || one_off.runs_any(names);
+        if !is_selected {
+            continue;
+        }
+        if is_at_rest(one_off.value()) {
+            removed.push(one_off);
+        } else {
+            orphans.push(one_off);
+        }
+    }
+    Ok((removed, orphans))
+}
+
+/// Deletes the objects, other than claims, that the remaining workloads do not need.
+async fn delete_supporting_objects(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    lifecycle: &Lifecycle<'_>,
+) -> Result<()> {
+    let existing = session.list_metadata(&SUPPORTING_KINDS).await?;
+    let is_project_empty =
+        tracker.read(|snapshot| snapshot.workloads.is_empty() && snapshot.one_offs.is_empty())?;
+    if !is_project_empty {
+        return prune(session, tracker, &existing, &[], &BTreeSet::new()).await;
+    }
+    // An interrupted command may have left pods, and the objects of a one-off pod, without an owner.
+    let (pods, services) = tracker.read(|snapshot| {
+        let pods = Vec::from_iter(snapshot.pods.iter().copied().cloned());
+        let services = Vec::from_iter(snapshot.services().cloned());
+        (pods, services)
+    })?;
+    lifecycle.delete_and_wait(&pods).await?;
+    let without_claims = existing.iter().filter(|object| !is_claim(object));
+    session.delete_all(without_claims.chain(&services)).await
+}
+
 pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()> {
     let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
     let Deployed { session, tracker, .. } = &deployed;
     let mut removed = deployed.select(&args.services.names);
     tracker.read(|snapshot| {
-        let has_exited =
-            |name: &str| snapshot.workload(name).is_some_and(|live| snapshot.has_exited(live));
-        removed.retain(|workload| args.stop || has_exited(workload.name()));
+        removed.retain(|workload| {
+            let live = snapshot.workload(workload.name());
+            args.stop || live.is_some_and(|live| snapshot.has_exited(live))
+        });
     })?;
     if removed.is_empty() {
         ctx.io.note("No stopped containers");
@@ -128,10 +165,23 @@ fn is_claim(object: &Value) -> bool {
 
 /// The claims among `objects` that hold the anonymous volumes of some workloads.
 pub fn anonymous_volumes<'a>(objects: &'a [Value], workloads: &[OwnedWorkload]) -> Vec<&'a Value> {
+    let includes_named = false;
+    let claims = objects.iter().filter(|object| is_claim(object));
+    let anonymous = claims.filter(|claim| is_deletable_volume(claim, includes_named));
+    mounted_by(anonymous.collect(), workloads)
+}
+
+/// The claims of named, anonymous and dangling volumes.
+fn deletable_volumes(claims: &[Value]) -> Vec<&Value> {
+    let includes_named = true;
+    claims.iter().filter(|claim| is_deletable_volume(claim, includes_named)).collect()
+}
+
+/// Those of the claims that one of the workloads mounts.
+fn mounted_by<'a>(mut claims: Vec<&'a Value>, workloads: &[OwnedWorkload]) -> Vec<&'a Value> {
     let mounted = references(workloads.iter().map(Workload::value));
-    let claims =
-        objects.iter().filter(|object| is_claim(object) && is_deletable_volume(object, false));
-    claims.filter(|claim| mounted.contains(&reference(claim))).collect()
+    claims.retain(|claim| mounted.contains(&reference(claim)));
+    claims
 }
 
 /// Returns the claims that no workload or pod uses, and reports the others.
@@ -140,14 +190,16 @@ fn unused<'a>(
     tracker: &Tracker,
     claims: Vec<&'a Value>,
 ) -> Result<Vec<&'a Value>> {
-    let used = tracker.read(|snapshot| {
-        let workloads = snapshot.workloads.iter().map(|workload| workload.object);
-        references(workloads.chain(snapshot.pods.iter().copied()))
-    })?;
-    let (kept, claims): (Vec<_>, Vec<_>) =
-        claims.into_iter().partition(|claim| used.contains(&reference(claim)));
-    kept.iter().for_each(|claim| report_volume(session, claim, "Kept: it is still in use"));
-    Ok(claims)
+    let used = tracker.read(references_in)?;
+    let mut unused = Vec::new();
+    for claim in claims {
+        if used.contains(&reference(claim)) {
+            report_volume(session, claim, "Kept: it is still in use");
+        } else {
+            unused.push(claim);
+        }
+    }
+    Ok(unused)
 }
 
 /// Marks unused anonymous volumes as dangling. As in Docker, a later container gets new ones.
@@ -157,9 +209,8 @@ pub async fn retire_volumes(
     claims: Vec<&Value>,
 ) -> Result<()> {
     for claim in unused(session, tracker, claims)? {
-        session
-            .patch(claim, json!({"metadata": {"labels": {labels::VOLUME: labels::DANGLING}}}))
-            .await?;
+        let patch = json!({"metadata": {"labels": {labels::VOLUME: labels::DANGLING}}});
+        session.patch(claim, patch).await?;
         let event = format!(
             "Kept as the claim {} until `down -v`; a new container gets a new volume",
             name(claim)

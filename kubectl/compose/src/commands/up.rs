@@ -6,7 +6,7 @@ use crate::args::{ImageFlags, ProjectFlags, UpArgs, WaitFlags, WatchArgs};
 use crate::lifecycle::Lifecycle;
 use crate::ports;
 use crate::project::{Checked, no_such_service};
-use crate::rollout::decide::Recreate;
+use crate::rollout::decide::{Recreate, Step};
 use crate::rollout::rehearsal;
 use crate::rollout::{Planned, Request, Rollout, locate_binds};
 use crate::session::Session;
@@ -19,7 +19,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
 use rkube_kubectl_core::platform::interrupted;
 use rkube_kubectl_core::simulation::Simulation;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +44,8 @@ pub async fn up(ctx: &Context, flags: &ProjectFlags, args: &UpArgs) -> Result<()
 async fn detached(session: &Session<'_>, rollout: &Rollout<'_>, wait: WaitFlags) -> Result<()> {
     let interruption = async {
         interrupted().await;
-        if session.replacements.try_write().is_ok() {
+        let is_replacing = session.replacements.try_write().is_err();
+        if !is_replacing {
             return;
         }
         session
@@ -115,9 +116,9 @@ pub fn check_flags(args: &UpArgs) -> Result<(), String> {
         (on_exit, &[on_failure]),
         (attach, &[dependencies]),
     ];
-    for ((flag, _), others) in rules.into_iter().filter(|((_, is_set), _)| *is_set) {
-        if let Some((other, _)) = others.iter().find(|(_, is_set)| *is_set) {
-            return Err(format!("{flag} cannot be combined with {other}"));
+    for ((flag, is_set), incompatible) in rules {
+        if is_set && let Some((conflicting, _)) = incompatible.iter().find(|(_, is_set)| *is_set) {
+            return Err(format!("{flag} cannot be combined with {conflicting}"));
         }
     }
     if args.wait.wait_timeout > 0 && !args.wait.wait {
@@ -193,6 +194,49 @@ enum Ending {
     Interrupted,
 }
 
+/// The pods and containers that existed before an attached `up` changed anything.
+struct Earlier {
+    pod_uids: BTreeSet<String>,
+    container_ids: BTreeSet<String>,
+    /// The IDs of the containers that were not idle, and whose pods the rollout keeps.
+    continuing_ids: BTreeSet<String>,
+}
+
+impl Earlier {
+    fn new(snapshot: &Snapshot<'_>, steps: &[Step]) -> Self {
+        let pod_uids = snapshot.pods.iter().map(|pod| uid(pod).to_owned()).collect();
+        let mut container_ids = BTreeSet::new();
+        let mut continuing_ids = BTreeSet::new();
+        for container in snapshot.all_containers() {
+            let Some(id) = container.id() else { continue };
+            container_ids.insert(id.to_owned());
+            let keeps_pod = steps
+                .iter()
+                .any(|step| step.keeps_pods() && step.workload.name() == container.workload.name());
+            if keeps_pod && !container.is_idle() {
+                continuing_ids.insert(id.to_owned());
+            }
+        }
+        Earlier { pod_uids, container_ids, continuing_ids }
+    }
+
+    /// Whether a container's latest run began before the command.
+    fn has_run(&self, container: &Container<'_>) -> bool {
+        container.id().is_some_and(|id| self.container_ids.contains(id))
+    }
+
+    /// Where the shown log of a container starts. Earlier output is not repeated, and containers that are about to be
+    /// replaced are not shown.
+    fn log_start(&self, container: &Container<'_>) -> Option<Start> {
+        if self.has_run(container) {
+            let continues = container.id().is_some_and(|id| self.continuing_ids.contains(id));
+            return continues.then_some(Start::Tail(0));
+        }
+        let has_earlier_pod = container.pod.is_some_and(|pod| self.pod_uids.contains(uid(pod)));
+        Some(if has_earlier_pod { Start::Run } else { Start::Beginning })
+    }
+}
+
 /// Executes a rollout while showing logs, until the services exit or the user stops them.
 async fn attached(
     session: &Session<'_>,
@@ -203,28 +247,11 @@ async fn attached(
 ) -> Result<()> {
     let tracker = &rollout.tracker;
     let services = attached_services(checked, request, args);
-    // Earlier output is not repeated, and containers that are about to be replaced are not shown.
-    let (earlier_pods, earlier_ids) = tracker.read(|snapshot| {
-        let containers = snapshot.all_containers();
-        let ids = containers.iter().filter_map(|container| {
-            let mut steps = rollout.steps.iter();
-            let stays =
-                steps.any(|s| s.keeps_pods() && s.workload.name() == container.workload.name());
-            Some((container.id()?.to_owned(), stays && !container.is_idle()))
-        });
-        (
-            BTreeSet::from_iter(snapshot.pods.iter().map(|pod| uid(pod).to_owned())),
-            BTreeMap::from_iter(ids),
-        )
-    })?;
-    let start = |container: &Container<'_>| match container.id().and_then(|id| earlier_ids.get(id))
-    {
-        _ if container.workload.is_one_off() || !services.contains(&container.service.name) => None,
-        Some(is_shown) => is_shown.then_some(Start::Tail(0)),
-        None if container.pod.is_some_and(|pod| earlier_pods.contains(uid(pod))) => {
-            Some(Start::Run)
-        }
-        None => Some(Start::Beginning),
+    let earlier = tracker.read(|snapshot| Earlier::new(snapshot, &rollout.steps))?;
+    let start = |container: &Container<'_>| {
+        let is_attached =
+            !container.workload.is_one_off() && services.contains(&container.service.name);
+        if is_attached { earlier.log_start(container) } else { None }
     };
     let mut printer = Printer::new(session, args.prefix, args.timestamps);
     printer.align(&rollout.planned.workloads, &services);
@@ -232,7 +259,7 @@ async fn attached(
     let control = async {
         let running = async {
             rollout.execute(WaitFlags::default()).await?;
-            let ending = until_end(session, tracker, checked, request, args, &earlier_ids);
+            let ending = until_end(session, tracker, checked, request, args, &earlier);
             if !args.watch {
                 return ending.await;
             }
@@ -258,13 +285,14 @@ async fn attached(
     }
 }
 
+/// Waits until all services have exited, or until the exit of a container aborts the command.
 async fn until_end(
     session: &Session<'_>,
     tracker: &Tracker,
     checked: &Checked,
     request: &Request,
     args: &UpArgs,
-    earlier_ids: &BTreeMap<String, bool>,
+    earlier: &Earlier,
 ) -> Result<Ending> {
     let on_failure = args.abort_on_container_failure;
     let on_exit = !on_failure && (args.abort_on_container_exit || args.exit_code_from.is_some());
@@ -276,14 +304,18 @@ async fn until_end(
     let awaited = BTreeSet::from_iter(awaited.map(|(name, _)| name));
     let aborting = |container: &Container<'_>| {
         let name = &container.service.name;
-        let is_earlier = container.id().is_some_and(|id| earlier_ids.contains_key(id));
-        let code =
-            container.exit_code().filter(|_| !is_earlier || container.state() != State::Running)?;
+        if !request.services.contains(name) {
+            return None;
+        }
+        // The exit code of a container that has been running since before the command is that of a previous run.
+        if earlier.has_run(container) && container.state() == State::Running {
+            return None;
+        }
+        let code = container.exit_code()?;
         let is_expected =
             code == 0 && awaited.contains(name) && args.exit_code_from.as_ref() != Some(name);
         let aborts = (on_exit && !is_expected) || (on_failure && code != 0);
-        (aborts && request.services.contains(name))
-            .then(|| (container.name(&session.project), code))
+        aborts.then(|| (container.name(&session.project), code))
     };
     let is_over = |snapshot: &Snapshot<'_>| {
         let mut workloads =
@@ -291,20 +323,18 @@ async fn until_end(
         !args.watch && workloads.all(|workload| snapshot.has_exited(workload))
     };
     loop {
-        let event =
-            tracker.until(|snapshot| match snapshot.all_containers().iter().find_map(aborting) {
-                None => is_over(snapshot).then_some(None),
-                exit => Some(exit),
-            });
-        if let Some((name, code)) = event.await? {
+        let ending = tracker.until(|snapshot| {
+            let aborted = snapshot.all_containers().iter().find_map(aborting);
+            if aborted.is_some() || is_over(snapshot) { Some(aborted) } else { None }
+        });
+        if let Some((name, code)) = ending.await? {
             session.report("Container", &name, "Exited: aborting");
             return Ok(Ending::Aborted(code));
         }
         let is_deployed = |snapshot: &Snapshot<'_>| {
-            request
-                .services
-                .iter()
-                .all(|name| snapshot.workloads.iter().any(|w| w.service(name).is_some()))
+            request.services.iter().all(|name| {
+                snapshot.workloads.iter().any(|workload| workload.service(name).is_some())
+            })
         };
         if !tracker.read(is_deployed)? {
             tokio::time::sleep(REPLACEMENT_DELAY).await;
@@ -334,11 +364,13 @@ async fn finish(
             0
         }
         Ending::Aborted(code) => {
-            stop(session, &tracker, request, &workloads).await.map(|()| code)?
+            stop(session, &tracker, request, &workloads).await?;
+            code
         }
         Ending::Interrupted => {
             session.ctx.io.note("Gracefully stopping... (press Ctrl+C again to force)");
-            return stop(session, &tracker, request, &workloads).await.map(|()| INTERRUPTED.into());
+            stop(session, &tracker, request, &workloads).await?;
+            return Ok(INTERRUPTED.into());
         }
     };
     let Some(service) = &args.exit_code_from else { return Ok(code) };

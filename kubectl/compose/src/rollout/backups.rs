@@ -1,6 +1,6 @@
 //! What `up` does about the backups of a project's data.
 
-use super::decide::reference;
+use super::decide::counterpart;
 use crate::session::{Session, annotation, label};
 use rkube_api::object::name;
 use rkube_compose_planner::labels;
@@ -15,20 +15,21 @@ pub async fn update_settings(
     planned: &[Value],
     existing: &[Value],
 ) -> Result<()> {
-    for new in planned.iter().filter(|object| label(object, labels::VOLUME) == Some(labels::NAMED))
-    {
-        let Some(old) = existing.iter().find(|old| reference(old) == reference(new)) else {
+    for new in planned {
+        if label(new, labels::VOLUME) != Some(labels::NAMED) {
             continue;
-        };
+        }
+        let Some(old) = counterpart(existing, new) else { continue };
         for key in [MODE, COMMAND] {
             let value = annotation(new, key);
             if value != annotation(old, key) {
                 session.patch(old, json!({"metadata": {"annotations": {key: value}}})).await?;
                 let value = value.map_or("unset".into(), |value| format!("{value:?}"));
+                let volume = name(new);
                 session
                     .ctx
                     .io
-                    .note(format!("Volume {}: {key} is now {value}, as in its labels", name(new)));
+                    .note(format!("Volume {volume}: {key} is now {value}, as in its labels"));
             }
         }
     }
@@ -40,9 +41,14 @@ pub async fn report_uncovered(session: &Session<'_>, workloads: impl Iterator<It
     let paths = BTreeSet::from_iter(
         workloads.flat_map(|workload| unclaimed_data(&workload["spec"]["template"]["spec"])),
     );
-    let secret = format!("/api/v1/namespaces/{}/secrets/{}", SECRET.0, SECRET.1);
+    if paths.is_empty() {
+        return;
+    }
+    let (namespace, name) = SECRET;
+    let secret = format!("/api/v1/namespaces/{namespace}/secrets/{name}");
     let metadata = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
-    if !paths.is_empty() && session.http.get_as(&secret, metadata).await.is_ok() {
+    let has_backups = session.http.get_as(&secret, metadata).await.is_ok();
+    if has_backups {
         session.ctx.io.note(format!(
             "Warning: backups do not include {}. Use named volumes, or RKUBE_COMPOSE_BINDS=upload for bind mounts.",
             Vec::from_iter(paths).join(", ")

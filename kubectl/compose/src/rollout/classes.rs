@@ -1,20 +1,44 @@
 //! Compares the class and the size that a volume's `x-rkube` requests with its existing claim. `up` replaces only a
 //! claim that has never had a volume.
+//!
+//! # Guarantees
+//!
+//! [`check`] selects a claim for deletion only if it has no `spec.volumeName`. [`delete_unbound`] makes the
+//! `resourceVersion` of that read a precondition, so it fails for a claim that has changed since.
+//!
+//! # Assumptions
+//!
+//! No pod can write to a claim's volume before `spec.volumeName` is set, and that field is never cleared.
 
-use super::decide::reference;
+use super::decide::counterpart;
 use crate::objects::await_removal;
-use crate::session::{Session, annotation};
+use crate::session::{Session, annotation, typed};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
 use rkube_api::object::{name, text};
 use rkube_api::quantity::Quantity;
 use rkube_compose_planner::{Model, labels};
 use rkube_kubectl_core::error::{Error, Result};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const DELETE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The fields of a claim that decide whether it is replaced. A claim without a spec is an error, because the mere
+/// metadata of a bound claim would otherwise look unbound.
+#[derive(Deserialize)]
+struct Claim {
+    spec: ClaimSpec,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ClaimSpec {
+    storage_class_name: Option<String>,
+    volume_name: Option<String>,
+}
 
 /// The classes that volumes may name: those that exist or that `up` creates, and those that the cluster's volumes have.
 /// `None` if no volume names a class, or if the user may not list them.
@@ -45,35 +69,44 @@ pub async fn check(
     existing: &[Value],
 ) -> Result<Vec<Value>> {
     let mut unbound = Vec::new();
-    for new in
-        planned.iter().filter(|new| existing.iter().any(|old| reference(old) == reference(new)))
-    {
+    for new in planned {
+        if counterpart(existing, new).is_none() {
+            continue;
+        }
         let Some(requested) = annotation(new, labels::REQUESTED) else { continue };
+        // `existing` has only metadata.
         let Some(old) = session.get(kinds::CLAIM, name(new)).await? else { continue };
         let name = name(new);
         let namespace = &session.namespace;
-        let [has, wants] = [&old, new].map(|claim| text(&claim["spec"]["storageClassName"]));
-        let was_never_bound = old["spec"]["volumeName"].is_null();
-        if has != wants && was_never_bound {
-            unbound.push(old.clone());
+        let old_spec = typed::<Claim>(old.clone())?.spec;
+        let new_spec = typed::<Claim>(new.clone())?.spec;
+        let old_class = old_spec.storage_class_name.unwrap_or_default();
+        let new_class = new_spec.storage_class_name.unwrap_or_default();
+        let new_size = requested_size(new);
+        if old_class != new_class {
+            let may_have_data = old_spec.volume_name.is_some();
+            if may_have_data {
+                return Err(Error::msg(format!(
+                    "volume {name} has the class {old_class} instead of {new_class}. To convert it with its data, run \
+                     `rkubectl volume set-class -n {namespace} {name} {new_class} --size {new_size}`, and then `up` again"
+                )));
+            }
+            unbound.push(old);
             continue;
         }
-        if has != wants {
-            let size = text(&new["spec"]["resources"]["requests"]["storage"]);
-            return Err(Error::msg(format!(
-                "volume {name} has the class {has} instead of {wants}. To convert it with its data, run `rkubectl volume \
-                 set-class -n {namespace} {name} {wants} --size {size}`, and then `up` again"
-            )));
-        }
-        let [has, wants] =
-            [&old, new].map(|claim| text(&claim["spec"]["resources"]["requests"]["storage"]));
-        if requested.contains("size") && Quantity::parse(has).ok() != Quantity::parse(wants).ok() {
+        let old_size = requested_size(&old);
+        let is_resized = Quantity::parse(old_size).ok() != Quantity::parse(new_size).ok();
+        if requested.contains("size") && is_resized {
             session.ctx.io.warn(&format!(
-                "volume {name} keeps its size of {has}; to expand it, edit the request of pvc/{name} in the namespace {namespace}"
+                "volume {name} keeps its size of {old_size}; to expand it, edit the request of pvc/{name} in the namespace {namespace}"
             ));
         }
     }
     Ok(unbound)
+}
+
+fn requested_size(claim: &Value) -> &str {
+    text(&claim["spec"]["resources"]["requests"]["storage"])
 }
 
 /// Deletes claims that have no data. It fails for one that has been bound since it was read.

@@ -4,7 +4,7 @@
 //! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
 
 use crate::ports::{self, Holders};
-use crate::session::{Session, annotation, label, printable};
+use crate::session::{Session, annotation, label, printable, typed};
 use crate::state::{OwnedWorkload, Snapshot};
 use crate::tracker::Tracker;
 use crate::urls::is_secure;
@@ -17,7 +17,6 @@ use rkube_api::object::{is_terminating, name, namespace};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Protocol;
 use rkube_kubectl_core::error::{Error, Result, found};
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The ports on which the nodes' proxy serves Ingresses; 0 stands for none.
@@ -38,9 +37,9 @@ impl ProxyPorts {
 
     /// `None` if the nodes differ, so that a conflict on one of them leaves the others.
     fn of_cluster(snapshot: &Snapshot<'_>) -> Option<Self> {
-        let mut all = snapshot.nodes.iter().map(|node| Self::of_node(node));
-        let first = all.next().unwrap_or(Some(Self::DEFAULT));
-        if all.all(|other| other == first) { first } else { None }
+        let mut of_nodes = snapshot.nodes.iter().map(|node| Self::of_node(node));
+        let Some(first) = of_nodes.next() else { return Some(Self::DEFAULT) };
+        if of_nodes.all(|ports| ports == first) { first } else { None }
     }
 
     fn contains(self, port: u16) -> bool {
@@ -57,32 +56,33 @@ pub async fn check(
     holders: &Holders,
 ) -> Result<()> {
     let proxy = tracker.read(ProxyPorts::of_cluster)?;
-    let mut wanted = Vec::new();
+    // The ports of load balancers that the proxy would also use, each with its service.
+    let mut contested = Vec::new();
     for (service, port) in ports::published(workloads) {
         let is_balanced = port.host_ip.is_none() && port.protocol == Protocol::Tcp;
         if is_balanced && proxy.is_some_and(|proxy| proxy.contains(port.published)) {
-            wanted.push((service, port.published));
+            contested.push((service, port.published));
         }
     }
-    if !wanted.is_empty() && !uses_node_addresses(session).await? {
-        wanted.clear();
+    if !contested.is_empty() && !uses_node_addresses(session).await? {
+        contested.clear();
     }
-    if routes.is_empty() && wanted.is_empty() {
+    if routes.is_empty() && contested.is_empty() {
         return Ok(());
     }
     let served = served_ingresses(session).await?;
     let mut problems = taken_routes(routes, &served)?;
     if let Some(proxy) = proxy {
         let mut holders = holders.clone();
-        for (service, port) in &wanted {
+        for (service, port) in &contested {
             holders.insert((*port, Protocol::Tcp), format!("of the service {service:?}"));
         }
         problems.extend(routes.iter().filter_map(|route| closed_port(route, proxy, &holders)));
     }
     let held = tracker.read(ports::held_by_project)?;
-    wanted.retain(|(_, port)| !held.contains(&(*port, Protocol::Tcp)));
+    contested.retain(|(_, port)| !held.contains(&(*port, Protocol::Tcp)));
     if let Some(ingress) = served.first() {
-        problems.extend(wanted.iter().map(|(service, port)| {
+        problems.extend(contested.iter().map(|(service, port)| {
             format!(
                 "failed to publish port {port}/tcp of service {service:?}: the built-in proxy uses it for {}; \
                  publish another port, or remove all routes first",
@@ -108,14 +108,18 @@ fn closed_port(route: &Value, proxy: ProxyPorts, holders: &Holders) -> Option<St
 pub fn taken_routes(routes: &[&Value], served: &[Value]) -> Result<Vec<String>> {
     let key = |ingress: &Value| (namespace(ingress).to_owned(), name(ingress).to_owned());
     let mut after = Vec::<Ingress>::new();
-    for other in served.iter().filter(|other| routes.iter().all(|route| key(route) != key(other))) {
-        after.push(typed(other.clone())?);
+    for ingress in served {
+        let is_replaced = routes.iter().any(|route| key(route) == key(ingress));
+        if !is_replaced {
+            after.push(typed(ingress.clone())?);
+        }
     }
     for route in routes {
         let mut route = (*route).clone();
-        let existing = served.iter().find(|other| key(other) == key(&route));
+        let existing = served.iter().find(|ingress| key(ingress) == key(&route));
         route["metadata"]["creationTimestamp"] = match existing {
             Some(existing) => existing["metadata"]["creationTimestamp"].clone(),
+            // The oldest Ingress wins a conflict, and a new one is younger than all others.
             None => Timestamp::MAX.to_string().into(),
         };
         after.push(typed(route)?);
@@ -123,7 +127,7 @@ pub fn taken_routes(routes: &[&Value], served: &[Value]) -> Result<Vec<String>> 
     let lost = lost(&after);
     let describe = |route: &&Value| {
         let conflict = lost.get(&key(route))?.first()?;
-        let owner = served.iter().find(|other| key(other) == conflict.to)?;
+        let owner = served.iter().find(|ingress| key(ingress) == conflict.to)?;
         Some(format!(
             "failed to publish {}: it belongs to {}; choose another domain, or remove it there",
             url(route),
@@ -177,10 +181,4 @@ async fn uses_node_addresses(session: &Session<'_>) -> Result<bool> {
         settings => settings?.map(typed).transpose()?,
     };
     Ok(Settings::read(settings.as_ref()).pool.is_none())
-}
-
-fn typed<T: DeserializeOwned>(object: Value) -> Result<T> {
-    let shown = rkube_why::object::shown(&object);
-    serde_json::from_value(object)
-        .map_err(|error| Error::msg(format!("failed to read {shown}: {error}")))
 }

@@ -24,16 +24,30 @@ pub fn pinned_nodes(workload: &OwnedWorkload) -> BTreeSet<&str> {
     terms.filter_map(|term| term["matchFields"][0]["values"][0].as_str()).collect()
 }
 
-/// The container, the path and the volume of each writable mount.
-fn mounts(workload: &OwnedWorkload) -> impl Iterator<Item = (&Value, &str, &Value)> {
+/// A writable mount of a pod's container.
+struct WritableMount<'a> {
+    container: &'a str,
+    path: &'a str,
+    /// The entry in the pod's `volumes`.
+    volume: &'a Value,
+}
+
+fn writable_mounts(workload: &OwnedWorkload) -> Vec<WritableMount<'_>> {
     let spec = workload.pod_spec();
-    list(&spec["containers"]).iter().flat_map(move |container| {
-        let writable = list(&container["volumeMounts"]).iter().filter(|m| m["readOnly"] != true);
-        writable.filter_map(move |mount| {
-            let volume = list(&spec["volumes"]).iter().find(|v| v["name"] == mount["name"])?;
-            Some((&container["name"], text(&mount["mountPath"]), volume))
-        })
-    })
+    let volumes = list(&spec["volumes"]);
+    let mut mounts = Vec::new();
+    for container in list(&spec["containers"]) {
+        for mount in list(&container["volumeMounts"]) {
+            if mount["readOnly"] == true {
+                continue;
+            }
+            if let Some(volume) = volumes.iter().find(|volume| volume["name"] == mount["name"]) {
+                let container = text(&container["name"]);
+                mounts.push(WritableMount { container, path: text(&mount["mountPath"]), volume });
+            }
+        }
+    }
+    mounts
 }
 
 /// Describes the mounts whose data stays behind when `planned` replaces `live`.
@@ -42,63 +56,79 @@ pub fn left_behind(
     planned: &OwnedWorkload,
     uploads: &[Upload],
 ) -> Vec<String> {
-    let before = pinned_nodes(live);
-    let after = pinned_nodes(planned);
-    let nodes = Vec::from_iter(before.iter().copied()).join(", ");
-    let describe = |(container, path, old): (&Value, &str, &Value)| {
-        let (.., new) = mounts(planned).find(|other| (other.0, other.1) == (container, path))?;
-        let claim = new["persistentVolumeClaim"]["claimName"].as_str();
-        let is_elsewhere = uploads.iter().any(|upload| Some(upload.claim.as_str()) == claim)
-            || new["hostPath"].is_object() && !after.is_empty() && after.is_disjoint(&before);
-        let problem = match old["hostPath"]["path"].as_str() {
-            Some(source) if is_elsewhere && !before.is_empty() => {
-                format!("would get the files of this machine instead of {source} on {nodes}")
+    if live.is_global() && planned.is_global() {
+        return Vec::new();
+    }
+    let old_nodes = pinned_nodes(live);
+    let new_nodes = pinned_nodes(planned);
+    let was_pinned = !old_nodes.is_empty();
+    let changes_nodes = !new_nodes.is_empty() && new_nodes.is_disjoint(&old_nodes);
+    let service = &live.owner().name;
+    let new_mounts = writable_mounts(planned);
+
+    let mut problems = Vec::new();
+    for old in writable_mounts(live) {
+        let path = old.path;
+        let successor =
+            new_mounts.iter().find(|new| new.container == old.container && new.path == path);
+        // The user has removed the mount or made it read-only.
+        let Some(new) = successor else { continue };
+        if let Some(source) = old.volume["hostPath"]["path"].as_str() {
+            let claim = new.volume["persistentVolumeClaim"]["claimName"].as_str();
+            let becomes_upload = uploads.iter().any(|upload| Some(upload.claim.as_str()) == claim);
+            let moves_to_other_node = changes_nodes && new.volume["hostPath"].is_object();
+            if was_pinned && (becomes_upload || moves_to_other_node) {
+                let nodes = Vec::from_iter(old_nodes.iter().copied()).join(", ");
+                problems.push(format!(
+                    "service {service:?}: {path} would get the files of this machine instead of {source} on {nodes}"
+                ));
             }
-            None if old["ephemeral"].is_object() => {
-                "would be emptied, because it is deleted with its pod".into()
-            }
-            _ => return None,
-        };
-        Some(format!("service {:?}: {path} {problem}", live.owner().name))
-    };
-    mounts(live)
-        .filter(|_| !(live.is_global() && planned.is_global()))
-        .filter_map(describe)
-        .collect()
+        } else if old.volume["ephemeral"].is_object() {
+            problems.push(format!(
+                "service {service:?}: {path} would be emptied, because it is deleted with its pod"
+            ));
+        }
+    }
+    problems
 }
 
 /// The claims of uploads that `sources` would stop or resume using, each with a description.
-pub fn switched_uploads<'a>(
-    claims: &'a [Value],
+pub fn switched_uploads(
+    claims: &[Value],
     sources: &[BindSource<'_>],
     uploads: &[Upload],
     directory: &Path,
-) -> Vec<(&'a Value, String)> {
-    let switched = |claim: &'a Value| {
-        let origin = annotation(claim, labels::NAME)?;
-        if label(claim, labels::VOLUME) != Some(labels::UPLOAD)
-            || name(claim) != names::shared_upload(origin)
-        {
-            return None;
+) -> Vec<(Value, String)> {
+    let mut switched = Vec::new();
+    for claim in claims {
+        let claim_name = name(claim);
+        let Some(origin) = annotation(claim, labels::NAME) else { continue };
+        let is_shared_upload = label(claim, labels::VOLUME) == Some(labels::UPLOAD)
+            && claim_name == names::shared_upload(origin);
+        if !is_shared_upload {
+            continue;
         }
         let root = join_paths(directory, origin);
-        let claim_name = name(claim);
-        let is_used = uploads.iter().any(|upload| upload.claim == claim_name);
-        let overlaps =
-            |s: &&BindSource<'_>| root.starts_with(s.path) || Path::new(s.path).starts_with(&root);
-        let BindSource { service, path, .. } =
-            sources.iter().filter(overlaps).max_by_key(|source| source.path.len())?;
-        let problem = match (is_used, annotation(claim, SUPERSEDED).is_some()) {
-            (false, false) => "would no longer have what containers wrote to",
-            (true, true) => "would get the outdated files of",
-            _ => return None,
+        let overlapping = sources.iter().filter(|source| {
+            root.starts_with(source.path) || Path::new(source.path).starts_with(&root)
+        });
+        let Some(source) = overlapping.max_by_key(|source| source.path.len()) else { continue };
+
+        let was_used = annotation(claim, SUPERSEDED).is_none();
+        let will_be_used = uploads.iter().any(|upload| upload.claim == claim_name);
+        if was_used == will_be_used {
+            continue;
+        }
+        let problem = if was_used {
+            "would no longer have what containers wrote to"
+        } else {
+            "would get the outdated files of"
         };
-        Some((
-            claim,
-            format!(
-                "service {service:?}: {path} {problem} the upload of {origin:?} (claim {claim_name})"
-            ),
-        ))
-    };
-    claims.iter().filter_map(switched).collect()
+        let BindSource { service, path, .. } = source;
+        let description = format!(
+            "service {service:?}: {path} {problem} the upload of {origin:?} (claim {claim_name})"
+        );
+        switched.push((claim.clone(), description));
+    }
+    switched
 }

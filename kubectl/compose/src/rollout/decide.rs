@@ -1,12 +1,23 @@
 //! Decides what to create, replace, keep and delete. Pure.
+//!
+//! # Guarantees
+//!
+//! - With [`Recreate::Never`], [`step`] returns [`Action::Replace`] only for a workload that is already being deleted.
+//! - [`unused`] returns no claim, and nothing that the plan contains or that [`references`] finds in the snapshot.
+//! - [`is_deletable_volume`] holds only for a claim whose label marks it as a named, anonymous or dangling volume.
+//!
+//! # Assumptions
+//!
+//! - Two workloads with the same [`labels::CONFIG_HASH`] have equivalent pods. Their specs are not compared.
+//! - The caller passes only objects of the project.
 
-use crate::order::dependencies;
+use crate::order::restarts_with;
 use crate::session::{annotation, label};
-use crate::state::{Container, OwnedWorkload, Snapshot, pod_of};
-use rkube_api::extensions::kept::{self, Control};
+use crate::state::{OwnedWorkload, Snapshot, Workload, pod_of};
+use rkube_api::extensions::kept;
 use rkube_api::object::references::required;
 use rkube_api::object::{is_terminating, list, name, text};
-use rkube_compose_planner::labels;
+use rkube_compose_planner::labels::{self, ServiceRecord};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -53,80 +64,102 @@ pub fn config_hash(object: &Value) -> Option<&str> {
     annotation(object, labels::CONFIG_HASH)
 }
 
-/// The step that makes the cluster's workload match `wanted`, and starts those of its services that are in `starts`.
+/// The step that makes the cluster's workload match `planned`, and starts those of its services that are in `to_start`.
 pub fn step(
     snapshot: &Snapshot<'_>,
-    wanted: &OwnedWorkload,
+    planned: &OwnedWorkload,
     recreate: Recreate,
-    starts: &BTreeSet<String>,
+    to_start: &BTreeSet<String>,
 ) -> Step {
-    let live = snapshot.workload(wanted.name());
-    let has_changed =
-        live.is_some_and(|live| config_hash(live.value()) != config_hash(wanted.value()));
-    let (mut workload, action) = match (live, recreate) {
-        (None, _) => (wanted.clone(), Action::Create),
-        (Some(live), _) if is_terminating(live.value()) => (wanted.clone(), Action::Replace),
-        (_, Recreate::Always) => (wanted.clone(), Action::Replace),
-        (_, Recreate::IfChanged) if has_changed => (wanted.clone(), Action::Replace),
-        (Some(live), Recreate::IfChanged)
-            if snapshot.has_outdated_pods(live) || snapshot.is_stuck_pulling(live) =>
-        {
-            (wanted.clone(), Action::Replace)
+    let Some(live) = snapshot.workload(planned.name()) else {
+        return with_controls(planned.clone(), Action::Create, to_start, |_| true);
+    };
+    let has_changed = config_hash(live.value()) != config_hash(planned.value());
+    let needs_new_pods = match recreate {
+        Recreate::Always => true,
+        Recreate::IfChanged => {
+            has_changed || snapshot.has_outdated_pods(live) || snapshot.is_stuck_pulling(live)
         }
-        (Some(live), _) if has_changed => (live.definition(wanted.replicas()), Action::Keep),
-        _ => (wanted.clone(), Action::Keep),
+        Recreate::Never => false,
     };
-    let kept = live.filter(|_| action == Action::Keep);
-    let services = workload.record.services.clone();
-    for service in &services {
-        let was_stopped = kept.is_none_or(|live| {
-            live.is_suspended() || live.control(service).is_some_and(|control| control.stopped)
-        });
-        let stopped = was_stopped && !starts.contains(&service.name);
-        let control = Control { stopped, ..workload.control(service).unwrap_or_default() };
-        workload.object["metadata"]["annotations"][kept::key(&service.container)] =
-            control.encode().into();
+    if needs_new_pods || is_terminating(live.value()) {
+        return with_controls(planned.clone(), Action::Replace, to_start, |_| true);
     }
-    let starts =
-        BTreeSet::from_iter(services.iter().map(|s| s.name.clone()).filter(|s| starts.contains(s)));
-    let Some(live) = kept else { return Step { workload, action, starts } };
-    let is_current = (live.is_global() || live.replicas() == workload.replicas())
-        && live.record == workload.record
-        && services.iter().all(|service| live.control(service) == workload.control(service));
-    let containers = snapshot.containers(live);
-    let mut started =
-        containers.iter().filter(|container| starts.contains(&container.service.name));
-    let is_down = live.is_suspended() || containers.is_empty() || started.any(Container::is_idle);
-    let action = if is_down && !starts.is_empty() && workload.replicas() > 0 {
-        Action::Start
-    } else if is_current {
-        Action::Keep
-    } else {
-        Action::Update
+
+    // A workload that has changed but is not replaced keeps its definition, and gets only the planned replicas.
+    let workload = if has_changed { live.definition(planned.replicas()) } else { planned.clone() };
+    let is_stopped = |service: &ServiceRecord| {
+        live.is_suspended() || live.control(service).is_some_and(|control| control.stopped)
     };
+    let mut step = with_controls(workload, Action::Keep, to_start, is_stopped);
+    if needs_start(snapshot, live, &step) {
+        step.action = Action::Start;
+    } else if needs_update(live, &step.workload) {
+        step.action = Action::Update;
+    }
+    step
+}
+
+/// A step in whose workload a service is stopped if `is_stopped` holds for it and it is not in `to_start`.
+fn with_controls(
+    mut workload: OwnedWorkload,
+    action: Action,
+    to_start: &BTreeSet<String>,
+    is_stopped: impl Fn(&ServiceRecord) -> bool,
+) -> Step {
+    let mut starts = BTreeSet::new();
+    for service in &workload.record.services {
+        let is_started = to_start.contains(&service.name);
+        if is_started {
+            starts.insert(service.name.clone());
+        }
+        let mut control = workload.control(service).unwrap_or_default();
+        control.stopped = is_stopped(service) && !is_started;
+        let key = kept::key(&service.container);
+        workload.object["metadata"]["annotations"][key] = control.encode().into();
+    }
     Step { workload, action, starts }
+}
+
+/// Whether a service that a step starts does not run in the workload that stays.
+fn needs_start<'a>(snapshot: &Snapshot<'a>, live: &Workload<&'a Value>, step: &Step) -> bool {
+    if step.starts.is_empty() || step.workload.replicas() == 0 {
+        return false;
+    }
+    let containers = snapshot.containers(live);
+    let has_idle_container = containers
+        .iter()
+        .any(|container| step.starts.contains(&container.service.name) && container.is_idle());
+    live.is_suspended() || containers.is_empty() || has_idle_container
+}
+
+/// Whether the replicas, the record or the controls of a workload differ from the desired ones.
+fn needs_update(live: &Workload<&Value>, desired: &OwnedWorkload) -> bool {
+    // The nodes determine the number of a DaemonSet's pods.
+    let is_scaled = !live.is_global() && live.replicas() != desired.replicas();
+    let mut services = desired.record.services.iter();
+    let has_other_controls =
+        services.any(|service| live.control(service) != desired.control(service));
+    is_scaled || live.record != desired.record || has_other_controls
 }
 
 /// The steps for workloads in dependency order. A workload is also restarted if it depends on a replaced one with
 /// `restart: true`.
 pub fn steps(
     snapshot: &Snapshot<'_>,
-    wanted: &[OwnedWorkload],
+    planned: &[OwnedWorkload],
     recreate: impl Fn(&OwnedWorkload) -> Recreate,
-    starts: &BTreeSet<String>,
+    to_start: &BTreeSet<String>,
 ) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for workload in wanted {
-        let mut next = step(snapshot, workload, recreate(workload), starts);
-        let replaced = steps.iter().filter(|earlier| earlier.action == Action::Replace);
-        let mut edges = replaced.flat_map(|earlier| dependencies(workload, &earlier.workload));
-        if next.keeps_pods()
-            && !next.starts.is_empty()
-            && edges.any(|(_, dependency)| dependency.restart)
-        {
+    for workload in planned {
+        let mut next = step(snapshot, workload, recreate(workload), to_start);
+        let follows_replacement = steps.iter().any(|earlier| {
+            earlier.action == Action::Replace && restarts_with(workload, &earlier.workload)
+        });
+        if follows_replacement && next.keeps_pods() && !next.starts.is_empty() {
             next.action = Action::Restart;
         }
-        drop(edges);
         steps.push(next);
     }
     steps
@@ -143,6 +176,18 @@ pub fn references<'a>(users: impl IntoIterator<Item = &'a Value>) -> BTreeSet<(S
     found
 }
 
+/// The [`references`] of all workloads and pods of a project.
+pub fn references_in(snapshot: &Snapshot<'_>) -> BTreeSet<(String, String)> {
+    let workloads = snapshot.workloads.iter().map(|workload| workload.object);
+    references(workloads.chain(snapshot.pods.iter().copied()))
+}
+
+/// The object among `objects` that has the kind and the name of `object`.
+pub fn counterpart<'a>(objects: &'a [Value], object: &Value) -> Option<&'a Value> {
+    let key = reference(object);
+    objects.iter().find(|candidate| reference(candidate) == key)
+}
+
 /// The form in which [`references`] names an object.
 pub fn reference(object: &Value) -> (String, String) {
     (text(&object["kind"]).to_lowercase(), name(object).to_owned())
@@ -156,31 +201,48 @@ pub fn unused<'a>(
     current: &BTreeSet<&str>,
     snapshot: &Snapshot<'_>,
 ) -> Vec<&'a Value> {
-    let workloads = snapshot.workloads.iter().map(|workload| workload.object);
-    let mut needed = references(workloads.chain(snapshot.pods.iter().copied()));
+    let mut needed = references_in(snapshot);
     needed.extend(planned.iter().map(reference));
-    let is_explained =
+    // No pod refers to a Service, a route or a policy. The absence of one from the plan shows that it is unused only if
+    // the plan covers its workload, or if that workload is gone.
+    let is_covered =
         |workload: &str| current.contains(workload) || snapshot.workload(workload).is_none();
-    let is_all_explained = snapshot.one_offs.is_empty()
-        && snapshot.workloads.iter().all(|workload| is_explained(workload.name()));
-    let is_unused = |object: &&Value| match text(&object["kind"]) {
-        _ if needed.contains(&reference(object)) => false,
+    let is_project_covered = snapshot.one_offs.is_empty()
+        && snapshot.workloads.iter().all(|workload| is_covered(workload.name()));
+
+    let mut unused = Vec::new();
+    for object in existing {
         // The objects of a one-off pod are deleted with it.
-        _ if label(object, labels::ONE_OFF).is_some() => false,
-        "Secret" | "ConfigMap" if annotation(object, labels::URL).is_none() => true,
-        "Secret" | "Service" | "Ingress" | "NetworkPolicy" => {
-            label(object, labels::SERVICE).map_or(is_all_explained, is_explained)
+        let belongs_to_one_off = label(object, labels::ONE_OFF).is_some();
+        if belongs_to_one_off || needed.contains(&reference(object)) {
+            continue;
         }
-        _ => false,
-    };
-    existing.into_iter().filter(is_unused).collect()
+        let belongs_to_route = annotation(object, labels::URL).is_some();
+        let is_unused = match text(&object["kind"]) {
+            "Secret" | "ConfigMap" if !belongs_to_route => true,
+            "Secret" | "Service" | "Ingress" | "NetworkPolicy" => {
+                match label(object, labels::SERVICE) {
+                    Some(workload) => is_covered(workload),
+                    None => is_project_covered,
+                }
+            }
+            _ => false,
+        };
+        if is_unused {
+            unused.push(object);
+        }
+    }
+    unused
 }
 
 /// Whether deleting volumes includes a claim. Uploaded bind mounts and external volumes are never included, and the
 /// claim of a pod's ephemeral volume is deleted with the pod.
 pub fn is_deletable_volume(claim: &Value, includes_named: bool) -> bool {
+    let has_owner = !list(&claim["metadata"]["ownerReferences"]).is_empty();
+    if has_owner {
+        return false;
+    }
     match label(claim, labels::VOLUME) {
-        _ if !list(&claim["metadata"]["ownerReferences"]).is_empty() => false,
         Some(labels::NAMED | labels::DANGLING) => includes_named,
         Some(labels::ANONYMOUS) => true,
         _ => false,

@@ -5,6 +5,18 @@
 //!
 //! The submodules have the checks that precede a rollout, its decisions, and its steps for backups, pull secrets
 //! and updates.
+//!
+//! # Guarantees
+//!
+//! - A rollout requests the deletion of a claim in two cases only: the claim has no volume and needs another class
+//!   ([`classes`]), or it is an anonymous volume and the request has `renew_anonymous_volumes`.
+//! - If [`data`] finds that a service would start on other data, `prepare` fails unless the request is confirmed.
+//! - `prepare` fails if a planned supporting object or workload has the name of an object outside the project.
+//!
+//! # Assumptions
+//!
+//! Nothing locks the project, and `execute` does not repeat the last two checks. They hold only if no other client
+//! changes the same objects between `prepare` and `execute`.
 
 pub(crate) mod backups;
 pub(crate) mod classes;
@@ -28,9 +40,9 @@ use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
 use super::{binds, ports};
 use data::SUPERSEDED;
-use decide::{Action, Recreate, Step, config_hash, reference};
+use decide::{Action, Recreate, Step, config_hash, counterpart, reference};
 use rkube_api::extensions::docker::VOLUME_GROUP;
-use rkube_api::kinds::{self};
+use rkube_api::kinds;
 use rkube_api::object::{name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
@@ -61,6 +73,14 @@ pub struct Request {
     pub is_confirmed: bool,
     /// A pod whose image and objects are prepared as well. The caller creates it.
     pub one_off: Option<OneOff>,
+}
+
+impl Request {
+    /// The policy of the first of a workload's services that has one.
+    fn recreate_policy(&self, workload: &OwnedWorkload) -> Recreate {
+        let mut services = workload.record.services.iter();
+        services.find_map(|service| self.recreate.get(&service.name)).copied().unwrap_or_default()
+    }
 }
 
 /// The plan of a project, moved to the session's namespace and sorted by how its objects are applied.
@@ -98,13 +118,15 @@ impl Planned {
                 plan.objects.into_iter().filter(|object| !known.contains(&reference(object))),
             );
             for upload in &plan.uploads {
-                // Only `--volume` has this source.
-                if checked
+                // An upload that only `--volume` requests holds no service's data.
+                let is_used_by_service = checked
                     .model
                     .all_bind_sources()
-                    .all(|source| upload.source != Path::new(source.path))
-                    && let Some(claim) =
-                        objects.iter_mut().find(|object| name(object) == upload.claim)
+                    .any(|source| upload.source == Path::new(source.path));
+                if is_used_by_service {
+                    continue;
+                }
+                if let Some(claim) = objects.iter_mut().find(|object| name(object) == upload.claim)
                 {
                     claim["metadata"]["annotations"][SUPERSEDED] = "true".into();
                 }
@@ -186,18 +208,19 @@ impl<'a> Rollout<'a> {
         let mut needed = request.services.clone();
         needed.extend(run.map(|run| run.service.clone()));
         let mut inputs = checked.inputs(&needed)?;
-        (inputs.services, inputs.scale) = (Some(request.services.clone()), request.scale.clone());
+        inputs.services = Some(request.services.clone());
+        inputs.scale = request.scale.clone();
 
-        let mut sources =
+        let service_sources =
             Vec::from_iter(model.bind_sources().filter(|source| needed.contains(source.service)));
-        let of_services = sources.clone();
-        sources.extend(
-            run.into_iter().flat_map(|run| bind_sources(checked, &run.service, &run.volumes)),
-        );
-        let has_ports =
-            needed.iter().any(|name| !request.no_start && !model.services[name].ports.is_empty())
-                || run.is_some_and(|run| !run.ports.is_empty())
-                || model.has_routes();
+        let mut sources = service_sources.clone();
+        if let Some(run) = run {
+            sources.extend(bind_sources(checked, &run.service, &run.volumes));
+        }
+        let starts_service_with_ports =
+            !request.no_start && needed.iter().any(|name| !model.services[name].ports.is_empty());
+        let one_off_has_ports = run.is_some_and(|run| !run.ports.is_empty());
+        let has_ports = starts_service_with_ports || one_off_has_ports || model.has_routes();
         let (tracker, existing, namespace, holders, binds) = tokio::try_join!(
             Tracker::start(session),
             session.list_metadata(&SUPPORTING_KINDS),
@@ -208,47 +231,33 @@ impl<'a> Rollout<'a> {
             locate_binds(session, checked, !sources.is_empty()),
         )?;
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
-        namespace.check(session, !live.is_empty() || !existing.is_empty()).await?;
+        let has_objects = !live.is_empty() || !existing.is_empty();
+        namespace.check(session, has_objects).await?;
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
+        let owners = live.iter().map(OwnedWorkload::owner);
         inputs.allocated_ports =
-            live.iter().map(|w| (w.owner().name.clone(), w.owner().ports.clone())).collect();
-        let recreate = |workload: &OwnedWorkload| {
-            let mut policies =
-                workload.record.services.iter().filter_map(|s| request.recreate.get(&s.name));
-            policies.next().copied().unwrap_or_default()
-        };
-        add_existing(
-            &mut inputs,
-            &existing,
-            live.iter().filter(|w| recreate(w) != Recreate::Always),
-        );
+            owners.map(|owner| (owner.name.clone(), owner.ports.clone())).collect();
+        let recreate = |workload: &OwnedWorkload| request.recreate_policy(workload);
+        let may_stay = live.iter().filter(|workload| recreate(workload) != Recreate::Always);
+        add_existing(&mut inputs, &existing, may_stay);
 
         // Builds can take long, so whatever does not depend on images is checked first.
         let draft = Planned::new(session, checked, &inputs, run)?;
         ports::check(&draft.runnables(), &holders)?;
-        let routes =
-            Vec::from_iter(draft.supporting.iter().filter(|o| o["kind"] == kinds::INGRESS.name));
+        let routes = Vec::from_iter(
+            draft.supporting.iter().filter(|object| object["kind"] == kinds::INGRESS.name),
+        );
         let started = if request.no_start { Vec::new() } else { draft.runnables() };
         conflicts::check(session, &tracker, &routes, &started, &holders).await?;
         objects::check_external(session, &draft.external).await?;
-        let switched = data::switched_uploads(
-            &existing,
-            &of_services,
-            &draft.uploads,
-            &checked.project.directory,
-        );
-        let (switched, problems): (Vec<_>, Vec<_>) =
-            switched.into_iter().map(|(c, why)| (c.clone(), why)).unzip();
+        let directory = &checked.project.directory;
+        let switches =
+            data::switched_uploads(&existing, &service_sources, &draft.uploads, directory);
+        let (switched, problems): (Vec<_>, Vec<_>) = switches.into_iter().unzip();
         confirm(session, request, &problems)?;
-        let uploading = draft.uploads.iter().flat_map(|upload| &upload.services);
-        for name in BTreeSet::from_iter(uploading.filter(|name| model.services[*name].is_global()))
-        {
-            session.ctx.io.warn(&format!(
-                "the global service {name:?} has one replica, because its upload is on one node"
-            ));
-        }
+        warn_about_global_uploads(session, checked, &draft.uploads);
         let is_live = matches!(inputs.binds, Binds::Nodes(_));
         let is_uploaded =
             |path| draft.uploads.iter().any(|upload| Path::new(path).starts_with(&upload.source));
@@ -260,28 +269,25 @@ impl<'a> Rollout<'a> {
         let images = images::obtain(session, checked, &needed, &live, request.images).await?;
         inputs.images = images.by_service.clone();
         let planned = Planned::new(session, checked, &inputs, run)?;
-        for warning in planned.plan.warnings.iter().filter(|w| !draft.plan.warnings.contains(w)) {
+        for warning in
+            planned.plan.warnings.iter().filter(|warning| !draft.plan.warnings.contains(warning))
+        {
             session.ctx.io.warn(&warning.to_string());
         }
         let mut unbound = Vec::new();
         if namespace != Namespace::Missing {
-            let workloads =
-                |all: &[OwnedWorkload]| Vec::from_iter(all.iter().map(|w| w.value().clone()));
-            let services = tracker.read(|snapshot| Vec::from_iter(snapshot.services().cloned()))?;
-            let own = [existing.clone(), services, workloads(&live)].concat();
-            let wanted = [planned.supporting.clone(), workloads(&planned.workloads)].concat();
-            objects::check_ownership(session, &wanted, &own).await?;
+            let mut owned = existing.clone();
+            owned.extend(tracker.read(|snapshot| Vec::from_iter(snapshot.services().cloned()))?);
+            owned.extend(live.iter().map(|workload| workload.value().clone()));
+            let mut to_apply = planned.supporting.clone();
+            to_apply.extend(planned.workloads.iter().map(|workload| workload.value().clone()));
+            objects::check_ownership(session, &to_apply, &owned).await?;
             unbound = classes::check(session, &planned.supporting, &existing).await?;
         }
         let starts = if request.no_start { &BTreeSet::new() } else { &request.services };
         let steps = tracker
             .read(|snapshot| decide::steps(snapshot, &planned.workloads, recreate, starts))?;
-        let replaced =
-            steps.iter().filter(|step| step.action == Action::Replace).filter_map(|step| {
-                let old = live.iter().find(|old| old.name() == step.workload.name())?;
-                Some(data::left_behind(old, &step.workload, &planned.uploads))
-            });
-        confirm(session, request, &Vec::from_iter(replaced.flatten()))?;
+        confirm(session, request, &data_left_behind(&live, &steps, &planned.uploads))?;
         let mut rollout = Rollout {
             session,
             checked,
@@ -317,6 +323,11 @@ impl<'a> Rollout<'a> {
         })
     }
 
+    /// Whether the plan has a supporting object of the same kind and name.
+    fn is_planned(&self, object: &Value) -> bool {
+        counterpart(&self.planned.supporting, object).is_some()
+    }
+
     /// Rejects the rollout if an unreachable node keeps it from removing a workload.
     fn check_removals(&self) -> Result<()> {
         let (mut removed, _) = self.obsolete_and_orphans()?;
@@ -328,12 +339,12 @@ impl<'a> Rollout<'a> {
                 removed.push(old.unwrap_or(&step.workload).clone());
             }
         }
+        // The first check discards all anonymous volumes, so it fails only where `up -V` would not help.
         let anonymous = anonymous_volumes(&self.existing, &removed);
         self.lifecycle().discarding(&anonymous).check_removal(&removed)?;
-        let planned = BTreeSet::from_iter(self.planned.supporting.iter().map(reference));
         let mut discarded = anonymous;
         if !self.request.renew_anonymous_volumes {
-            discarded.retain(|claim| !planned.contains(&reference(claim)));
+            discarded.retain(|claim| !self.is_planned(claim));
         }
         self.lifecycle().discarding(&discarded).check_removal(&removed).map_err(|error| {
             Error::msg(format!(
@@ -363,7 +374,8 @@ impl<'a> Rollout<'a> {
         // The copy of a plan needs no credentials.
         if self.session.simulation.is_none() {
             for secret in pull_secrets::renew(self.session, live, pulled).await? {
-                if secrets.iter().all(|other| name(other) != name(&secret)) {
+                let is_added = secrets.iter().any(|added| name(added) == name(&secret));
+                if !is_added {
                     self.session.report("Secret", name(&secret), "Gets your current credentials");
                     secrets.push(secret);
                 }
@@ -412,33 +424,30 @@ impl<'a> Rollout<'a> {
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;
         objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
         if self.request.no_start {
-            Ok(())
-        } else {
-            backups::report_uncovered(session, planned.workloads.iter().map(|w| w.value())).await;
-            ports::report(session, tracker, &planned.workloads).await?;
-            super::urls::report(session, tracker, &planned.plan, wait, began).await
+            return Ok(());
         }
+        backups::report_uncovered(session, planned.workloads.iter().map(Workload::value)).await;
+        ports::report(session, tracker, &planned.workloads).await?;
+        super::urls::report(session, tracker, &planned.plan, wait, began).await
     }
 
     /// Records which uploads hold current data, updates backup settings, and adds the claims of release 85ef82b7 to
     /// their volume group.
     async fn mark_claims(&self) -> Result<()> {
         for claim in &self.switched {
-            let mark = annotation(claim, SUPERSEDED).is_none().then_some("true");
-            self.session
-                .patch(claim, json!({"metadata": {"annotations": {SUPERSEDED: mark}}}))
-                .await?;
+            let was_superseded = annotation(claim, SUPERSEDED).is_some();
+            // Null removes the annotation.
+            let mark = if was_superseded { None } else { Some("true") };
+            let patch = json!({"metadata": {"annotations": {SUPERSEDED: mark}}});
+            self.session.patch(claim, patch).await?;
         }
         backups::update_settings(self.session, &self.planned.supporting, &self.existing).await?;
         for planned in &self.planned.supporting {
+            let Some(old) = counterpart(&self.existing, planned) else { continue };
             let group = label(planned, VOLUME_GROUP);
-            let mut existing = self.existing.iter();
-            if let Some(old) = existing.find(|old| reference(old) == reference(planned))
-                && label(old, VOLUME_GROUP) != group
-            {
-                self.session
-                    .patch(old, json!({"metadata": {"labels": {VOLUME_GROUP: group}}}))
-                    .await?;
+            if label(old, VOLUME_GROUP) != group {
+                let patch = json!({"metadata": {"labels": {VOLUME_GROUP: group}}});
+                self.session.patch(old, patch).await?;
             }
         }
         Ok(())
@@ -456,18 +465,24 @@ impl<'a> Rollout<'a> {
     /// The workloads to remove, and the orphans that stay. The former are surplus replicas, workloads whose service has
     /// moved to another one, and orphans on request.
     fn obsolete_and_orphans(&self) -> Result<(Vec<OwnedWorkload>, Vec<OwnedWorkload>)> {
-        let mut live = self.tracker.read(|snapshot| snapshot.owned_workloads())?;
-        live.retain(|workload| {
-            self.planned.workloads.iter().all(|planned| planned.name() != workload.name())
-        });
-        let (mut obsolete, mut orphans): (Vec<_>, Vec<_>) = live
-            .into_iter()
-            .partition(|workload| self.request.services.contains(&workload.owner().name));
-        orphans.retain(|workload| {
-            !workload.record.services.iter().any(|s| self.checked.defines(&s.name))
-        });
-        if self.request.remove_orphans || self.checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS")
-        {
+        let mut obsolete = Vec::new();
+        let mut orphans = Vec::new();
+        for workload in self.tracker.read(|snapshot| snapshot.owned_workloads())? {
+            if workload.is_among(&self.planned.workloads) {
+                continue;
+            }
+            let is_requested = self.request.services.contains(&workload.owner().name);
+            let is_defined =
+                workload.record.services.iter().any(|service| self.checked.defines(&service.name));
+            if is_requested {
+                obsolete.push(workload);
+            } else if !is_defined {
+                orphans.push(workload);
+            }
+        }
+        let removes_orphans = self.request.remove_orphans
+            || self.checked.project.is_enabled("COMPOSE_REMOVE_ORPHANS");
+        if removes_orphans {
             obsolete.append(&mut orphans);
         }
         Ok((obsolete, orphans))
@@ -478,9 +493,8 @@ impl<'a> Rollout<'a> {
         if !self.checked.project.is_enabled("COMPOSE_IGNORE_ORPHANS") {
             warn_about_orphans(self.session, &orphans);
         }
-        let planned = BTreeSet::from_iter(self.planned.supporting.iter().map(reference));
         let mut claims = anonymous_volumes(&self.existing, &obsolete);
-        claims.retain(|claim| !planned.contains(&reference(claim)));
+        claims.retain(|claim| !self.is_planned(claim));
         self.lifecycle().discarding(&claims).remove_all(&obsolete).await?;
         retire_volumes(self.session, &self.tracker, claims).await
     }
@@ -488,12 +502,9 @@ impl<'a> Rollout<'a> {
     /// Deletes the anonymous volumes of the workloads that will be created or replaced. Returns the claims' UIDs.
     async fn renew_anonymous_volumes(&self) -> Result<BTreeSet<&str>> {
         let mut replaced = self.tracker.read(|snapshot| snapshot.owned_workloads())?;
-        let steps = self
-            .steps
-            .iter()
-            .filter(|step| matches!(step.action, Action::Create | Action::Replace));
+        let steps = self.steps.iter().filter(|step| !step.keeps_pods());
         let renewed = Vec::from_iter(steps.map(|step| step.workload.clone()));
-        replaced.retain(|workload| renewed.iter().any(|other| other.name() == workload.name()));
+        replaced.retain(|workload| workload.is_among(&renewed));
         let claims = anonymous_volumes(&self.existing, &renewed);
         self.lifecycle().discarding(&claims).remove_all(&replaced).await?;
         delete_volumes(self.session, &self.tracker, claims.clone()).await?;
@@ -509,8 +520,9 @@ fn add_existing<'a>(
 ) {
     inputs.keeps_containers = true;
     for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
-        let is_current = label(claim, labels::VOLUME) == Some(labels::ANONYMOUS);
-        let origin = annotation(claim, labels::NAME).filter(|_| is_current);
+        // A dangling claim keeps its annotation, but must not be mounted again.
+        let is_anonymous = label(claim, labels::VOLUME) == Some(labels::ANONYMOUS);
+        let origin = if is_anonymous { annotation(claim, labels::NAME) } else { None };
         inputs.claims.insert(name(claim).into(), origin.map(Into::into));
     }
     let Binds::Nodes(nodes) = &inputs.binds else { return };
@@ -518,18 +530,40 @@ fn add_existing<'a>(
         let pinned = data::pinned_nodes(workload);
         if nodes.iter().any(|node| pinned.contains(node.as_str())) {
             let hash = config_hash(workload.value()).unwrap_or_default().into();
-            inputs
-                .pinned
-                .insert(workload.name().into(), (hash, data::node_affinity(workload).clone()));
+            let affinity = data::node_affinity(workload).clone();
+            inputs.pinned.insert(workload.name().into(), (hash, affinity));
         }
     }
+}
+
+fn warn_about_global_uploads(session: &Session<'_>, checked: &Checked, uploads: &[Upload]) {
+    for name in BTreeSet::from_iter(uploads.iter().flat_map(|upload| &upload.services)) {
+        if checked.model.services[name].is_global() {
+            session.ctx.io.warn(&format!(
+                "the global service {name:?} has one replica, because its upload is on one node"
+            ));
+        }
+    }
+}
+
+/// Describes the mounts whose data stays behind when the steps replace `live` workloads.
+fn data_left_behind(live: &[OwnedWorkload], steps: &[Step], uploads: &[Upload]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for step in steps.iter().filter(|step| step.action == Action::Replace) {
+        if let Some(old) = live.iter().find(|old| old.name() == step.workload.name()) {
+            problems.extend(data::left_behind(old, &step.workload, uploads));
+        }
+    }
+    problems
 }
 
 /// Stops the command if services would start on other data, unless the user has confirmed that.
 fn confirm(session: &Session<'_>, request: &Request, problems: &[String]) -> Result<()> {
     let problems = Vec::from_iter(problems.iter().map(|problem| printable(problem)));
     if request.is_confirmed || problems.is_empty() {
-        problems.iter().for_each(|problem| session.ctx.io.warn(problem));
+        for problem in &problems {
+            session.ctx.io.warn(problem);
+        }
         return Ok(());
     }
     Err(Error::msg(format!(

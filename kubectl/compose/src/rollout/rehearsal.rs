@@ -53,19 +53,20 @@ pub async fn rehearse(session: &Session<'_>, rollout: &Rollout<'_>) -> Result<()
 
 /// Fails if the report of a plan shows that one of the workloads `at_risk` gets a pod that cannot start.
 pub fn check(session: &Session<'_>, at_risk: &[String], report: &Report) -> Result<()> {
-    let errors = report.blocked.iter().filter_map(|blocked| {
+    let mut errors = Vec::new();
+    for blocked in &report.blocked {
         let workload = &blocked.workload;
         let is_at_risk =
             workload.namespace == session.namespace && at_risk.contains(&workload.name);
-        let is_refused = matches!(blocked.cause, Cause::Rejected | Cause::Unschedulable);
-        (is_at_risk && is_refused).then(|| {
-            Error::msg(printable(&format!(
+        let cannot_start = matches!(blocked.cause, Cause::Rejected | Cause::Unschedulable);
+        if is_at_risk && cannot_start {
+            errors.push(Error::msg(printable(&format!(
                 "nothing was changed, because the new container of {workload} could not start: {}",
                 blocked.message
-            )))
-        })
-    });
-    Error::collect(errors.collect())
+            ))));
+        }
+    }
+    Error::collect(errors)
 }
 
 /// The names of the workloads that stop before their successors start, which have other demands or lose their node.
@@ -94,12 +95,16 @@ fn is_at_risk(snapshot: &Snapshot<'_>, step: &Step) -> bool {
 
 /// The demands of a pod's spec, without the empty objects that the API server adds.
 fn demands(spec: &Value) -> Vec<(&'static str, &Value)> {
-    let pod = POD_DEMANDS.map(|field| (field, &spec[field]));
-    let containers = list(&spec["containers"]).iter();
-    let containers = containers.flat_map(|one| CONTAINER_DEMANDS.map(|field| (field, &one[field])));
-    let volumes = list(&spec["volumes"]).iter();
-    let volumes = volumes.flat_map(|one| VOLUME_DEMANDS.map(|field| (field, &one[field])));
-    let is_empty =
-        |value: &Value| value.is_null() || value.as_object().is_some_and(|o| o.is_empty());
-    pod.into_iter().chain(containers).chain(volumes).filter(|(_, value)| !is_empty(value)).collect()
+    let mut demands = Vec::from(POD_DEMANDS.map(|field| (field, &spec[field])));
+    for container in list(&spec["containers"]) {
+        demands.extend(CONTAINER_DEMANDS.map(|field| (field, &container[field])));
+    }
+    for volume in list(&spec["volumes"]) {
+        demands.extend(VOLUME_DEMANDS.map(|field| (field, &volume[field])));
+    }
+    demands.retain(|(_, value)| {
+        let is_empty_object = value.as_object().is_some_and(|fields| fields.is_empty());
+        !value.is_null() && !is_empty_object
+    });
+    demands
 }

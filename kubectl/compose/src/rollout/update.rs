@@ -31,7 +31,8 @@ pub fn previous(snapshot: &Snapshot<'_>, step: &Step) -> Option<OwnedWorkload> {
 
 /// Whether none of a workload's services is stopped.
 fn runs(workload: &OwnedWorkload) -> bool {
-    let mut controls = workload.record.services.iter().filter_map(|s| workload.control(s));
+    let mut controls =
+        workload.record.services.iter().filter_map(|service| workload.control(service));
     !workload.is_suspended() && controls.all(|control| !control.stopped)
 }
 
@@ -39,18 +40,21 @@ fn runs(workload: &OwnedWorkload) -> bool {
 pub fn is_in_place(live: &OwnedWorkload, step: &Step) -> bool {
     let old = live.value();
     let new = step.workload.value();
+    // A patch can change neither the kind nor the selector.
+    let can_be_patched =
+        old["kind"] == new["kind"] && old["spec"]["selector"] == new["spec"]["selector"];
     step.action == Action::Replace
         && step.workload.is_rolling()
-        && (&old["kind"], &old["spec"]["selector"]) == (&new["kind"], &new["spec"]["selector"])
+        && can_be_patched
         && !is_terminating(old)
         && runs(live)
         && runs(&step.workload)
 }
 
-/// The wanted workload, with a pod template that differs from that of `live`.
-pub fn next(live: &OwnedWorkload, wanted: &OwnedWorkload, now: Timestamp) -> OwnedWorkload {
-    let mut next = wanted.clone();
-    if config_hash(live.value()) == config_hash(wanted.value()) {
+/// The planned workload, with a pod template that differs from that of `live`.
+pub fn next(live: &OwnedWorkload, planned: &OwnedWorkload, now: Timestamp) -> OwnedWorkload {
+    let mut next = planned.clone();
+    if config_hash(live.value()) == config_hash(planned.value()) {
         let template = &mut next.object["spec"]["template"];
         template["metadata"]["annotations"][RESTARTED_AT] = now.to_string().into();
     }
@@ -61,7 +65,7 @@ pub fn next(live: &OwnedWorkload, wanted: &OwnedWorkload, now: Timestamp) -> Own
 pub async fn overwrite(
     session: &Session<'_>,
     live: &OwnedWorkload,
-    wanted: &OwnedWorkload,
+    planned: &OwnedWorkload,
 ) -> Result<Value> {
     let fields = |workload: &OwnedWorkload| {
         let metadata = &workload.value()["metadata"];
@@ -70,7 +74,7 @@ pub async fn overwrite(
         annotations.retain(|key, _| !key.starts_with(CONTROLLER_PREFIX));
         json!({"metadata": {"labels": metadata["labels"], "annotations": annotations}, "spec": spec})
     };
-    let patch = json_merge_two_way(&fields(live), &fields(wanted));
+    let patch = json_merge_two_way(&fields(live), &fields(planned));
     let patched = session.patch(live.value(), patch).await?;
     patched.ok_or_else(|| Error::msg(format!("the workload {} was removed meanwhile", live.name())))
 }
