@@ -525,7 +525,7 @@ impl ProcessFlags {
     pub fn command(&self) -> &[String] {
         match &self.words[1..] {
             [first, rest @ ..] if first == "--" => rest,
-            all => all,
+            command => command,
         }
     }
 }

@@ -1,4 +1,14 @@
 //! Bind mounts: finds the nodes that see the client's files, and otherwise uploads the files into claims.
+//!
+//! # Guarantees
+//!
+//! If a node with this kernel's boot ID does not respond, [`local_nodes`] includes it or fails. The outage of such a
+//! node therefore cannot turn a live mount into an upload.
+//!
+//! # Assumptions
+//!
+//! - A node that sees the project's directory also sees the other sources of its bind mounts. They are not compared.
+//! - The user may list nodes. Otherwise no node counts as local.
 
 mod claims;
 mod uploader;
@@ -45,17 +55,17 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
         }
         _ => {}
     }
-    let Some((own, path)) = platform::identity(project_dir).zip(project_dir.to_str()) else {
-        return Ok(Vec::new());
-    };
+    let Some(identity) = platform::identity(project_dir) else { return Ok(Vec::new()) };
+    let Some(path) = project_dir.to_str() else { return Ok(Vec::new()) };
     let http = ctx.http().await?;
     let nodes = match http.get("/api/v1/nodes").await {
         // Such a user can still mount paths of the node. An upload reports the missing permission.
         Err(error) if error.is_forbidden() => Value::Null,
         nodes => nodes?,
     };
-    let here = list(&nodes["items"]).iter();
-    let here = here.filter(|node| node["status"]["nodeInfo"]["bootID"] == own.boot_id);
+    let on_this_kernel = list(&nodes["items"]).iter();
+    let on_this_kernel =
+        on_this_kernel.filter(|node| node["status"]["nodeInfo"]["bootID"] == identity.boot_id);
     let look = async |node: &Value| {
         let name = text(&node["metadata"]["name"]).to_owned();
         if is_node_unreachable(node) {
@@ -64,7 +74,7 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
         let route = Route::new(&name, &["files", "identity"]).with_query("path", path);
         let request = route.call::<Identity>(http, Method::GET, Vec::new());
         let sight = match tokio::time::timeout(IDENTITY_TIMEOUT, request).await {
-            Ok(Ok(theirs)) if theirs == own => Sight::Same,
+            Ok(Ok(reported)) if reported == identity => Sight::Same,
             Ok(Ok(_)) => Sight::Different,
             Ok(Err(error)) if error.is_not_found() => Sight::Different,
             Ok(Err(error)) => Sight::Unknown(needs_administrator(error)),
@@ -72,7 +82,7 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
         };
         (name, sight)
     };
-    choose(join_all(here.map(look)).await)
+    choose(join_all(on_this_kernel.map(look)).await)
 }
 
 /// An outage must not change the result, because a service would be replaced and get other data. So a node that does

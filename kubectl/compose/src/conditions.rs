@@ -118,16 +118,22 @@ pub fn obstacle(
         let pod = container.pod.map(|pod| name(pod).to_owned());
         Obstacle { container: container.name(project), pod, reason, limit }
     };
-    let obstacles = containers.iter().filter_map(|c| Some(obstacle(c, reason(snapshot, c, goal)?)));
-    obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX)).or_else(|| {
-        let deadline = workload.value()["spec"]["progressDeadlineSeconds"].as_u64();
-        let reason =
-            ("is ready, and the update continues".into(), deadline.map(Duration::from_secs));
-        (is_update && !workload.is_rolled_out())
-            .then(|| obstacle(&containers[containers.len() - 1], reason))
-    })
+    let obstacles = containers
+        .iter()
+        .filter_map(|container| Some(obstacle(container, reason(snapshot, container, goal)?)));
+    let most_urgent = obstacles.min_by_key(|obstacle| obstacle.limit.unwrap_or(Duration::MAX));
+    if most_urgent.is_some() {
+        return most_urgent;
+    }
+    if !is_update || workload.is_rolled_out() {
+        return None;
+    }
+    let deadline = workload.value()["spec"]["progressDeadlineSeconds"].as_u64();
+    let reason = ("is ready, and the update continues".into(), deadline.map(Duration::from_secs));
+    Some(obstacle(containers.last()?, reason))
 }
 
+/// The [`Obstacle::reason`] and the [`Obstacle::limit`] of a container; `None` if it has reached the goal.
 type Reason = Option<(String, Option<Duration>)>;
 
 fn fatal(reason: impl Into<String>) -> Reason {
@@ -207,15 +213,19 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
         (_, State::Running) if health_limit.is_none() || status["ready"] == true => None,
         (_, State::Running) if condition["reason"] == kept::UNHEALTHY => fatal("is not healthy"),
         (_, State::Running) => {
-            Some(("is not healthy".into(), health_limit.filter(|_| condition.is_null())))
+            // The agent reports when a kept container is unhealthy, so only other containers need a timeout.
+            let timeout = if condition.is_null() { health_limit } else { None };
+            Some(("is not healthy".into(), timeout))
         }
     }
 }
 
 fn always_restarts(container: &Container<'_>) -> bool {
     let spec = container.workload.pod_spec();
-    let own = list(&spec["containers"]).iter().find(|c| c["name"] == container.service.container);
-    own.and_then(|own| own.get("restartPolicy")).unwrap_or(&spec["restartPolicy"]) == "Always"
+    let mut entries = list(&spec["containers"]).iter();
+    let entry = entries.find(|entry| entry["name"] == container.service.container);
+    let container_policy = entry.and_then(|entry| entry.get("restartPolicy"));
+    container_policy.unwrap_or(&spec["restartPolicy"]) == "Always"
 }
 
 /// Why a container has not started.
@@ -242,11 +252,13 @@ fn startup(snapshot: &Snapshot<'_>, container: &Container<'_>) -> Reason {
         });
     }
     let init = list(&pod["status"]["initContainerStatuses"]);
-    if let Some(hook) =
-        init.iter().find(|s| s["ready"] != true && last_exit(s)["exitCode"].as_i64() > Some(0))
-    {
-        let (hook, code) = (text(&hook["name"]), &last_exit(hook)["exitCode"]);
-        return fatal(format!("failed to start: its init container {hook} exited ({code})"));
+    for status in init {
+        let code = &last_exit(status)["exitCode"];
+        let has_failed = status["ready"] != true && code.as_i64().is_some_and(|code| code > 0);
+        if has_failed {
+            let hook = text(&status["name"]);
+            return fatal(format!("failed to start: its init container {hook} exited ({code})"));
+        }
     }
     for waiting in init.iter().chain([container.status()]).map(|status| &status["state"]["waiting"])
     {

@@ -8,7 +8,7 @@ use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::balancer::{self, PORT_TAKEN};
 use rkube_api::extensions::docker::{LOCALHOST_PORTS, localhost_key};
-use rkube_api::kinds::{self};
+use rkube_api::kinds;
 use rkube_api::object::{condition, list, name, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{PublishedPort, labels};
@@ -73,13 +73,13 @@ pub fn held_by_project(snapshot: &Snapshot<'_>) -> Vec<(u16, Protocol)> {
 pub async fn holders(session: &Session<'_>) -> Result<Holders> {
     let services = match session.http.get(&kinds::SERVICE.collection("")).await {
         Err(error) if error.is_forbidden() => return Ok(Holders::new()),
-        other => kinds::SERVICE.items(other?),
+        response => kinds::SERVICE.items(response?),
     };
     let mut holders = Holders::new();
     for service in &services {
         let namespace = text(&service["metadata"]["namespace"]);
-        let is_own = namespace == session.namespace && session.owns(service);
-        if !is_own && holds_node_ports(service) {
+        let is_of_project = namespace == session.namespace && session.owns(service);
+        if !is_of_project && holds_node_ports(service) {
             holders.extend(
                 ports_of(service).map(|port| (port, format!("{namespace}/{}", name(service)))),
             );
@@ -118,41 +118,57 @@ pub async fn await_balancers(
     if session.simulation.is_some() {
         return Ok(());
     }
-    for wanted in applied.iter().filter(|object| is_balancer(object)) {
-        // `Err` holds the load balancer's objection, if it has one.
-        let status = |snapshot: &Snapshot<'_>| {
-            let mut services = snapshot.services();
-            let live = services
-                .find(|s| name(s) == name(wanted) && is_balancer(s))
-                .unwrap_or(&Value::Null);
-            let mut conditions = list(&live["status"]["conditions"]).iter();
-            match conditions.find(|c| c["type"] == balancer::CONDITION && c["status"] == "False") {
-                _ if awaits_endpoints(live) => Ok(()),
-                None if !ingress(live).is_empty() => Ok(()),
-                objection => Err(objection.map(|condition| text(&condition["message"]).to_owned())),
-            }
-        };
+    for service in applied.iter().filter(|object| is_balancer(object)) {
+        let state = |snapshot: &Snapshot<'_>| balancer_state(snapshot, name(service));
         // A conflict may be brief, when two services swap their ports.
-        drop(tokio::time::timeout(PUBLISH_TIMEOUT, tracker.wait_for(|s| status(s).is_ok())).await);
-        let shown = format!("service/{} in the namespace {}", name(wanted), session.namespace);
-        match tracker.read(status)? {
-            Ok(()) => {}
-            Err(Some(cause)) => {
+        let accepted = tracker.wait_for(|snapshot| state(snapshot) == BalancerState::Accepted);
+        drop(tokio::time::timeout(PUBLISH_TIMEOUT, accepted).await);
+        let shown = format!("service/{} in the namespace {}", name(service), session.namespace);
+        match tracker.read(state)? {
+            BalancerState::Accepted => {}
+            BalancerState::Rejected(cause) => {
                 return Err(Error::msg(format!("failed to publish the ports of {shown}: {cause}")));
             }
-            Err(None) => session
-                .ctx
-                .io
-                .warn(&format!("no load balancer has assigned an address to {shown} yet")),
+            BalancerState::Pending => {
+                let warning = format!("no load balancer has assigned an address to {shown} yet");
+                session.ctx.io.warn(&warning);
+            }
         }
     }
     Ok(())
 }
 
+/// What the load balancer has reported about the ports of a Service.
+#[derive(Eq, PartialEq)]
+enum BalancerState {
+    Pending,
+    Accepted,
+    /// Holds the condition's message.
+    Rejected(String),
+}
+
+fn balancer_state(snapshot: &Snapshot<'_>, service_name: &str) -> BalancerState {
+    let Some(service) = find_balancer(snapshot, service_name) else {
+        return BalancerState::Pending;
+    };
+    if awaits_endpoints(service) {
+        return BalancerState::Accepted;
+    }
+    for condition in list(&service["status"]["conditions"]) {
+        if condition["type"] == balancer::CONDITION && condition["status"] == "False" {
+            return BalancerState::Rejected(text(&condition["message"]).to_owned());
+        }
+    }
+    if ingress(service).is_empty() { BalancerState::Pending } else { BalancerState::Accepted }
+}
+
+fn find_balancer<'a>(snapshot: &Snapshot<'a>, service_name: &str) -> Option<&'a Value> {
+    snapshot.services().find(|service| name(service) == service_name && is_balancer(service))
+}
+
 fn services_of(tracker: &Tracker, workload: &str) -> Result<Vec<Value>> {
-    tracker.read(|s| {
-        s.services().filter(|s| label(s, labels::SERVICE) == Some(workload)).cloned().collect()
-    })
+    let is_of_workload = |service: &&Value| label(service, labels::SERVICE) == Some(workload);
+    tracker.read(|snapshot| snapshot.services().filter(is_of_workload).cloned().collect())
 }
 
 /// Frees the published ports of a stopped workload for other projects, as Docker does.
@@ -163,12 +179,9 @@ pub async fn release(session: &Session<'_>, tracker: &Tracker, workload: &str) -
         let mut spec = Value::from_iter(BALANCER_FIELDS.map(|field| (field, Value::Null)));
         spec["type"] = "ClusterIP".into();
         let annotations = json!({RELEASED_SPEC: saved.to_string(), APPLIED_HASH: null});
-        session
-            .patch(service, json!({"metadata": {"annotations": annotations}, "spec": spec}))
-            .await?;
-        let is_released =
-            |s: &Snapshot<'_>| !s.services().any(|s| name(s) == name(service) && is_balancer(s));
-        tracker.wait_for(is_released).await?;
+        let patch = json!({"metadata": {"annotations": annotations}, "spec": spec});
+        session.patch(service, patch).await?;
+        tracker.wait_for(|snapshot| find_balancer(snapshot, name(service)).is_none()).await?;
     }
     Ok(())
 }
@@ -181,7 +194,8 @@ pub async fn reclaim(session: &Session<'_>, tracker: &Tracker, workload: &str) -
             Error::msg(format!("failed to parse the annotation {RELEASED_SPEC}: {error}"))
         })?;
         let patch = json!({"metadata": {"annotations": {RELEASED_SPEC: null}}, "spec": spec});
-        await_balancers(session, tracker, session.patch(service, patch).await?.as_slice()).await?;
+        let patched = session.patch(service, patch).await?;
+        await_balancers(session, tracker, patched.as_slice()).await?;
     }
     Ok(())
 }
@@ -197,7 +211,7 @@ impl Forwarded {
             Err(error) if error.is_not_found() || error.is_forbidden() => {
                 Ok(Forwarded(Value::Null))
             }
-            other => other.map(Forwarded),
+            response => response.map(Forwarded),
         }
     }
 
@@ -235,8 +249,8 @@ impl Forwarded {
         if let Some(number) = self.port(port) {
             return vec![(Ipv4Addr::LOCALHOST, number).into()];
         }
-        let has_port = |s: &&Value| {
-            is_balancer(s) && ports_of(s).any(|p| p == (port.published, port.protocol))
+        let has_port = |service: &&Value| {
+            is_balancer(service) && ports_of(service).any(|p| p == (port.published, port.protocol))
         };
         let entries = snapshot.services().filter(has_port).flat_map(ingress);
         let addresses = entries.filter_map(|entry| text(&entry["ip"]).parse::<IpAddr>().ok());
@@ -257,7 +271,9 @@ pub async fn report(
     // With `mode: host`, a port gets its address when a container has started. It is shown as pending otherwise.
     let has_addresses = tracker.wait_for(|snapshot| {
         let is_shown = |service: &&Value| {
-            workloads.iter().any(|w| label(service, labels::SERVICE) == Some(w.name()))
+            workloads
+                .iter()
+                .any(|workload| label(service, labels::SERVICE) == Some(workload.name()))
         };
         !snapshot.services().filter(is_shown).any(awaits_endpoints)
     });
@@ -304,9 +320,8 @@ async fn warn_of_taken_ports(session: &Session<'_>) -> Result<()> {
         events => events?,
     };
     let mut services = Vec::new();
-    for name in BTreeSet::from_iter(
-        list(&events["items"]).iter().map(|event| text(&event["involvedObject"]["name"])),
-    ) {
+    let names = list(&events["items"]).iter().map(|event| text(&event["involvedObject"]["name"]));
+    for name in BTreeSet::from_iter(names) {
         services.extend(session.get(kinds::SERVICE, name).await?);
     }
     // `why` knows which conflicts have ended. Its finding has the event's reason as its code.

@@ -75,7 +75,7 @@ impl Testers {
         let scheme = if is_secure { "https" } else { "http" };
         let entrances = snapshot.nodes.iter().filter(|node| {
             let is_closed = annotation(node, CLOSED_PORTS)
-                .is_some_and(|closed| closed.split(',').any(|other| other == scheme));
+                .is_some_and(|closed| closed.split(',').any(|entry| entry == scheme));
             !is_closed && !is_node_unreachable(node) && label(node, EXCLUDED).is_none()
         });
         let mut nodes = Vec::from_iter(entrances.take(MAX_NODES).map(|node| name(node).to_owned()));
@@ -99,7 +99,7 @@ impl Testers {
             loop {
                 let verdict = ask(session, &path).await;
                 let is_final = verdict.is_final();
-                verdicts.send_modify(|all| all[index] = verdict);
+                verdicts.send_modify(|verdicts| verdicts[index] = verdict);
                 if is_final {
                     return;
                 }
@@ -109,8 +109,9 @@ impl Testers {
         };
         let mut all_nodes = std::pin::pin!(join_all(self.nodes.iter().enumerate().map(repeat)));
         let mut progress = verdicts.subscribe();
-        let any_node =
-            async { progress.wait_for(|all| all.iter().any(Verdict::is_served)).await.is_ok() };
+        let any_node = async {
+            progress.wait_for(|verdicts| verdicts.iter().any(Verdict::is_served)).await.is_ok()
+        };
         let is_spreading = tokio::select! {
             _ = timeout_at(deadline, &mut all_nodes) => false,
             is_served = any_node => is_served,

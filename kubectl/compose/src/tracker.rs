@@ -75,11 +75,11 @@ impl Tracker {
             let error = keep_current(&http, kind, &path, revision, &collections).await;
             let is_denied = OPTIONAL_KINDS.contains(&kind) && error.is_forbidden();
             if is_denied {
-                collections.send_modify(|all| drop(all.remove(&kind)));
+                collections.send_modify(|by_kind| drop(by_kind.remove(&kind)));
             } else if kind != kinds::EVENT {
                 let message =
                     format!("failed to watch the {} objects: {}", kind.name, error.unprefixed());
-                collections.send_modify(|all| drop(all.insert(kind, Err(message))));
+                collections.send_modify(|by_kind| drop(by_kind.insert(kind, Err(message))));
             }
         });
     }
@@ -115,7 +115,7 @@ impl Tracker {
 fn store(collections: &watch::Sender<Collections>, kind: Kind, list: Value) -> String {
     let revision = text(&list["metadata"]["resourceVersion"]).to_owned();
     let objects = kind.items(list).into_iter().map(|object| (name(&object).to_owned(), object));
-    collections.send_modify(|all| drop(all.insert(kind, Ok(objects.collect()))));
+    collections.send_modify(|by_kind| drop(by_kind.insert(kind, Ok(objects.collect()))));
     revision
 }
 
@@ -136,7 +136,7 @@ async fn keep_current(
             };
             failures = 0;
             let on_event = |event| {
-                collections.send_modify(|all| apply_event(all, kind, event));
+                collections.send_modify(|by_kind| apply_event(by_kind, kind, event));
                 Ok(())
             };
             http.changes(path, JSON, revision, on_event).await

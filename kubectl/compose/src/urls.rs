@@ -61,7 +61,8 @@ pub async fn report(
     };
     let mut routes = Vec::new();
     for service in &plan.services {
-        let ingresses = service.objects.iter().filter(|o| o["kind"] == kinds::INGRESS.name);
+        let ingresses =
+            service.objects.iter().filter(|object| object["kind"] == kinds::INGRESS.name);
         routes.extend(ingresses.map(|ingress| Route { service: &service.record.name, ingress }));
     }
     let results =
@@ -191,8 +192,8 @@ async fn report_certificates(
 ) -> Result<()> {
     let outcome = |snapshot: &Snapshot<'_>, ingress: &Value| {
         let live = snapshot.others.iter().find(|live| name(live) == name(ingress))?;
-        let mut all = acme::statuses(annotation(live, acme::STATUS)).into_iter();
-        all.find(|(_, status)| status.expires.is_some() || status.problem.is_some())
+        let mut statuses = acme::statuses(annotation(live, acme::STATUS)).into_iter();
+        statuses.find(|(_, status)| status.expires.is_some() || status.problem.is_some())
     };
     let tracker =
         Tracker::of(session.http, &[(kinds::INGRESS, session.list_path(kinds::INGRESS))]).await?;
@@ -204,10 +205,14 @@ async fn report_certificates(
     for (host, ingress) in by_host {
         let (secret, status): (_, Status) =
             tracker.read(|snapshot| outcome(snapshot, ingress))?.unwrap_or_default();
-        if let (Some(expiry), None) = (status.expires, status.failure()) {
+        if let Some(expiry) = status.expires
+            && status.failure().is_none()
+        {
             session.report("Certificate", host, &format!("Valid until {}", expiry.strftime("%F")));
-            local_secret = local_secret
-                .or((acme::is_local(host) && status.problem.is_none()).then_some(secret));
+            let is_from_local_ca = acme::is_local(host) && status.problem.is_none();
+            if is_from_local_ca && local_secret.is_none() {
+                local_secret = Some(secret);
+            }
         } else {
             let cause = status
                 .problem

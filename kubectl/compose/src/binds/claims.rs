@@ -76,10 +76,14 @@ pub async fn bind(
         let claim =
             list(&existing["items"]).iter().find(|claim| claim["metadata"]["name"] == *name);
         let claim = claim.ok_or_else(|| Error::msg(format!("the claim {name} does not exist")))?;
-        let has_claim = |spec: &&Value| claim_names(spec).any(|other| other == name);
-        if !is_bound(claim) && !unbound.iter().any(|(_, spec)| has_claim(spec)) {
-            unbound.push((claim, specs.iter().copied().find(has_claim).unwrap_or(&Value::Null)));
+        let has_claim = |spec: &&Value| claim_names(spec).any(|mounted| mounted == name);
+        // One placeholder binds all claims of its spec.
+        let has_placeholder = unbound.iter().any(|(_, spec)| has_claim(spec));
+        if is_bound(claim) || has_placeholder {
+            continue;
         }
+        let spec = specs.iter().copied().find(has_claim).unwrap_or(&Value::Null);
+        unbound.push((claim, spec));
     }
     let pods = unbound.into_iter().map(|(claim, spec)| placeholder(claim, spec));
     try_join_all(pods.map(|pod| schedule(http, namespace, pod))).await.map(drop)

@@ -1,11 +1,20 @@
 //! Keeps the copy of one bind mount's source current.
+//!
+//! # Guarantees
+//!
+//! - A removal is sent only for a path in the volume's manifest, so not for a file that only a container has created.
+//! - Nothing is removed if the source is missing, or at and below a path that the scan has skipped.
+//!
+//! # Assumptions
+//!
+//! Each change carries the manifest's entry for its path. The node uses it to detect and keep a container's version.
 
 use super::{claims, needs_administrator};
 use crate::file_sync::scan::{Scan, Visit, join, local_path};
 use crate::file_sync::{self, Route, Transfer};
 use http::Method;
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
-use rkube_api::extensions::file_sync::{Change, Entry, Kind, Manifest, Outcome, Record};
+use rkube_api::extensions::file_sync::{Change, Entry, Kind, Manifest, Outcome, UploadedEntry};
 use rkube_api::object::text;
 use rkube_compose_planner::Upload;
 use rkube_kubectl_core::client::Http;
@@ -42,12 +51,14 @@ impl Uploader {
         }
         let route = Route::new(node, &["files", "volumes", volume]);
         let manifest = route.call::<Manifest>(http, Method::GET, Vec::new()).await;
-        let records =
-            manifest.map_err(needs_administrator)?.into_iter().filter_map(|(path, record)| {
-                let rest = path.strip_prefix(&upload.path)?;
-                Some((rest.strip_prefix('/').or(rest.is_empty().then_some(""))?.to_owned(), record))
-            });
-        let records = records.collect();
+        let mut records = Manifest::new();
+        for (path, record) in manifest.map_err(needs_administrator)? {
+            let Some(rest) = path.strip_prefix(&upload.path) else { continue };
+            let relative = if rest.is_empty() { Some("") } else { rest.strip_prefix('/') };
+            if let Some(relative) = relative {
+                records.insert(relative.to_owned(), record);
+            }
+        }
         Ok(Self { source: upload.source.clone(), base: upload.path.clone(), route, records })
     }
 
@@ -59,7 +70,8 @@ impl Uploader {
         let skipped =
             scan.skipped.iter().map(|(path, why)| format!("{:?}: {why}", self.local(path)));
         warn(ctx, "not uploading", skipped.collect());
-        let transfers = self.transfers(&scan, self.source.try_exists().unwrap_or(true));
+        let source_exists = self.source.try_exists().unwrap_or(true);
+        let transfers = self.transfers(&scan, source_exists);
         let mut sent = 0;
         let mut conflicts = Vec::new();
         let done = |transfer: &Transfer, outcome: Outcome| {
@@ -101,12 +113,16 @@ impl Uploader {
             Transfer { change, source: self.local(path) }
         };
         if source_exists {
-            let is_same = |old: &Record, entry: &Entry| old.entry == *entry && !old.is_partial();
+            let is_same =
+                |old: &UploadedEntry, entry: &Entry| old.entry == *entry && !old.is_partial();
             return scan.difference(&self.records, is_same).iter().map(transfer).collect();
+        }
+        if !self.records.is_empty() {
+            return Vec::new();
         }
         let mode = if cfg!(target_os = "linux") { 0o755 } else { 0o777 };
         let directory = Entry { kind: Kind::Directory, mode, owner: (0, 0) };
-        Vec::from_iter(self.records.is_empty().then(|| transfer(("", Some(&directory)))))
+        vec![transfer(("", Some(&directory)))]
     }
 }
 
@@ -114,7 +130,8 @@ fn warn(ctx: &Context, action: &str, subjects: Vec<String>) {
     for subject in subjects.iter().take(MAX_WARNINGS) {
         ctx.io.warn(&format!("{action} {subject}"));
     }
-    if let more @ 1.. = subjects.len().saturating_sub(MAX_WARNINGS) {
+    if subjects.len() > MAX_WARNINGS {
+        let more = subjects.len() - MAX_WARNINGS;
         ctx.io.warn(&format!("{action} {more} more paths"));
     }
 }
@@ -143,7 +160,7 @@ mod tests {
             let digest = (like == "same").then(|| "1".to_owned());
             uploader
                 .records
-                .insert(path.into(), Record { entry: scan.entries[like].clone(), digest });
+                .insert(path.into(), UploadedEntry { entry: scan.entries[like].clone(), digest });
         }
         assert_eq!(paths(&uploader, true), ["content/gone", "content/new", "content/partial"]);
         assert!(paths(&uploader, false).is_empty());

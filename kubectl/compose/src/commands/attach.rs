@@ -43,19 +43,27 @@ pub fn gated<'a>(
     if !variables.chain(of_image).all(is_identifier) {
         return None;
     }
-    let own = |field: &str| {
+    let of_container = |field: &str| {
         Vec::from_iter(list(&container[field]).iter().map(|word| text(word).to_owned()))
     };
     let default = |field: &str| {
         Vec::from_iter(list(&image[field]).iter().map(|word| text(word).replace('$', "$$")))
     };
-    let words = match (own("command"), own("args")) {
-        (command, args) if !command.is_empty() => [command, args].concat(),
-        _ if image.is_null() => return None,
-        (_, args) if !args.is_empty() => [default("Entrypoint"), args].concat(),
-        _ => [default("Entrypoint"), default("Cmd")].concat(),
+    let command = of_container("command");
+    let args = of_container("args");
+    let words = if !command.is_empty() {
+        [command, args].concat()
+    } else if image.is_null() {
+        return None;
+    } else if !args.is_empty() {
+        [default("Entrypoint"), args].concat()
+    } else {
+        [default("Entrypoint"), default("Cmd")].concat()
     };
-    let mut container = (!words.is_empty()).then_some(container.clone())?;
+    if words.is_empty() {
+        return None;
+    }
+    let mut container = container.clone();
     json_patch::merge(
         &mut container,
         &json!({"command": GATE, "args": words, "stdin": true, "stdinOnce": true}),
@@ -78,7 +86,9 @@ pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) 
         }
         stdin.write_all(b"\n").await?;
     }
-    if let Some(mut stdin) = process.stdin.take_if(|_| !streams.stdin) {
+    if !streams.stdin
+        && let Some(mut stdin) = process.stdin.take()
+    {
         stdin.shutdown().await?;
     }
     if let Some(stdout) = process.stdout.as_mut()
@@ -113,12 +123,10 @@ async fn await_echo(
 
 /// Prints a container's output from its log, and passes stdin to it unless it has already exited.
 pub async fn through_log(session: &Session<'_>, pod: &Info, streams: &Streams) -> Result<()> {
-    let attached = if streams.stdin {
-        stream::start(session.ctx, pod, None, streams).await
-    } else {
+    if !streams.stdin {
         return print_log(session, pod, streams, true).await;
-    };
-    let mut process = match attached {
+    }
+    let mut process = match stream::start(session.ctx, pod, None, streams).await {
         Ok(process) => process,
         Err(error) if error.is_forbidden() => return Err(error),
         Err(_) => return print_log(session, pod, streams, true).await,

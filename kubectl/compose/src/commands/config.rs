@@ -42,8 +42,10 @@ pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<
             })
             .collect()
     } else if args.profiles {
-        let all = services().map(|(_, service)| service).chain(project.disabled_services.values());
-        all.flat_map(|service| list(&service["profiles"]))
+        let defined =
+            services().map(|(_, service)| service).chain(project.disabled_services.values());
+        defined
+            .flat_map(|service| list(&service["profiles"]))
             .map(|profile| text(profile).into())
             .collect()
     } else if args.output.format == "json" {
@@ -81,11 +83,10 @@ fn restrict(model: &mut Value, names: &[String]) {
     }
     let Some(sections) = model.as_object_mut() else { return };
     sections.retain(|section, entries| {
-        let Some(entries) =
-            entries.as_object_mut().filter(|_| SECTIONS.contains(&section.as_str()))
-        else {
+        if !SECTIONS.contains(&section.as_str()) {
             return true;
-        };
+        }
+        let Some(entries) = entries.as_object_mut() else { return true };
         entries.retain(|key, _| kept.iter().any(|(kind, name)| kind == section && name == key));
         !entries.is_empty()
     });
@@ -107,7 +108,7 @@ pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Resul
     let objects = plan
         .all_objects()
         .into_iter()
-        .filter(|o| ctx.flags.namespace.is_none() || o["kind"] != "Namespace");
+        .filter(|object| ctx.flags.namespace.is_none() || object["kind"] != "Namespace");
     let mut objects =
         Vec::from_iter(objects.map(|object| in_namespace(object.clone(), &namespace)));
     if objects.iter().any(needs_storage_class) {

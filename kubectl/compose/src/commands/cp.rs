@@ -10,18 +10,19 @@ use std::path::Path;
 
 /// Splits `SERVICE:PATH`. A local path may contain a colon if it starts with a dot or is absolute.
 fn remote(text: &str) -> Option<(&str, &str)> {
-    text.split_once(':').filter(|_| !text.starts_with('.') && !Path::new(text).is_absolute())
+    let is_local = text.starts_with('.') || Path::new(text).is_absolute();
+    if is_local { None } else { text.split_once(':') }
 }
 
 pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()> {
     let from = args.source.as_str();
     let to = args.destination.as_str();
+    if from == "-" || to == "-" {
+        return Err(Error::msg(
+            "archives on stdin and stdout are not supported; run tar with `compose exec -T`",
+        ));
+    }
     let ((service, path), is_upload) = match (remote(from), remote(to)) {
-        _ if from == "-" || to == "-" => {
-            return Err(Error::msg(
-                "archives on stdin and stdout are not supported; run tar with `compose exec -T`",
-            ));
-        }
         (Some(source), None) => (source, false),
         (None, Some(destination)) => (destination, true),
         _ => return Err(Error::msg("exactly one of the paths must have the form SERVICE:PATH")),

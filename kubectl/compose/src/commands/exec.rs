@@ -78,8 +78,12 @@ fn wrap(
     let mut script = |script: &str, argument: Option<&str>| {
         words.extend(["sh", "-c", script, "sh"].into_iter().chain(argument).map(String::from));
     };
-    flags.workdir.iter().for_each(|directory| script(CHANGE_DIRECTORY, Some(directory)));
-    user.iter().for_each(|user| script(SWITCH_USER, Some(user)));
+    if let Some(directory) = &flags.workdir {
+        script(CHANGE_DIRECTORY, Some(directory));
+    }
+    if let Some(user) = user {
+        script(SWITCH_USER, Some(user));
+    }
     if flags.detach {
         script(DETACH, None);
     }

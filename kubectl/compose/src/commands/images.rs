@@ -40,11 +40,19 @@ pub enum Source {
     Resolve(PullPolicy),
 }
 
+impl Source {
+    fn may_build(self) -> bool {
+        !matches!(self, Source::Resolve(_))
+    }
+}
+
 /// How `up` obtains a service's image. As in Docker Compose, a buildable image with a name is pulled if possible.
 pub fn source(service: &Service, flags: ImageFlags) -> Source {
     let can_build = service.build.is_some() && !flags.no_build;
+    if can_build && flags.build {
+        return Source::Build;
+    }
     let policy = match (flags.pull, service.pull_policy.unwrap_or_default()) {
-        _ if can_build && flags.build => return Source::Build,
         (Pull::Policy, model::PullPolicy::Build) if can_build => return Source::Build,
         _ if service.image.is_none() => PullPolicy::Never,
         (Pull::Always, _) | (Pull::Policy, model::PullPolicy::Always) => PullPolicy::Always,
@@ -83,39 +91,48 @@ pub async fn obtain(
     // Services may share an image, which only one of them needs to build.
     let mut sources = BTreeMap::<String, (&str, Source)>::new();
     for name in services {
-        let next = (name.as_str(), source(&model.services[name], flags));
-        let first = sources.entry(model.image_name(name)).or_insert(next);
-        if matches!(first.1, Source::Resolve(_)) && !matches!(next.1, Source::Resolve(_)) {
-            *first = next;
+        let source = source(&model.services[name], flags);
+        let (builder, chosen) =
+            sources.entry(model.image_name(name)).or_insert((name.as_str(), source));
+        if source.may_build() && !chosen.may_build() {
+            *builder = name.as_str();
+            *chosen = source;
         }
     }
-    let is_only_named = sources.values().all(|(_, source)| matches!(source, Source::Resolve(_)));
+    let builds_nothing = sources.values().all(|(_, source)| !source.may_build());
+    let only_pulls_missing =
+        sources.values().all(|(_, source)| *source == Source::Resolve(PullPolicy::Missing));
     let resolved = async {
         let node = build::choose_node(ctx).await?;
         let deployed = deployed_references(live);
-        let all = sources.iter().map(|(image, (_, source))| {
+        let resolutions = sources.iter().map(|(image, (_, source))| {
             let deployed = deployed.get(image.as_str()).copied();
             resolve(session, &node, image, deployed, *source, flags)
         });
-        try_join_all(all).await
+        try_join_all(resolutions).await
     };
     let found = match resolved.await {
-        Err(error)
-            if error.is_forbidden()
-                && sources.values().all(|(_, s)| *s == Source::Resolve(PullPolicy::Missing)) =>
-        {
+        Err(error) if error.is_forbidden() && only_pulls_missing => {
             ctx.io.warn(
                 "cannot inspect images without access to nodes and nodes/proxy: their HEALTHCHECK and VOLUME are \
                  unknown, and a changed tag is not noticed",
             );
             return Ok(Obtained { pulled: services.clone(), ..Obtained::default() });
         }
-        Err(_) if is_only_named && build::is_simulated(ctx).await => return Ok(Obtained::default()),
-        other => other?,
+        Err(_) if builds_nothing && build::is_simulated(ctx).await => {
+            return Ok(Obtained::default());
+        }
+        result => result?,
     };
-    let missing = sources.values().zip(&found).filter(|(_, found)| found.is_none());
-    let missing = missing.filter(|_| session.simulation.is_none());
-    let missing = BTreeSet::from_iter(missing.map(|((service, _), _)| (*service).to_owned()));
+    let mut missing = BTreeSet::new();
+    // A simulation builds nothing.
+    if session.simulation.is_none() {
+        for ((service, _), found) in sources.values().zip(&found) {
+            if found.is_none() {
+                missing.insert((*service).to_owned());
+            }
+        }
+    }
     let args = BuildArgs { quiet: flags.quiet_build, ..BuildArgs::default() };
     let built = build_all(session, checked, missing, &args).await?;
 
@@ -126,12 +143,16 @@ pub async fn obtain(
         let (builder, source) = sources[&image];
         let Some(image) = found[&image].as_ref().or_else(|| built.get(builder)) else {
             // Only a simulation lacks images.
-            obtained.pulled.extend(matches!(source, Source::Resolve(_)).then(|| name.clone()));
+            if !source.may_build() {
+                obtained.pulled.insert(name.clone());
+            }
             continue;
         };
         let images::Image { reference, id, config, shared, .. } = image.clone();
         obtained.by_service.insert(name.clone(), Image { reference, digest: id, config });
-        obtained.pulled.extend((!shared).then(|| name.clone()));
+        if !shared {
+            obtained.pulled.insert(name.clone());
+        }
     }
     Ok(obtained)
 }
@@ -218,14 +239,18 @@ async fn pull_image(
     policy: PullPolicy,
     is_quiet: bool,
 ) -> Result<images::Image> {
-    let report = |event| (!is_quiet).then(|| session.report("Image", image, event));
+    let report = |event| {
+        if !is_quiet {
+            session.report("Image", image, event);
+        }
+    };
     report("Pulling");
     let pulled =
         images::resolve(session.ctx, node, image, policy).await.map_err(|error| match error {
             Error::Message(cause) if !cause.contains(image) => {
                 Error::msg(format!("failed to pull {image}: {cause}"))
             }
-            other => other,
+            error => error,
         })?;
     report("Pulled");
     Ok(pulled)
@@ -242,8 +267,12 @@ fn base_services<'a>(model: &'a Model, service: &str) -> impl Iterator<Item = &'
 pub fn build_order(model: &Model, mut services: BTreeSet<String>) -> Result<Vec<Vec<String>>> {
     let mut unvisited = Vec::from_iter(services.iter().cloned());
     while let Some(service) = unvisited.pop() {
-        let new = base_services(model, &service).filter(|base| services.insert((*base).to_owned()));
-        unvisited.extend(new.map(String::from));
+        for base in base_services(model, &service) {
+            let is_new = services.insert(base.to_owned());
+            if is_new {
+                unvisited.push(base.to_owned());
+            }
+        }
     }
     let mut groups = Vec::new();
     while !services.is_empty() {
@@ -317,13 +346,14 @@ fn build_options(checked: &Checked, name: &str, args: &BuildArgs) -> Result<Buil
         );
     }
     let context = |(id, value): (&String, &String)| {
-        let image = value.strip_prefix("docker-image://").map(String::from);
-        let image = image
-            .or_else(|| value.strip_prefix("service:").map(|service| model.image_name(service)));
-        (
-            id.clone(),
-            image.map_or_else(|| ContextSource::Directory(value.into()), ContextSource::Image),
-        )
+        let source = if let Some(image) = value.strip_prefix("docker-image://") {
+            ContextSource::Image(image.to_owned())
+        } else if let Some(service) = value.strip_prefix("service:") {
+            ContextSource::Image(model.image_name(service))
+        } else {
+            ContextSource::Directory(value.into())
+        };
+        (id.clone(), source)
     };
     let host = |entry: &String| {
         let (name, address) =
@@ -400,7 +430,7 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
     let model = &checked.model;
     let builders = model.services.iter().filter(|(_, service)| service.build.is_some());
     let buildable = BTreeSet::from_iter(builders.map(|(name, _)| model.image_name(name)));
-    let mut wanted = BTreeSet::new();
+    let mut to_pull = BTreeSet::new();
     for name in &services {
         let service = &checked.model.services[name];
         let is_local = matches!(
@@ -408,19 +438,23 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
             Some(model::PullPolicy::Never | model::PullPolicy::Build)
         );
         let is_ignored = |image: &String| args.ignore_buildable && buildable.contains(image);
-        match &service.image {
-            Some(image) if !is_local && !is_ignored(image) => _ = wanted.insert(image),
-            _ if args.quiet => {}
-            _ => session.report("Service", name, "Skipped: no image to pull"),
+        if let Some(image) = &service.image
+            && !is_local
+            && !is_ignored(image)
+        {
+            to_pull.insert(image);
+        } else if !args.quiet {
+            session.report("Service", name, "Skipped: no image to pull");
         }
     }
     let node = build::choose_node(ctx).await?;
     let policy = if args.policy == "missing" { PullPolicy::Missing } else { PullPolicy::Always };
-    let results =
-        join_all(wanted.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)))
-            .await;
+    let results = join_all(
+        to_pull.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)),
+    )
+    .await;
     let is_optional =
-        wanted.iter().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
+        to_pull.iter().map(|image| buildable.contains(*image) || args.ignore_pull_failures);
     summarize(ctx, results.into_iter().map(Result::err).zip(is_optional))
 }
 
@@ -428,14 +462,16 @@ pub async fn push(ctx: &Context, flags: &ProjectFlags, args: &PushArgs) -> Resul
     let (session, checked, services) =
         select(ctx, flags, &args.services.names, args.include_deps).await?;
     let report = |kind: &str, name: &str, event: &str| {
-        (!args.quiet).then(|| session.report(kind, name, event))
+        if !args.quiet {
+            session.report(kind, name, event);
+        }
     };
     let mut tags = BTreeSet::new();
     for name in &services {
         let service = &checked.model.services[name];
         match service.image.as_ref().zip(service.build.as_ref()) {
             Some((image, build)) => tags.extend(std::iter::once(image).chain(&build.tags)),
-            None => _ = report("Service", name, "Skipped: it needs both `build` and `image`"),
+            None => report("Service", name, "Skipped: it needs both `build` and `image`"),
         }
     }
     let node = build::choose_node(ctx).await?;

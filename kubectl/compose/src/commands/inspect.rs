@@ -39,22 +39,16 @@ pub async fn top(ctx: &Context, flags: &ProjectFlags, names: &[String]) -> Resul
         let route = Route::processes(container, &[]);
         route.call::<Vec<ContainerProcess>>(deployed.session.http, Method::GET, Vec::new()).await
     }));
-    let rows = running.iter().zip(lists.await?).flat_map(|(container, processes)| {
-        processes.into_iter().map(
-            |ContainerProcess { uid, pid, parent, cpu_seconds: s, command }| {
-                let time = format!("{:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60);
-                [
-                    container.name.clone(),
-                    uid.to_string(),
-                    pid.to_string(),
-                    parent.to_string(),
-                    time,
-                    command,
-                ]
-            },
-        )
-    });
-    ctx.io.print(table(["NAME", "UID", "PID", "PPID", "TIME", "CMD"], rows));
+    let mut rows = Vec::new();
+    for (container, processes) in running.iter().zip(lists.await?) {
+        for ContainerProcess { uid, pid, parent, cpu_seconds: seconds, command } in processes {
+            let time =
+                format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
+            let name = container.name.clone();
+            rows.push([name, uid.to_string(), pid.to_string(), parent.to_string(), time, command]);
+        }
+    }
+    ctx.io.print(table(["NAME", "UID", "PID", "PPID", "TIME", "CMD"], rows.into_iter()));
     Ok(())
 }
 
@@ -79,16 +73,17 @@ pub async fn stats(ctx: &Context, flags: &ProjectFlags, args: &StatsArgs) -> Res
 
 /// A row of `stats`. A container that has just started has no figures yet.
 fn usage(container: &Running, metrics: &Value) -> [String; 4] {
-    let own = |all: &Value, pointer| {
-        let found = list(all).iter().find(|entry| entry["name"] == container.service.container)?;
+    let quantity = |entries: &Value, pointer| {
+        let found =
+            list(entries).iter().find(|entry| entry["name"] == container.service.container)?;
         Quantity::from_value(found.pointer(pointer)?).ok()
     };
     let pod = list(&metrics["items"]).iter().find(|pod| name(pod) == name(&container.pod));
     let used = &pod.unwrap_or(&Value::Null)["containers"];
-    let cpu = own(used, "/usage/cpu").map(|cores| cores.as_milli() as f64 / 10.0);
+    let cpu = quantity(used, "/usage/cpu").map(|cores| cores.as_milli() as f64 / 10.0);
     let [memory, limit] = [
-        own(used, "/usage/memory"),
-        own(&container.pod["spec"]["containers"], "/resources/limits/memory"),
+        quantity(used, "/usage/memory"),
+        quantity(&container.pod["spec"]["containers"], "/resources/limits/memory"),
     ]
     .map(|amount| amount.map(|amount| amount.value().unsigned_abs()));
     let share = memory.zip(limit).map(|(memory, limit)| memory as f64 * 100.0 / limit as f64);

@@ -1,5 +1,6 @@
 //! `compose logs`, and the merged logs of an attached `up`.
 
+use super::control::services_of;
 use crate::args::{LogsArgs, PrefixFlags, ProjectFlags};
 use crate::project::Deployed;
 use crate::session::{Session, printable};
@@ -37,24 +38,21 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     let until = time(&args.until)?;
     let deployed = Deployed::find(ctx, flags, names).await?;
     let workloads = deployed.select(names);
-    let services =
-        workloads.iter().flat_map(|workload| &workload.record.services).map(|s| s.name.clone());
-    let services =
-        BTreeSet::from_iter(services.filter(|name| names.is_empty() || names.contains(name)));
-    if let Some(index) =
-        args.index.filter(|&index| workloads.iter().all(|w| !w.numbers().contains(&index)))
+    let services = services_of(&workloads, names);
+    if let Some(index) = args.index
+        && !workloads.iter().any(|workload| workload.numbers().contains(&index))
     {
         return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
     }
     let mut printer =
         Printer { since, until, ..Printer::new(&deployed.session, args.prefix, args.timestamps) };
     printer.align(&workloads, &services);
-    let is_wanted = |container: &Container<'_>| {
+    let is_selected = |container: &Container<'_>| {
         services.contains(&container.service.name)
             && args.index.is_none_or(|index| index == container.number)
     };
     let tracker = &deployed.tracker;
-    let start_of = |container: &Container<'_>| is_wanted(container).then_some(start);
+    let start_of = |container: &Container<'_>| is_selected(container).then_some(start);
     let sources =
         tracker.read(|snapshot| printer.sources(snapshot, &start_of, &BTreeSet::new()))?;
     if !args.follow || until.is_some_and(|until| until <= ctx.now()) {
@@ -66,15 +64,20 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     }
     // `--tail` applies to the pods that exist now.
     let is_new = |container: &Container<'_>| {
-        sources.iter().all(|s| container.pod.map(uid) != Some(&s.key.0))
+        let pod_uid = container.pod.map(uid);
+        sources.iter().all(|source| pod_uid != Some(source.key.0.as_str()))
     };
-    let start_of = |c: &Container<'_>| {
-        start_of(c).map(|start| if is_new(c) { Start::Beginning } else { start })
+    let start_of = |container: &Container<'_>| {
+        let start = start_of(container)?;
+        Some(if is_new(container) { Start::Beginning } else { start })
     };
     let finished = CancellationToken::new();
     let all_exited = async {
-        let is_over = |s: &Snapshot<'_>| {
-            s.workloads.iter().all(|w| !w.runs_any(&services) || s.has_exited(w))
+        let is_over = |snapshot: &Snapshot<'_>| {
+            snapshot
+                .workloads
+                .iter()
+                .all(|workload| !workload.runs_any(&services) || snapshot.has_exited(workload))
         };
         loop {
             tracker.wait_for(is_over).await?;
@@ -117,11 +120,16 @@ fn parse_tail(text: &str) -> Result<Start> {
 
 /// Parses an age, an RFC 3339 time, a local date or time, or seconds since 1970.
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
-    let age =
-        || now.checked_sub(rkube_kubectl_core::duration::parse(text).filter(|_| text != "0")?).ok();
+    // "0" is also a valid duration, but stands for the start of 1970.
+    if text != "0"
+        && let Some(age) = rkube_kubectl_core::duration::parse(text)
+        && let Ok(time) = now.checked_sub(age)
+    {
+        return Ok(time);
+    }
     let seconds = || Timestamp::from_second(text.parse().ok()?).ok();
     let local = || TimeZone::system().to_timestamp(text.parse().ok()?).ok();
-    age().or_else(seconds).or_else(|| text.parse().ok()).or_else(local).ok_or_else(|| {
+    seconds().or_else(|| text.parse().ok()).or_else(local).ok_or_else(|| {
         Error::msg(format!("invalid time {text:?}: expected an age such as 42m, or a time such as 2026-01-02T13:23:37Z"))
     })
 }
@@ -194,9 +202,14 @@ impl<'a> Printer<'a> {
         known: &BTreeSet<(String, String)>,
     ) -> Vec<Source> {
         let source = |container: &Container<'_>| {
-            let pod = container.pod.filter(|_| container.id().is_some())?;
+            let pod = container.pod?;
+            // A container has no log until the runtime has created it.
+            container.id()?;
             let key = (uid(pod).to_owned(), container.service.container.clone());
-            let start = start(container).filter(|_| !known.contains(&key))?;
+            let start = start(container)?;
+            if known.contains(&key) {
+                return None;
+            }
             let (label, color) = self.label(&container.name(&self.session.project));
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
@@ -216,8 +229,10 @@ impl<'a> Printer<'a> {
         let mut known = BTreeSet::<(String, String)>::new();
         let mut streams = FuturesUnordered::new();
         loop {
-            let added = tracker
-                .until(|s| Some(self.sources(s, &start, &known)).filter(|new| !new.is_empty()));
+            let added = tracker.until(|snapshot| {
+                let sources = self.sources(snapshot, &start, &known);
+                if sources.is_empty() { None } else { Some(sources) }
+            });
             let added = tokio::select! {
                 biased;
                 added = added => added?,
@@ -257,11 +272,12 @@ impl<'a> Printer<'a> {
             if tokio::time::timeout(RECONNECT_DELAY, tracker.wait_for(has_ended)).await.is_err() {
                 continue;
             }
-            let exit = tracker.read(|s| {
-                s.pod(&pod).map(|pod| last_exit(container_status(pod, &container)).clone())
+            let exit = tracker.read(|snapshot| {
+                snapshot.pod(&pod).map(|pod| last_exit(container_status(pod, &container)).clone())
             })?;
-            if let Some(exit) =
-                exit.filter(|exit| exit.is_object() && reported.as_ref() != Some(exit))
+            if let Some(exit) = exit
+                && exit.is_object()
+                && reported.as_ref() != Some(&exit)
             {
                 let text = format!("{} exited with code {}", source.label, exit["exitCode"]);
                 self.session.ctx.io.print_raw(self.colored(&source, printable(&text)) + "\n");
@@ -279,10 +295,9 @@ impl<'a> Printer<'a> {
                 restarted = restarted => restarted?,
                 () = finished.cancelled() => None,
             };
-            match restarted {
-                Some(restarts) => (source.restarts, source.start) = (restarts, Start::Run),
-                None => return Ok(()),
-            }
+            let Some(restarts) = restarted else { return Ok(()) };
+            source.restarts = restarts;
+            source.start = Start::Run;
         }
     }
 
@@ -296,7 +311,7 @@ impl<'a> Printer<'a> {
             _ if source.restarts == 0 => Some(0),
             None if source.start == Start::Run && source.position.is_none() => Some(0),
             Some(lines @ 1..) => Some(lines.saturating_sub(self.count(source, lines).await?)),
-            other => other,
+            limit => limit,
         };
         if earlier != Some(0) {
             // The node may have removed that log.
@@ -364,8 +379,10 @@ impl<'a> Printer<'a> {
     }
 
     fn prefix(&self, source: &Source, time: Option<Timestamp>) -> String {
-        let time =
-            time.filter(|_| self.timestamps).map(|time| format!("{time:.9} ")).unwrap_or_default();
+        let time = match time {
+            Some(time) if self.timestamps => format!("{time:.9} "),
+            _ => String::new(),
+        };
         if self.flags.no_log_prefix {
             time
         } else {

@@ -51,14 +51,17 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
     let states = Vec::from_iter(args.status.iter().chain(&args.filter));
     let mut rows = deployed.tracker.read(|snapshot| {
         let mut containers = snapshot.all_containers();
-        containers.extend(
-            snapshot.one_offs.iter().filter(|_| args.all).flat_map(|pod| snapshot.containers(pod)),
-        );
+        if args.all {
+            containers.extend(snapshot.one_offs.iter().flat_map(|pod| snapshot.containers(pod)));
+        }
         containers.retain(|container| names.is_empty() || names.contains(&container.service.name));
-        containers.retain(|container| match container.state() {
-            state if !states.is_empty() => states.iter().any(|wanted| *wanted == state.as_str()),
-            _ => args.all || !container.is_idle(),
-        });
+        if !states.is_empty() {
+            containers.retain(|container| {
+                states.iter().any(|state| *state == container.state().as_str())
+            });
+        } else if !args.all {
+            containers.retain(|container| !container.is_idle());
+        }
         let project = &deployed.session.project;
         Vec::from_iter(
             containers
@@ -69,9 +72,9 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
     rows.sort_by(|a, b| a.name.cmp(&b.name));
     if args.quiet || args.services {
         let words = rows.iter().map(|row| if args.quiet { &row.id } else { &row.service });
-        BTreeSet::from_iter(words.filter(|word| !word.is_empty()))
-            .iter()
-            .for_each(|word| ctx.io.line(printable(word)));
+        for word in BTreeSet::from_iter(words.filter(|word| !word.is_empty())) {
+            ctx.io.line(printable(word));
+        }
         return Ok(());
     }
     ctx.io.print(
@@ -95,10 +98,15 @@ fn row(
     if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
         command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
     }
-    let ports = container.service.ports.iter().filter(|_| !container.is_idle());
-    let ports = Vec::from_iter(
-        ports.filter_map(|port| Some((*forwarded.addresses(snapshot, port).first()?, port))),
-    );
+    let mut ports = Vec::new();
+    if !container.is_idle() {
+        for port in &container.service.ports {
+            if let Some(address) = forwarded.addresses(snapshot, port).first() {
+                ports.push((*address, port));
+            }
+        }
+    }
+    let exit_code = if state == State::Running { 0 } else { container.exit_code().unwrap_or(0) };
     let created =
         &container.pod.unwrap_or(container.workload.value())["metadata"]["creationTimestamp"];
     Row {
@@ -113,7 +121,7 @@ fn row(
         state: state.as_str(),
         status: status(container, now),
         health: container.health(now).unwrap_or_default(),
-        exit_code: container.exit_code().filter(|_| state != State::Running).unwrap_or(0),
+        exit_code,
         ports: Vec::from_iter(ports.iter().map(|(at, port)| format!("{at}->{}/{}", port.target, port.protocol))).join(", "),
         publishers: Vec::from_iter(ports.iter().map(|(at, port)| {
             json!({"URL": at.ip(), "PublishedPort": at.port(), "TargetPort": port.target, "Protocol": port.protocol})
@@ -177,8 +185,8 @@ fn render(rows: &[Row], format: &str) -> Result<String, String> {
     let format = match format {
         "json" => return Ok(rows.map(|row| format!("{row}\n")).collect()),
         "table" => DEFAULT_FORMAT,
-        other if other.contains("{{") => other,
-        other => return Err(format!("expected table, json or a template, not {other:?}")),
+        text if text.contains("{{") => text,
+        text => return Err(format!("expected table, json or a template, not {text:?}")),
     };
     let columns = format.strip_prefix("table ");
     let mut template =
@@ -188,12 +196,15 @@ fn render(rows: &[Row], format: &str) -> Result<String, String> {
     for (field, title) in header.as_object_mut().into_iter().flatten() {
         *title = json!(if field == "RunningFor" { "CREATED".into() } else { field.to_uppercase() });
     }
-    let lines = columns
-        .map(|_| header)
-        .into_iter()
-        .chain(rows)
-        .map(|row| Ok(template.render(&row)? + "\n"));
-    let text = lines.collect::<Result<String, String>>()?;
+    let mut text = String::new();
+    if columns.is_some() {
+        text += &template.render(&header)?;
+        text.push('\n');
+    }
+    for row in rows {
+        text += &template.render(&row)?;
+        text.push('\n');
+    }
     Ok(if columns.is_some() { align(&text, TABLE) } else { text })
 }
 

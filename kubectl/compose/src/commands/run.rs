@@ -10,8 +10,9 @@ use crate::rollout::{Request, Rollout};
 use crate::session::Session;
 use crate::state::{OwnedWorkload, Workload, container_status, is_terminal, last_exit};
 use crate::wait::wait;
-use rkube_api::kinds::{self};
-use rkube_api::object::{name, uid};
+use rkube_api::extensions::kept::Rest;
+use rkube_api::kinds;
+use rkube_api::object::{name, text, uid};
 use rkube_compose_loader::{Memory, Options};
 use rkube_compose_planner::OneOff;
 use rkube_compose_planner::model::{MountKind, Service};
@@ -39,10 +40,13 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     let service = args.process.service().to_owned();
     let checked = Checked::load(ctx, flags, std::slice::from_ref(&service))?;
     let streams = streams(ctx, &args.process, String::new());
-    let dependencies = checked.model.services[&service].depends_on.keys().filter(|_| !args.no_deps);
+    let mut dependencies = Vec::new();
+    if !args.no_deps {
+        dependencies.extend(checked.model.services[&service].depends_on.keys().map(String::as_str));
+    }
     let one_off = one_off(&checked, flags, args, &streams)?;
     let request = Request {
-        services: checked.model.select(dependencies.map(String::as_str), true),
+        services: checked.model.select(dependencies, true),
         images: args.images,
         remove_orphans: args.remove_orphans,
         one_off: Some(one_off.clone()),
@@ -66,18 +70,23 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
         checked.model.services[&service].environment.keys().chain(one_off.environment.keys());
     let gated =
         attach::gated(&pod.value()["spec"]["containers"][0], image, names.map(String::as_str));
+    let gated = if args.process.detach { None } else { gated };
     let streams = Streams { container: pod.owner().container.clone(), ..streams };
     let mut run = Run { session: &session, rollout: &rollout, pod: None, owned: Vec::new() };
     let result = tokio::select! {
-        result = run.execute(pod, owned, gated.filter(|_| !args.process.detach), args, &streams) => Some(result),
+        result = run.execute(pod, owned, gated, args, &streams) => Some(result),
         () = interrupted() => None,
     };
-    let stopped = match &result {
-        None => up::stop(&session, &rollout.tracker, &request, run.pod.as_slice()).await,
-        Some(_) => Ok(()),
+    let result = match result {
+        Some(result) => result,
+        None => {
+            let stopped = up::stop(&session, &rollout.tracker, &request, run.pod.as_slice()).await;
+            stopped.and(Err(Error::Exit(INTERRUPTED)))
+        }
     };
+    // The cleanup also follows a failure, whose error takes precedence.
     let cleaned = run.clean_up(args).await;
-    result.unwrap_or(stopped.and(Err(Error::Exit(INTERRUPTED)))).and(cleaned)
+    result.and(cleaned)
 }
 
 fn one_off(
@@ -89,13 +98,12 @@ fn one_off(
     let process = &args.process;
     let parsed = parse_like_a_file(flags, args)?;
     let named = parsed.volumes.iter().filter(|mount| mount.kind == MountKind::Volume);
-    if let Some(volume) = named
-        .filter_map(|mount| mount.source.as_ref())
-        .find(|v| !checked.model.volumes.contains_key(*v))
-    {
-        return Err(Error::msg(format!(
-            "invalid value for --volume: no service of the project uses the volume {volume:?}"
-        )));
+    for volume in named.filter_map(|mount| mount.source.as_ref()) {
+        if !checked.model.volumes.contains_key(volume) {
+            return Err(Error::msg(format!(
+                "invalid value for --volume: no service of the project uses the volume {volume:?}"
+            )));
+        }
     }
     let label = |text: &String| {
         let pair = text.split_once('=').map(|(name, value)| (name.into(), value.into()));
@@ -103,12 +111,10 @@ fn one_off(
             Error::msg(format!("invalid value {text:?} for --label: expected NAME=VALUE"))
         })
     };
+    let random_id = || format!("{:08x}", RandomState::new().hash_one(()) as u32);
     Ok(OneOff {
         service: process.service().into(),
-        id: args
-            .name
-            .clone()
-            .unwrap_or_else(|| format!("{:08x}", RandomState::new().hash_one(()) as u32)),
+        id: args.name.clone().unwrap_or_else(random_id),
         is_named: args.name.is_some(),
         entrypoint: args.entrypoint.as_ref().map(|_| parsed.entrypoint.unwrap_or_default()),
         command: Some(process.command().to_vec()).filter(|command| !command.is_empty()),
@@ -246,11 +252,15 @@ impl Run<'_> {
     async fn clean_up(&self, args: &RunArgs) -> Result<()> {
         if let Some(pod) = &self.pod {
             let live = self.session.get(kinds::POD, name(pod.value())).await?.unwrap_or_default();
-            match live["status"]["phase"].as_str() {
-                _ if !args.rm && rkube_api::extensions::kept::Rest::of_pod(&live).is_some() => {}
-                Some("Running") if !args.rm => return Ok(()),
-                Some("Succeeded" | "Failed") if !args.rm => {}
-                _ => self.rollout.lifecycle().remove(pod).await?,
+            let phase = text(&live["status"]["phase"]);
+            let has_exited =
+                Rest::of_pod(&live).is_some() || matches!(phase, "Succeeded" | "Failed");
+            let is_running = !has_exited && phase == "Running";
+            let has_started = has_exited || is_running;
+            if args.rm || !has_started {
+                self.rollout.lifecycle().remove(pod).await?;
+            } else if is_running {
+                return Ok(());
             }
         }
         self.session.delete_all(&self.owned).await

@@ -36,10 +36,12 @@ pub async fn watch(
     rebuild: impl AsyncFn(&str, Recreate) -> Result<()>,
 ) -> Result<()> {
     let is_selected = |name: &String| selected.is_empty() || selected.contains(name);
-    let planned = Vec::from_iter(plan.services.iter().filter(|s| is_selected(&s.record.name)));
+    let planned =
+        Vec::from_iter(plan.services.iter().filter(|service| is_selected(&service.record.name)));
     let uploads = plan.uploads.iter().filter(|upload| upload.services.iter().any(is_selected));
-    let develops =
-        planned.iter().filter_map(|s| model.services.get(&s.record.name)?.develop.as_ref());
+    let develops = planned
+        .iter()
+        .filter_map(|service| model.services.get(&service.record.name)?.develop.as_ref());
     let paths = develops.flat_map(|develop| &develop.watch).map(|rule| Path::new(&rule.path));
     let paths = paths.chain(uploads.clone().map(|upload| upload.source.as_path()));
     let sources = Vec::from_iter(paths.map(canonical));
@@ -61,7 +63,8 @@ pub async fn watch(
     for upload in uploads {
         let mut uploader = Uploader::open(http, &plan.namespace, upload).await?;
         uploader.update(ctx, vec![String::new()]).await?;
-        uploaders.push((uploader, true));
+        let is_current = true;
+        uploaders.push((uploader, is_current));
     }
     for service in &services {
         let initial = service.rules.iter().filter(|rule| rule.initial_sync);
@@ -69,12 +72,14 @@ pub async fn watch(
             transfers: initial.flat_map(Rule::all_transfers).collect(),
             ..Update::default()
         };
-        report(ctx, service.apply(ctx, update, &rebuild).await.map_err(|e| service.failed(&e)));
+        let result = service.apply(ctx, update, &rebuild).await;
+        report(ctx, result.map_err(|error| service.failed(&error)));
     }
     ctx.io.note("Watch enabled");
     loop {
         let changes = events.next().await?;
         for (uploader, is_current) in &mut uploaders {
+            // A failed update may have missed paths, so the next one scans the whole source.
             let scopes = if *is_current {
                 changes.scopes(&canonical(&uploader.source))
             } else {
@@ -83,17 +88,18 @@ pub async fn watch(
             *is_current = report(ctx, uploader.update(ctx, scopes).await.map(drop));
         }
         for service in &mut services {
-            report(
-                ctx,
-                service.handle(ctx, &changes, &rebuild).await.map_err(|e| service.failed(&e)),
-            );
+            let result = service.handle(ctx, &changes, &rebuild).await;
+            report(ctx, result.map_err(|error| service.failed(&error)));
         }
     }
 }
 
 /// Prints an error, and returns whether there was none.
 fn report(ctx: &Context, result: Result<()>) -> bool {
-    result.inspect_err(|error| ctx.io.note(error.to_string())).is_ok()
+    if let Err(error) = &result {
+        ctx.io.note(error.to_string());
+    }
+    result.is_ok()
 }
 
 /// What one batch of changes requires of a service's containers, in this order.
@@ -108,8 +114,11 @@ impl Update {
     fn add(&mut self, rule: &Rule, transfers: Vec<Transfer>) {
         self.transfers.extend(transfers);
         self.restarts |= matches!(rule.action, WatchAction::Restart | WatchAction::SyncRestart);
-        self.commands
-            .extend(rule.command.clone().filter(|command| !self.commands.contains(command)));
+        if let Some(command) = &rule.command
+            && !self.commands.contains(command)
+        {
+            self.commands.push(command.clone());
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -180,7 +189,9 @@ impl Service<'_> {
             rebuild(name, Recreate::Always).await?;
             pods = containers.pods(ctx, true).await?;
             let recent = std::mem::take(&mut update.transfers);
-            self.rules.iter().for_each(|rule| update.add(rule, rule.all_transfers()));
+            for rule in &self.rules {
+                update.add(rule, rule.all_transfers());
+            }
             update.transfers.extend(recent);
         }
         let Pods::Running(pods) = pods else { return Err(Error::msg("it is not running")) };

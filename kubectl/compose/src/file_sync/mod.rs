@@ -165,7 +165,7 @@ impl<'a> Pending<'a> {
             }
             // A file that changed since the scan has a new time, and so is sent again next time.
             *size = part.offset + bytes.len() as u64;
-            self.batch.part = Some(part).filter(|part| part.offset > 0);
+            self.batch.part = if part.offset > 0 { Some(part) } else { None };
             self.contents.extend(bytes);
         }
         self.batch.changes.push(change);
@@ -178,10 +178,9 @@ impl<'a> Pending<'a> {
         if !full.transfers.is_empty() {
             let body = full.batch.encode(&full.contents);
             let outcomes: Vec<Outcome> = self.route.call(self.http, Method::POST, body).await?;
-            full.transfers
-                .into_iter()
-                .zip(outcomes)
-                .for_each(|(sent, outcome)| done(sent, outcome));
+            for (sent, outcome) in full.transfers.into_iter().zip(outcomes) {
+                done(sent, outcome);
+            }
         }
         Ok(())
     }

@@ -52,12 +52,14 @@ fn classify(pods: &[Value], container: &str) -> Option<Pods> {
             return None;
         }
     }
-    // A Job keeps the pods of its earlier attempts.
-    Some(match (has_exited, running.is_empty(), has_finished) {
-        (false, false, _) => Pods::Running(running),
-        (false, true, false) => Pods::Absent,
-        _ => Pods::Exited,
-    })
+    if has_exited {
+        return Some(Pods::Exited);
+    }
+    // A Job keeps the pods of its earlier attempts, so finished pods count only if none runs.
+    if !running.is_empty() {
+        return Some(Pods::Running(running));
+    }
+    Some(if has_finished { Pods::Exited } else { Pods::Absent })
 }
 
 impl Containers<'_> {

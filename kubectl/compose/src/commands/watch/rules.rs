@@ -67,7 +67,9 @@ impl Rule {
                 let inner = source.and_then(|source| relative(&source, &new.source));
                 inner.is_some_and(|inner| Some(join(&clean(&mount.target), &inner)) == new.target)
             });
-            new.target.take_if(|_| is_mounted);
+            if is_mounted {
+                new.target = None;
+            }
             new.known = new.scan(vec![String::new()])?.entries;
             Ok(new)
         };
@@ -106,9 +108,9 @@ impl Rule {
         let in_context = self.context.as_ref().and_then(|(context, ignore)| {
             Some((ignore, relative(context, &local_path(&self.source, path))?))
         });
-        let own = self.ignore.iter().map(|ignore| (ignore, path));
+        let of_rule = self.ignore.iter().map(|ignore| (ignore, path));
         let mut ignores =
-            own.chain(in_context.as_ref().map(|(ignore, path)| (*ignore, path.as_str())));
+            of_rule.chain(in_context.as_ref().map(|(ignore, path)| (*ignore, path.as_str())));
         if ignores.clone().any(|(ignore, path)| ignore.prunes(path)) {
             Visit::Prune
         } else if ignores.any(|(ignore, path)| ignore.excludes(path))
@@ -146,8 +148,15 @@ impl Rule {
     /// The changes that apply a difference in a container. The directory at the target itself is never removed.
     pub fn transfers(&self, difference: &Difference) -> Vec<Transfer> {
         let is_directory = self.known.get("").is_some_and(|root| root.kind == Kind::Directory);
-        let copied = difference.iter().filter(|change| !is_directory || *change != ("", None));
-        copied.filter_map(|(path, entry)| self.transfer(path, entry)).collect()
+        let mut transfers = Vec::new();
+        for (path, entry) in difference.iter() {
+            let removes_root = path.is_empty() && entry.is_none();
+            if is_directory && removes_root {
+                continue;
+            }
+            transfers.extend(self.transfer(path, entry));
+        }
+        transfers
     }
 
     /// The changes that copy all known files into a container.
@@ -156,7 +165,11 @@ impl Rule {
     }
 
     fn transfer(&self, path: &str, entry: Option<&Entry>) -> Option<Transfer> {
-        let target = Some(join(self.target.as_ref()?, path)).filter(|target| !target.is_empty())?;
+        let target = join(self.target.as_ref()?, path);
+        let is_container_root = target.is_empty();
+        if is_container_root {
+            return None;
+        }
         let change = Change { path: target, entry: entry.cloned(), previous: None };
         Some(Transfer { change, source: local_path(&self.source, path) })
     }
@@ -178,7 +191,9 @@ fn command(hook: Hook) -> Result<Vec<String>, String> {
         .iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
     let variables = Vec::from_iter(variables);
-    line.extend((!variables.is_empty()).then(|| "env".to_owned()));
+    if !variables.is_empty() {
+        line.push("env".to_owned());
+    }
     Ok([line, variables, words].concat())
 }
 
