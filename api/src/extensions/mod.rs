@@ -2,6 +2,7 @@
 //! and clients must agree.
 
 pub mod acme;
+pub mod annotations;
 pub mod balancer;
 pub mod compose;
 pub mod coredns;

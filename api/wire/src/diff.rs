@@ -3,7 +3,7 @@
 //! A [`Diff`] is meant for people: values are text, the server's bookkeeping is left out, the size is bounded, and the
 //! values of a Secret never enter it.
 
-use crate::volumes::standby;
+use rkube_api::extensions::annotations::{self, Content};
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::terminal::escape;
 use serde::{Deserialize, Serialize};
@@ -13,8 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The text that stands for a value of a Secret.
 pub const HIDDEN: &str = "(hidden)";
 
-/// The start of the annotation in which the scheduler reports on a pending pod.
-const VERDICT_PREFIX: &str = "rkube.dev/scheduling-verdict.";
 /// Further fields are only counted.
 const MAX_FIELDS: usize = 100;
 /// The maximum characters of a value or a line.
@@ -156,7 +154,7 @@ impl Walk {
             "" => matches!(key, "apiVersion" | "kind") || key == "status" && !self.with_status,
             "metadata" => SERVER_METADATA.contains(&key),
             "metadata.annotations" => {
-                [LAST_APPLIED, standby::STATUS].contains(&key) || key.starts_with(VERDICT_PREFIX)
+                key == LAST_APPLIED || annotations::content(key) == Content::VolatileStatus
             }
             _ => false,
         }

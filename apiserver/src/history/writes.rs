@@ -1,11 +1,11 @@
 //! Converts the journal's changes to those of the API: who is behind a write, and which fields it changed.
 
 use super::access::time_of;
+use rkube_api::extensions::annotations;
 use rkube_api::object::is_terminating;
 use rkube_store::{self as store, JournalError, JournalReader, Object, Versions};
 use rkube_wire::diff::{Diff, HIDDEN};
 use rkube_wire::history::{Author, Change, ObjectRef, Operation, Origin};
-use rkube_wire::volumes;
 use serde_json::Value;
 
 /// The users that the control plane writes as.
@@ -87,7 +87,8 @@ pub fn add_fields(
         change.origin = Origin::Controller;
         change.diff = Diff::with_status(&before, &after);
     } else if change.author.user == "rkube-volumes" && change.author.impersonator.is_empty() {
-        let [old, new] = [&before, &after].map(without_claim_status);
+        // This component executes the operations of users, and also maintains the status of volumes and claims.
+        let [old, new] = [&before, &after].map(without_status_annotations);
         if Diff::between(&old, &new).is_empty() {
             change.origin = Origin::Controller;
         }
@@ -95,12 +96,12 @@ pub fn add_fields(
     Ok([before, after])
 }
 
-/// Removes the annotations that are a claim's status, one of which changes with every standby copy.
-fn without_claim_status(object: &Value) -> Value {
+/// The map of annotations is always present in the result, so that an object's first status is no difference.
+fn without_status_annotations(object: &Value) -> Value {
+    let mut settings = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+    settings.retain(|key, _| !annotations::is_status(key));
     let mut object = object.clone();
-    for key in [volumes::STATUS, volumes::standby::STATUS] {
-        object["metadata"]["annotations"][key] = "".into();
-    }
+    object["metadata"]["annotations"] = settings.into();
     object
 }
 

@@ -4,6 +4,7 @@ use crate::client::PatchType;
 use crate::discovery::ApiResource;
 use crate::threeway;
 use crate::values::remove;
+use rkube_api::extensions::annotations::is_status;
 use serde_json::Value;
 
 pub const FIELD_MANAGER: &str = "kubectl-edit";
@@ -17,22 +18,6 @@ const SERVER_METADATA: [&str; 7] = [
     "deletionGracePeriodSeconds",
     "managedFields",
 ];
-/// The starts of annotations in which controllers keep their state.
-const CONTROLLER_ANNOTATIONS: [&str; 12] = [
-    rkube_api::claims::OPERATION,
-    rkube_api::claims::SWITCHING,
-    rkube_wire::volumes::STATUS,
-    rkube_wire::volumes::standby::STATUS,
-    "deployment.kubernetes.io/",
-    "deprecated.daemonset.template.generation",
-    "pv.kubernetes.io/bind-completed",
-    BOUND_BY_CONTROLLER,
-    "rkube.dev/scheduling-verdict.",
-    "volume.beta.kubernetes.io/storage-provisioner",
-    rkube_api::claims::SELECTED_NODE,
-    "volume.kubernetes.io/storage-provisioner",
-];
-pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
 /// Removes the status, and the metadata that the server and its controllers maintain.
 pub fn without_server_fields(mut object: Value) -> Value {
@@ -47,8 +32,7 @@ pub fn without_server_fields(mut object: Value) -> Value {
         }
     }
     if let Some(annotations) = object["metadata"]["annotations"].as_object_mut() {
-        annotations
-            .retain(|key, _| !CONTROLLER_ANNOTATIONS.iter().any(|start| key.starts_with(start)));
+        annotations.retain(|key, _| !is_status(key));
     }
     object
 }

@@ -1,10 +1,12 @@
 //! Computes the object that `undo` writes, and what it cannot bring back. No I/O.
 
+use rkube_api::claims::BOUND_BY_CONTROLLER;
+use rkube_api::extensions::annotations::{self, Content};
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::meta::{metadata_str, str_at};
 use rkube_api::object;
 use rkube_api::object::{controller, list};
-use rkube_kubectl_core::edit::{BOUND_BY_CONTROLLER, without_server_fields};
+use rkube_kubectl_core::edit::without_server_fields;
 use rkube_kubectl_core::threeway;
 use rkube_kubectl_core::values::remove;
 use serde_json::Value;
@@ -159,6 +161,11 @@ pub fn recreate(deleted: &Value) -> Result<Restored, String> {
         ));
     }
     let mut object = specified(deleted);
+    for (key, value) in deleted["metadata"]["annotations"].as_object().into_iter().flatten() {
+        if annotations::content(key) == Content::DurableStatus {
+            object["metadata"]["annotations"][key] = value.clone();
+        }
+    }
     let mut notes = vec!["The object gets a new UID and a new status.".to_owned()];
     let mut note = |text: &str| notes.push(text.to_owned());
     // A reference to a deleted owner would make the garbage collector delete the object again.
@@ -236,8 +243,11 @@ pub fn release_allocation(service: &mut Value, rejected_field: &str) -> Option<&
 /// not managed by server-side apply.
 pub fn earlier_managers(earlier: &Value, written: &Value) -> Option<Value> {
     let entries = |object: &Value, of_subresource: bool| -> Vec<Value> {
-        let all = list(&object["metadata"]["managedFields"]).iter();
-        all.filter(|entry| entry.get("subresource").is_some() == of_subresource).cloned().collect()
+        let managers = list(&object["metadata"]["managedFields"]).iter();
+        managers
+            .filter(|entry| entry.get("subresource").is_some() == of_subresource)
+            .cloned()
+            .collect()
     };
     let mut managers = entries(earlier, false);
     let was_applied = managers.iter().any(|entry| entry["operation"] == "Apply");
@@ -257,6 +267,9 @@ pub fn is_same_intent(a: &Value, b: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rkube_api::claims::{LOCAL_NODE, OPERATION};
+    use rkube_api::extensions::acme;
+    use rkube_api::extensions::standby::ROLES;
     use rkube_wire::history::REDACTED_ANNOTATION;
     use serde_json::json;
 
@@ -330,6 +343,29 @@ mod tests {
         let restored = reset(&live, &earlier).object;
         assert_eq!(restored["spec"], json!({"volumeName": "v", "x": 1}));
         assert_eq!(restored["metadata"], live["metadata"]);
+    }
+
+    #[test]
+    fn reset_keeps_the_present_status_in_annotations() {
+        for (api_version, kind, key) in
+            [("v1", "PersistentVolume", ROLES), ("networking.k8s.io/v1", "Ingress", acme::STATUS)]
+        {
+            let version = |status: &str, team: &str| {
+                let annotations = json!({key: status, "team": team});
+                object(api_version, kind, json!({"metadata": {"annotations": annotations}}))
+            };
+            let restored = reset(&version("new", "b"), &version("old", "a")).object;
+            assert_eq!(restored["metadata"]["annotations"], json!({key: "new", "team": "a"}));
+        }
+    }
+
+    #[test]
+    fn recreated_volume_keeps_the_location_of_its_data() {
+        let annotations = json!({ROLES: "roles", LOCAL_NODE: "a", OPERATION: "backup"});
+        let deleted =
+            object("v1", "PersistentVolume", json!({"metadata": {"annotations": annotations}}));
+        let restored = recreate(&deleted).unwrap().object;
+        assert_eq!(restored["metadata"]["annotations"], json!({ROLES: "roles", LOCAL_NODE: "a"}));
     }
 
     #[test]
