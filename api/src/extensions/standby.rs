@@ -75,8 +75,11 @@ impl Policy {
     }
 
     pub fn of(class: &StorageClass) -> Option<Self> {
-        let all = class.parameters.as_ref().filter(|_| class.provisioner == LOCAL_PROVISIONER)?;
-        Self::parse(|key| all.get(key).map(String::as_str)).ok()?
+        if class.provisioner != LOCAL_PROVISIONER {
+            return None;
+        }
+        let parameters = class.parameters.as_ref()?;
+        Self::parse(|key| parameters.get(key).map(String::as_str)).ok()?
     }
 
     pub fn interval(self) -> Duration {
@@ -123,7 +126,7 @@ impl Roles {
         }
     }
 
-    /// `None` for a volume without standby copies. Validation rejects an annotation that does not parse.
+    /// `None` for a volume without standby copies. Validation rejects an annotation that does not parse, and its removal.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         serde_json::from_str(annotation(&volume.metadata, ROLES)).ok()
     }

@@ -7,18 +7,19 @@ use super::access::{
 use super::builder::define;
 use super::field::{ErrorList, Path};
 use super::print::or_unset;
-use super::rules::{Rules, annotation, spec, status};
+use super::rules::{Rules, spec, status};
 use super::{Kind, metadata, names, pod};
 use crate::claims::{LOCAL_PROVISIONER, NO_SOURCES, OLD_CLASS, PROVISIONED_BY, SWITCHING};
 use crate::extensions::standby::{ROLES, Roles};
 use crate::object;
-use crate::object::is_terminating;
+use crate::object::{annotation, is_terminating};
 use crate::quantity::Quantity;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use serde_json::{Value, json};
 
 const SPEC: Path<'static> = Path::root("spec");
+const ANNOTATIONS: Path<'static> = Path::root("metadata.annotations");
 const ACCESS_MODES: &[&str] =
     &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const RECYCLE_DEPRECATED: &str = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
@@ -70,11 +71,17 @@ fn volume() -> Kind {
                 }
             },
             check: check_volume,
+            // An update of the status can change annotations too.
+            check_status: |errors, new, old| {
+                check_standby_roles(errors, new);
+                check_standby_epoch(errors, new, old);
+            },
             check_change: |errors, new, old| {
+                check_standby_epoch(errors, new, old);
                 let source = |volume: &Value| -> Value {
-                    let all =
+                    let sources =
                         fields(spec(volume)).filter(|(k, _)| !NO_SOURCES.contains(&k.as_str()));
-                    all.map(|(k, v)| (k.clone(), v.clone())).collect()
+                    sources.map(|(k, v)| (k.clone(), v.clone())).collect()
                 };
                 let marks = &old["metadata"]["annotations"];
                 let may_move = marks[PROVISIONED_BY] == LOCAL_PROVISIONER
@@ -131,15 +138,31 @@ fn default_volume(volume: &mut Value) {
     }
 }
 
+/// `None` if the volume lacks the annotation.
+fn standby_roles(volume: &Value) -> Option<serde_json::Result<Roles>> {
+    volume["metadata"]["annotations"][ROLES].as_str().map(serde_json::from_str)
+}
+
 /// Without its roles, a volume with a standby copy would be treated as a plain one.
 fn check_standby_roles(errors: &mut ErrorList, volume: &Value) {
-    let Some(roles) = volume["metadata"]["annotations"][ROLES].as_str() else { return };
-    if let Err(error) = serde_json::from_str::<Roles>(roles) {
-        errors.invalid(
-            &Path::root("metadata").field("annotations").key(ROLES),
-            roles,
-            error.to_string(),
-        );
+    if let Some(Err(error)) = standby_roles(volume) {
+        errors.invalid(&ANNOTATIONS.key(ROLES), annotation(volume, ROLES), error.to_string());
+    }
+}
+
+/// Nodes ignore roles of an earlier epoch than they know, so they would no longer agree with the cluster on the primary.
+/// Stored roles that do not parse have no epoch, and can be replaced or removed.
+fn check_standby_epoch(errors: &mut ErrorList, new: &Value, old: &Value) {
+    let Some(Ok(stored)) = standby_roles(old) else { return };
+    let path = ANNOTATIONS.key(ROLES);
+    match standby_roles(new) {
+        None => errors.forbidden(&path, "may not be removed"),
+        Some(Ok(roles)) if roles.epoch < stored.epoch => {
+            let detail =
+                format!("the epoch may not decrease from {} to {}", stored.epoch, roles.epoch);
+            errors.forbidden(&path, detail);
+        }
+        Some(_) => {}
     }
 }
 
