@@ -88,7 +88,8 @@ pub fn is_conversion(new: &serde_json::Value, old: &serde_json::Value) -> bool {
 
 /// Whether a class provisions local volumes that neither enforce nor reserve their size.
 pub fn is_unlimited(class: &StorageClass) -> bool {
-    let parameter = class.parameters.as_ref().and_then(|all| all.get(LOCAL_UNLIMITED));
+    let parameter =
+        class.parameters.as_ref().and_then(|parameters| parameters.get(LOCAL_UNLIMITED));
     class.provisioner == LOCAL_PROVISIONER && parameter.is_some_and(|value| value == "true")
 }
 
@@ -123,7 +124,11 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
 
 /// The value of an annotation; empty if absent.
 pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
-    metadata.annotations.as_ref().and_then(|all| all.get(name)).map_or("", String::as_str)
+    metadata
+        .annotations
+        .as_ref()
+        .and_then(|annotations| annotations.get(name))
+        .map_or("", String::as_str)
 }
 
 /// The storage class of a claim. `None` if it is unset, so that the claim may still get the default class.

@@ -37,8 +37,9 @@ pub const SHARING_KEY: &str = "allow-shared-ip";
 
 /// The value of one of MetalLB's annotations on a Service.
 pub fn metallb_annotation<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
-    let all = service.metadata.annotations.as_ref()?;
-    let value = METALLB_PREFIXES.iter().find_map(|prefix| all.get(&format!("{prefix}{name}")))?;
+    let annotations = service.metadata.annotations.as_ref()?;
+    let value =
+        METALLB_PREFIXES.iter().find_map(|prefix| annotations.get(&format!("{prefix}{name}")))?;
     Some(value.trim()).filter(|value| !value.is_empty())
 }
 
@@ -140,15 +141,16 @@ impl Pool {
 
     /// Whether the address is in the pool.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        let is_left_out = self.excluded.is_some_and(|all| all.iter().any(|one| one == ip));
+        let is_left_out =
+            self.excluded.is_some_and(|excluded| excluded.iter().any(|address| address == ip));
         !is_left_out && self.ranges.iter().any(|range| range.contains(&ip))
     }
 
     /// The addresses of one IP family, in order.
     pub fn addresses(&self, family: Family) -> impl Iterator<Item = IpAddr> {
         let ranges = self.ranges.iter().filter(move |range| Family::of(*range.start()) == family);
-        let all = ranges.filter_map(|range| between(*range.start(), *range.end())).flatten();
-        all.filter(|ip| self.contains(*ip))
+        let addresses = ranges.filter_map(|range| between(*range.start(), *range.end())).flatten();
+        addresses.filter(|ip| self.contains(*ip))
     }
 }
 

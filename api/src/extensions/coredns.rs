@@ -76,8 +76,10 @@ impl Custom {
             let mut parser = Parser { files, warnings: Vec::new() };
             match key.rsplit('.').next() {
                 Some(kind @ ("server" | "override")) => match directives(&mut tokens(text), 0) {
-                    Ok(all) if kind == "override" => parser.plugins(&all, &mut custom.default),
-                    Ok(all) => all.iter().for_each(|block| parser.server(block, &mut custom)),
+                    Ok(parsed) if kind == "override" => {
+                        parser.plugins(&parsed, &mut custom.default)
+                    }
+                    Ok(blocks) => blocks.iter().for_each(|block| parser.server(block, &mut custom)),
                     Err(error) => parser.warnings.push(format!("ignored: {error}")),
                 },
                 _ if files.values().any(|text| text.contains(&format!("{MOUNT_PATH}{key}"))) => {}
@@ -100,7 +102,7 @@ impl Custom {
         Route {
             hosts: server.hosts.get(&*rewritten).map_or(&[], Vec::as_slice),
             uses_cluster: rewritten != name,
-            upstream: server.upstream(&rewritten).filter(|_| is_open),
+            upstream: if is_open { server.upstream(&rewritten) } else { None },
             name: rewritten,
         }
     }
@@ -190,7 +192,7 @@ fn directives<'a>(
     tokens: &mut dyn Iterator<Item = (usize, &'a str)>,
     depth: usize,
 ) -> Result<Vec<Directive<'a>>, String> {
-    let mut all = Vec::new();
+    let mut parsed = Vec::new();
     let mut current = Directive::default();
     while let Some((line, word)) = tokens.next() {
         match word {
@@ -206,12 +208,12 @@ fn directives<'a>(
                 continue;
             }
         }
-        all.extend(Some(std::mem::take(&mut current)).filter(|done| !done.words.is_empty()));
+        parsed.extend(Some(std::mem::take(&mut current)).filter(|done| !done.words.is_empty()));
         if word == "}" {
-            return Ok(all);
+            return Ok(parsed);
         }
     }
-    if depth == 0 { Ok(all) } else { Err("a \"}\" is missing".into()) }
+    if depth == 0 { Ok(parsed) } else { Err("a \"}\" is missing".into()) }
 }
 
 struct Parser<'a> {
@@ -234,9 +236,12 @@ impl Parser<'_> {
             zone.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)).then_some(zone)
         };
         let zones: Option<Vec<_>> = block.words.iter().map(zone).collect();
-        let Some(zones) = zones.filter(|_| !block.block.is_empty()) else {
-            return self
-                .report(block, Err("expected a server block for domain names on port 53".into()));
+        let zones = match zones {
+            Some(zones) if !block.block.is_empty() => zones,
+            _ => {
+                let expected = "expected a server block for domain names on port 53";
+                return self.report(block, Err(expected.into()));
+            }
         };
         for zone in zones {
             let server = if zone.is_empty() {
@@ -248,8 +253,8 @@ impl Parser<'_> {
         }
     }
 
-    fn plugins(&mut self, all: &[Directive], server: &mut Server) {
-        for directive in all {
+    fn plugins(&mut self, directives: &[Directive], server: &mut Server) {
+        for directive in directives {
             let result = match &directive.words[..] {
                 ["hosts", arguments @ ..] => self.hosts(arguments, &directive.block, server),
                 ["rewrite", arguments @ ..] => {

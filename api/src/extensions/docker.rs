@@ -200,7 +200,7 @@ fn read<T: DeserializeOwned>(
     metadata: &ObjectMeta,
     key: &'static str,
 ) -> Result<Option<T>, MalformedAnnotation> {
-    let text = metadata.annotations.as_ref().and_then(|all| all.get(key));
+    let text = metadata.annotations.as_ref().and_then(|annotations| annotations.get(key));
     let parsed = text.map(|text| serde_json::from_str(text)).transpose();
     parsed.map_err(|cause| MalformedAnnotation { key, cause })
 }
@@ -245,8 +245,8 @@ pub fn container_options(
     pod: &ObjectMeta,
     container: &str,
 ) -> Result<ContainerOptions, MalformedAnnotation> {
-    let all: Option<BTreeMap<String, ContainerOptions>> = read(pod, CONTAINER_OPTIONS)?;
-    Ok(all.and_then(|mut all| all.remove(container)).unwrap_or_default())
+    let by_container: Option<BTreeMap<String, ContainerOptions>> = read(pod, CONTAINER_OPTIONS)?;
+    Ok(by_container.and_then(|mut by_container| by_container.remove(container)).unwrap_or_default())
 }
 
 /// An error for each annotation that an update of a pod adds, changes or removes.

@@ -51,22 +51,22 @@ pub enum Kind {
 
 /// An entry as it was last uploaded.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Record {
+pub struct UploadedEntry {
     pub entry: Entry,
     /// The SHA-256 of a file. A file without one was written only in part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 
-impl Record {
-    /// Whether the record is of a file whose upload did not complete.
+impl UploadedEntry {
+    /// Whether this is a file whose upload did not complete.
     pub fn is_partial(&self) -> bool {
         matches!(self.entry.kind, Kind::File { .. }) && self.digest.is_none()
     }
 }
 
 /// Everything that was uploaded to a volume, by path.
-pub type Manifest = BTreeMap<String, Record>;
+pub type Manifest = BTreeMap<String, UploadedEntry>;
 
 /// Creates, updates or removes one entry.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -76,7 +76,7 @@ pub struct Change {
     /// `None` removes the entry.
     pub entry: Option<Entry>,
     /// The path's record in the volume's manifest.
-    pub previous: Option<Record>,
+    pub previous: Option<UploadedEntry>,
 }
 
 impl Change {
@@ -93,7 +93,7 @@ impl Change {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Outcome {
     /// The path's record from now on.
-    pub record: Option<Record>,
+    pub record: Option<UploadedEntry>,
     /// Whether the change was skipped because it would have destroyed what a container wrote.
     pub conflict: bool,
 }

@@ -57,7 +57,10 @@ impl Plugin for DeviceAdminAccess {
 fn newly_set(new: &Value, old: &Value) -> Option<String> {
     FIELDS.into_iter().find_map(|(list, field)| {
         let first = |of| at(of, list).as_array()?.iter().position(|item| *at(item, field) == true);
-        let index = first(new).filter(|_| first(old).is_none())?;
+        if first(old).is_some() {
+            return None;
+        }
+        let index = first(new)?;
         Some(format!("{list}[{index}].{field}"))
     })
 }

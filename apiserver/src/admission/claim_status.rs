@@ -67,7 +67,8 @@ pub fn authorize(
     let verbs: Vec<String> = scopes.map(|scope| format!("{scope}:{verb}")).collect();
     // A client that deallocates a claim also removes the status of its devices.
     let is_deallocation = now["allocation"].is_null() && now["devices"].is_null();
-    for driver in changed_drivers(now, before).into_iter().filter(|_| !is_deallocation) {
+    let drivers = if is_deallocation { Default::default() } else { changed_drivers(now, before) };
+    for driver in drivers {
         // One permitted verb is enough.
         let denials: Option<Vec<String>> =
             verbs.iter().map(|verb| denial(verb, "driver", &cx.info.namespace, driver)).collect();

@@ -68,9 +68,9 @@ pub fn default_ingress_class(view: &View) -> Option<String> {
 
 /// The class that is annotated as the default. If there are several, the newest wins, and then the first by name.
 fn default_class(view: &View, resource: &str, marks: &[&str]) -> Option<String> {
-    let all = Scope::all(resource);
+    let scope = Scope::all(resource);
     let values =
-        view.range(&all, None).filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
+        view.range(&scope, None).filter_map(|o| serde_json::from_slice::<Value>(&o.json()).ok());
     let marked =
         values.filter(|class| marks.iter().any(|m| class["metadata"]["annotations"][*m] == "true"));
     let text = |class: &Value, key: &str| class["metadata"][key].as_str().unwrap_or("").to_owned();
@@ -125,9 +125,9 @@ fn apply_runtime_class(pod: &mut Value, class: &Value) -> Result<(), String> {
         (None, false) => {}
     }
     let scheduling = &class["scheduling"];
-    let wanted = scheduling["nodeSelector"].as_object().cloned().unwrap_or_default();
-    if !wanted.is_empty() {
-        select_nodes(spec, wanted)?;
+    let class_selector = scheduling["nodeSelector"].as_object().cloned().unwrap_or_default();
+    if !class_selector.is_empty() {
+        select_nodes(spec, class_selector)?;
     }
     for toleration in scheduling["tolerations"].as_array().into_iter().flatten() {
         let list = spec.entry("tolerations").or_insert_with(|| Value::Array(Vec::new()));
@@ -141,10 +141,10 @@ fn apply_runtime_class(pod: &mut Value, class: &Value) -> Result<(), String> {
 }
 
 fn select_nodes(spec: &mut Map<String, Value>, wanted: Map<String, Value>) -> Result<(), String> {
-    let own = spec.entry("nodeSelector").or_insert_with(|| Map::new().into());
-    let Some(own) = own.as_object_mut() else { return Ok(()) };
+    let pod_selector = spec.entry("nodeSelector").or_insert_with(|| Map::new().into());
+    let Some(pod_selector) = pod_selector.as_object_mut() else { return Ok(()) };
     for (key, value) in wanted {
-        match own.get(&key) {
+        match pod_selector.get(&key) {
             Some(had) if *had != value => {
                 let had = had.as_str().unwrap_or("");
                 let value = value.as_str().unwrap_or("");
@@ -152,7 +152,7 @@ fn select_nodes(spec: &mut Map<String, Value>, wanted: Map<String, Value>) -> Re
                     "pod rejected: conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {had}"
                 ));
             }
-            _ => own.insert(key, value),
+            _ => pod_selector.insert(key, value),
         };
     }
     Ok(())

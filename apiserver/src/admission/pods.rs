@@ -75,9 +75,9 @@ fn tolerate(spec: &mut serde_json::Map<String, Value>, key: &str, seconds: i64) 
     let list = spec.entry("tolerations").or_insert_with(|| json!([]));
     let Some(list) = list.as_array_mut() else { return };
     let tolerated = list.iter().any(|t| {
-        let own = text(&t["key"]);
+        let tolerated_key = text(&t["key"]);
         let effect = text(&t["effect"]);
-        (own == key || own.is_empty()) && matches!(effect, "" | "NoExecute")
+        (tolerated_key == key || tolerated_key.is_empty()) && matches!(effect, "" | "NoExecute")
     });
     if !tolerated {
         list.push(json!({

@@ -36,15 +36,15 @@ impl Plugin for StorageObjectInUseProtection {
     }
 
     fn admit_now(&self, context: &PluginContext, a: &mut Attributes<'_>) -> Result<(), ApiError> {
-        let wanted = finalizer(&a.kind.plural);
+        let protection = finalizer(&a.kind.plural);
         if a.is_main("", VOLUMES) {
             drop_stale_claim_uid(context, a);
         }
         let list = &mut a.object["metadata"]["finalizers"];
         match list.as_array_mut() {
-            None => *list = json!([wanted]),
-            Some(list) if list.iter().any(|f| f == wanted) => {}
-            Some(list) => list.push(wanted.into()),
+            None => *list = json!([protection]),
+            Some(list) if list.iter().any(|f| f == protection) => {}
+            Some(list) => list.push(protection.into()),
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ pub async fn propose(
 ) -> Result<Proposed, ApiError> {
     let context = &chain.context;
     let _lock = chain.quota_locks.of(&a.namespace).await?;
-    let own = preconditions.len();
+    let first_of_quotas = preconditions.len();
     let mut fresh = false;
     for _ in 0..MAX_ATTEMPTS {
         let charge = match charge(context, &context.storage.view(), a) {
@@ -56,12 +56,14 @@ pub async fn propose(
             }
             charge => charge?,
         };
-        let mut all = preconditions.clone();
-        all.extend(charge.preconditions);
+        let mut with_quotas = preconditions.clone();
+        with_quotas.extend(charge.preconditions);
         let mut writes = vec![write.clone()];
         writes.extend(charge.writes);
-        match context.storage.propose(a.cx.origin(), all, writes).await? {
-            Proposed::PreconditionFailed { precondition, .. } if precondition >= own => {
+        match context.storage.propose(a.cx.origin(), with_quotas, writes).await? {
+            Proposed::PreconditionFailed { precondition, .. }
+                if precondition >= first_of_quotas =>
+            {
                 // Another member updated the quota first. Catch up with its write.
                 context.storage.fresh_view().await?;
             }
@@ -193,8 +195,8 @@ fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
     let known = reported.into_iter().flatten();
     let known: Usage =
         known.filter_map(|(k, v)| Some((k.clone(), Quantity::from_value(v).ok()?))).collect();
-    let wanted = spec["hard"].as_object().into_iter().flatten();
-    let complete = wanted.clone().all(|(name, _)| known.contains_key(name));
+    let limits = spec["hard"].as_object().into_iter().flatten();
+    let complete = limits.clone().all(|(name, _)| known.contains_key(name));
     if complete && status["hard"] == spec["hard"] { known } else { measure(view, namespace, spec) }
 }
 
@@ -202,8 +204,9 @@ fn used(view: &View, namespace: &str, quota: &Value) -> Usage {
 fn measure(view: &View, namespace: &str, spec: &Value) -> Usage {
     usage::measure(spec, |resource| {
         let scope = Scope::namespace(resource, namespace);
-        let all = view.range(&scope, None);
-        all.map(|object| serde_json::from_slice(&object.json()).unwrap_or_default())
+        let objects = view.range(&scope, None);
+        objects
+            .map(|object| serde_json::from_slice(&object.json()).unwrap_or_default())
             .collect::<Vec<Value>>()
     })
 }

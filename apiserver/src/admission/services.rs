@@ -48,19 +48,19 @@ pub fn allocate(
 ) -> Result<Vec<Precondition>, ApiError> {
     let name = object::name(service).to_owned();
     let invalid = |error: FieldError| ApiError::invalid("", "Service", &name, &[error]);
-    let mut wanted = Vec::new();
+    let mut preconditions = Vec::new();
     let kind = service["spec"]["type"].as_str().unwrap_or("ClusterIP").to_owned();
     if !service["spec"].is_object() || kind == "ExternalName" {
-        return Ok(wanted);
+        return Ok(preconditions);
     }
-    addresses(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
+    addresses(config, view, service, old, attempt, &mut preconditions).map_err(invalid)?;
     if kind == "NodePort" || kind == "LoadBalancer" {
-        node_ports(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
+        node_ports(config, view, service, old, attempt, &mut preconditions).map_err(invalid)?;
     }
     if kind == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local" {
-        health_port(config, view, service, old, attempt, &mut wanted).map_err(invalid)?;
+        health_port(config, view, service, old, attempt, &mut preconditions).map_err(invalid)?;
     }
-    Ok(wanted)
+    Ok(preconditions)
 }
 
 fn free(view: &View, term: &str) -> bool {
@@ -201,7 +201,7 @@ fn node_ports(
     wanted: &mut Vec<Precondition>,
 ) -> Result<(), FieldError> {
     let had: Vec<u64> = old.map(ports_of).unwrap_or_default();
-    let mut own: Vec<u64> = ports_of(service);
+    let mut assigned_ports: Vec<u64> = ports_of(service);
     let spec = &service["spec"];
     let allocates = spec["type"] == "NodePort" || spec["allocateLoadBalancerNodePorts"] != false;
     let Some(ports) = service["spec"]["ports"].as_array_mut() else { return Ok(()) };
@@ -215,9 +215,9 @@ fn node_ports(
                 ports[i]["nodePort"] = shared.into();
                 continue;
             }
-            let allocated = allocate_port(config, view, &own, attempt)?;
+            let allocated = allocate_port(config, view, &assigned_ports, attempt)?;
             ports[i]["nodePort"] = allocated.into();
-            own.push(allocated);
+            assigned_ports.push(allocated);
             conditions.push(allocated);
         } else if requested != 0 && !had.contains(&requested) && !conditions.contains(&requested) {
             check_port(config, view, requested, &format!("spec.ports[{i}].nodePort"))?;

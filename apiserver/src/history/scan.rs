@@ -103,8 +103,9 @@ pub fn page(
         history: History::default(),
     };
     scan.add_source(&selector, None)?;
-    if let Some(present) =
-        object.filter(|_| !query.alone).and_then(|key| journal.current().get(key))
+    if !query.alone
+        && let Some(key) = object
+        && let Some(present) = journal.current().get(key)
     {
         scan.follow_references(&writes::decode(Some(&present))?)?;
         scan.follow_owner(&present.header.uid, &present.header.uid)?;
@@ -234,8 +235,10 @@ impl Scan<'_> {
             let kind = versions.iter().find_map(|version| version["kind"].as_str());
             change.object.kind = kind.unwrap_or(resource).to_owned();
             self.kinds.insert(resource.clone(), change.object.kind.clone());
-            for version in versions.iter().filter(|_| follows) {
-                self.follow_references(version)?;
+            if follows {
+                for version in &versions {
+                    self.follow_references(version)?;
+                }
             }
         }
         match &root {

@@ -58,9 +58,9 @@ pub async fn objects_at(access: &Access, scope: Scope, time: Timestamp) -> Resul
         } else {
             journal.view_at(&scope, revision)?.range(&scope, None).collect()
         };
-        let all = objects.len();
+        let total = objects.len();
         objects.retain(|object| access.first_revision(namespace_of(&object.key)) <= revision);
-        Ok(Past { revision, hidden: all - objects.len(), objects })
+        Ok(Past { revision, hidden: total - objects.len(), objects })
     });
     let past = read.await?;
     if past.revision < access.first_revision(&namespace) {

@@ -90,18 +90,18 @@ fn group_versions(response: &Value) -> Vec<(String, String)> {
     if response["kind"] == "APIVersions" {
         return texts(&response["versions"]).into_iter().map(|v| (String::new(), v)).collect();
     }
-    let mut all = Vec::new();
+    let mut discovered = Vec::new();
     for group in list(&response["groups"]) {
         let name = string(&group["name"]);
         let preferred = string(&group["preferredVersion"]["version"]);
-        all.push((name.clone(), preferred.clone()));
+        discovered.push((name.clone(), preferred.clone()));
         for v in list(&group["versions"]).iter().map(|v| string(&v["version"])) {
             if v != preferred {
-                all.push((name.clone(), v));
+                discovered.push((name.clone(), v));
             }
         }
     }
-    all
+    discovered
 }
 
 async fn discover_version(

@@ -128,7 +128,8 @@ impl Splitter {
     fn take(&mut self) -> Line {
         let mut text = std::mem::take(&mut self.line);
         let mut dropped_bytes = std::mem::take(&mut self.dropped_bytes);
-        let space = text.iter().position(|byte| *byte == b' ').filter(|_| self.continues.is_none());
+        let starts_line = self.continues.is_none();
+        let space = if starts_line { text.iter().position(|byte| *byte == b' ') } else { None };
         let time = space.and_then(|at| {
             let time = str::from_utf8(&text[..at]).ok()?.parse().ok()?;
             text.drain(..=at);

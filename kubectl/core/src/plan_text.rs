@@ -194,9 +194,11 @@ impl Text<'_> {
             (false, Some(_)) => "its data is kept",
             (false, None) => "it has no volume",
         };
-        let backup = volume.last_backup.filter(|_| volume.data_deleted);
-        let backup = backup.map(|time| format!(", and its last backup is from {time:.0}"));
-        format!("{name}{capacity} is deleted{when}; {data}{}", backup.unwrap_or_default())
+        let backup = match volume.last_backup {
+            Some(time) if volume.data_deleted => format!(", and its last backup is from {time:.0}"),
+            _ => String::new(),
+        };
+        format!("{name}{capacity} is deleted{when}; {data}{backup}")
     }
 
     fn not_restarted(&self, entry: &NotRestarted) -> String {

@@ -106,33 +106,33 @@ pub fn containers(pod: &Value, with_init: bool) -> Vec<String> {
     let names = |field: &str| -> Vec<String> {
         list(&pod["spec"][field]).iter().map(|c| text(&c["name"]).to_owned()).collect()
     };
-    let mut all = if with_init { names("initContainers") } else { Vec::new() };
-    all.extend(names("containers"));
+    let mut found = if with_init { names("initContainers") } else { Vec::new() };
+    found.extend(names("containers"));
     if with_init {
-        all.extend(names("ephemeralContainers"));
+        found.extend(names("ephemeralContainers"));
     }
-    all
+    found
 }
 
 /// Selects the requested or default container. Reports on stderr if it defaulted to the first of several.
 pub fn container(ctx: &Context, pod: &Info, wanted: Option<&str>, quiet: bool) -> Result<String> {
-    let all = containers(&pod.object, true);
+    let names = containers(&pod.object, true);
     if let Some(wanted) = wanted {
-        if all.iter().any(|c| c == wanted) {
+        if names.iter().any(|c| c == wanted) {
             return Ok(wanted.to_owned());
         }
         return Err(Error::msg(format!("container {wanted} not found in pod {}", pod.name)));
     }
     let named = text(&pod.object["metadata"]["annotations"][DEFAULT_CONTAINER]);
-    if all.iter().any(|c| c == named) {
+    if names.iter().any(|c| c == named) {
         return Ok(named.to_owned());
     }
     let first = containers(&pod.object, false).into_iter().next().unwrap_or_default();
-    if all.len() > 1 && !quiet {
+    if names.len() > 1 && !quiet {
         let init = containers(&pod.object, false).len();
         let shown: Vec<String> = containers(&pod.object, false)
             .into_iter()
-            .chain(all.iter().take(all.len() - init).map(|c| format!("{c} (init)")))
+            .chain(names.iter().take(names.len() - init).map(|c| format!("{c} (init)")))
             .collect();
         ctx.io.note(format!("Defaulted container {first:?} out of: {}", shown.join(", ")));
     }

@@ -210,22 +210,26 @@ async fn resolve(ctx: &Context, manifest: Manifest, defined: &[ApiResource]) -> 
     let kind = text("kind");
     check_name_types(&manifest)?;
     let name = object::name(&object).to_owned();
-    let own = object::namespace(&object).to_owned();
+    let object_namespace = object::namespace(&object).to_owned();
     let resource = match defined.iter().find(|r| r.kind == kind && r.api_version() == api_version) {
         Some(resource) => resource.clone(),
         None => ctx
             .resource_of_kind(&api_version, &kind, &manifest.source)
             .await
-            .map_err(|e| fill_names(e, &name, &own))?,
+            .map_err(|e| fill_names(e, &name, &object_namespace))?,
     };
     let namespace = if resource.namespaced {
-        let wanted = ctx.namespace().await?;
-        if !own.is_empty() && ctx.flags.namespace.is_some() && own != wanted {
+        let context_namespace = ctx.namespace().await?;
+        if !object_namespace.is_empty()
+            && ctx.flags.namespace.is_some()
+            && object_namespace != context_namespace
+        {
             return Err(Error::msg(format!(
-                "the namespace from the provided object {own:?} does not match the namespace {wanted:?}. You must pass '--namespace={own}' to perform this operation."
+                "the namespace from the provided object {object_namespace:?} does not match the namespace {context_namespace:?}. You must pass '--namespace={object_namespace}' to perform this operation."
             )));
         }
-        let namespace = if own.is_empty() { wanted } else { own };
+        let namespace =
+            if object_namespace.is_empty() { context_namespace } else { object_namespace };
         if !object["metadata"].is_null() && !object["metadata"].is_object() {
             return Err(Error::msg(format!(
                 "error parsing {}: metadata must be an object",

@@ -220,9 +220,9 @@ impl Diff<'_> {
             }
             return;
         }
-        let maps = old.iter().chain(new).all(Value::is_object);
-        match meta.merge_key.as_deref().filter(|_| maps) {
-            Some(merge_key) => {
+        let has_only_maps = old.iter().chain(new).all(Value::is_object);
+        match meta.merge_key.as_deref() {
+            Some(merge_key) if has_only_maps => {
                 let options = Options { retain_keys: meta.retain_keys, ..options };
                 let changed = self.keyed(old, new, merge_key, &meta.shape, options);
                 let order_same = old.len() == new.len()
@@ -235,7 +235,7 @@ impl Diff<'_> {
                 }
                 insert_unless_empty(patch, key.into(), changed);
             }
-            None => scalars(key, old, new, options, patch),
+            _ => scalars(key, old, new, options, patch),
         }
     }
 

@@ -54,9 +54,9 @@ pub async fn run(ctx: &Context, args: &AutoscaleArgs) -> Result<()> {
             args.max, args.min
         )));
     }
-    let wanted =
+    let query =
         ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         errors.extend(autoscale_object(ctx, args, info).await.err());
     }

@@ -51,8 +51,8 @@ pub async fn run(ctx: &Context, args: &CertificateArgs) -> Result<()> {
     let mut typed = vec!["certificatesigningrequests".to_owned()];
     typed.extend(args.names.iter().cloned());
     let typed = if args.names.is_empty() { Vec::new() } else { typed };
-    let wanted = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let query = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         match decide(ctx, args, info, kind, opposite).await {
             Ok(object) => match &format {

@@ -104,8 +104,8 @@ pub async fn run(ctx: &Context, args: &DebugArgs) -> Result<()> {
     // A bare name refers to a pod.
     let pod = |n: &String| if n.contains('/') { n.clone() } else { format!("pods/{n}") };
     let typed: Vec<String> = args.resources.iter().map(pod).collect();
-    let wanted = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let query = ObjectQuery { args: &typed, files: Some(&args.files), ..Default::default() };
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         let (pod, container) = match info.resource.kind.as_str() {
             "Node" => on_node(ctx, args, info).await?,
@@ -322,8 +322,11 @@ fn copy_of(ctx: &Context, args: &DebugArgs, pod: &Value) -> Result<(Value, Strin
         ("readinessProbe", args.keep_readiness),
         ("startupProbe", args.keep_startup),
     ] {
-        for c in spec["containers"].as_array_mut().into_iter().flatten().filter(|_| !keep) {
-            c.as_object_mut().map(|map| map.remove(field));
+        if keep {
+            continue;
+        }
+        for container in spec["containers"].as_array_mut().into_iter().flatten() {
+            container.as_object_mut().map(|map| map.remove(field));
         }
     }
     for setting in &args.set_image {

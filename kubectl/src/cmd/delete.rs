@@ -133,8 +133,8 @@ pub async fn run(ctx: &Context, args: &DeleteArgs) -> Result<()> {
     }
     let grace = args.grace()?;
     let options = options(grace, propagation(&args.cascade)?, args.dry_run == DryRun::Server);
-    let wanted = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
-    let (infos, unread) = selected(ctx, args, &wanted).await?;
+    let query = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
+    let (infos, unread) = selected(ctx, args, &query).await?;
     if args.interactive && !infos.is_empty() && !confirmed(ctx, &infos)? {
         ctx.io.line("deletion is cancelled");
         return Ok(());

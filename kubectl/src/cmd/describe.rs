@@ -64,8 +64,8 @@ async fn found(ctx: &Context, args: &DescribeArgs) -> Result<(Vec<Info>, Vec<Err
     let mut infos = Vec::new();
     let mut errors = Vec::new();
     if !args.files.is_empty() {
-        let wanted = resource::ObjectQuery { files: Some(&args.files), ..Default::default() };
-        let (infos, errors) = resource::fetch(ctx, &wanted).await?;
+        let query = resource::ObjectQuery { files: Some(&args.files), ..Default::default() };
+        let (infos, errors) = resource::fetch(ctx, &query).await?;
         return Ok((infos, errors, false));
     }
     let Some(selection) = resource::parse_args(ctx, &args.resources).await? else {

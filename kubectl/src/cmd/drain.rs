@@ -79,8 +79,8 @@ async fn nodes(
     }
     let mut args = vec!["nodes".to_owned()];
     args.extend(names.iter().map(|n| n.rsplit('/').next().unwrap_or(n).to_owned()));
-    let wanted = ObjectQuery { args: &args, select: Some(select), ..Default::default() };
-    let (infos, errors) = resource::fetch(ctx, &wanted).await?;
+    let query = ObjectQuery { args: &args, select: Some(select), ..Default::default() };
+    let (infos, errors) = resource::fetch(ctx, &query).await?;
     Error::collect(errors)?;
     Ok(infos)
 }

@@ -44,13 +44,13 @@ pub struct EditArgs {
 }
 
 pub async fn run(ctx: &Context, args: &EditArgs) -> Result<()> {
-    let wanted = ObjectQuery {
+    let query = ObjectQuery {
         args: &args.resources,
         files: Some(&args.files),
         select: Some(&args.select),
         ..Default::default()
     };
-    let (mut infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (mut infos, mut errors) = resource::fetch(ctx, &query).await?;
     if let Some(sub) = &args.subresource {
         for info in &mut infos {
             info.object = ctx.http().await?.get(&format!("{}/{sub}", info.path())).await?;

@@ -65,9 +65,9 @@ pub struct ExposeArgs {
 }
 
 pub async fn run(ctx: &Context, args: &ExposeArgs) -> Result<()> {
-    let wanted =
+    let query =
         ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         let made = match service(args, info) {
             Ok(service) => send(ctx, args, service).await,
@@ -162,25 +162,26 @@ fn ports(args: &ExposeArgs, info: &Info) -> Result<Vec<Value>> {
         "Pod" => &info.object["spec"],
         _ => &info.object["spec"]["template"]["spec"],
     };
-    let own: Vec<(i64, String)> = list(&spec["containers"])
+    let container_ports: Vec<(i64, String)> = list(&spec["containers"])
         .iter()
         .flat_map(|c| list(&c["ports"]))
         .filter_map(|p| Some((p["containerPort"].as_i64()?, plain(&p["protocol"]))))
         .collect();
-    if own.is_empty() {
+    if container_ports.is_empty() {
         return Err(Error::msg("couldn't find port via --port flag or introspection"));
     }
-    let several = own.len() > 1;
-    Ok(own
+    let several = container_ports.len() > 1;
+    Ok(container_ports
         .iter()
         .enumerate()
         .map(|(i, (port, protocol))| {
             let protocol = if protocol.is_empty() { "TCP" } else { protocol };
-            let mut one = json!({"port": port, "protocol": protocol, "targetPort": target(*port)});
+            let mut service_port =
+                json!({"port": port, "protocol": protocol, "targetPort": target(*port)});
             if several {
-                one["name"] = format!("port-{}", i + 1).into();
+                service_port["name"] = format!("port-{}", i + 1).into();
             }
-            one
+            service_port
         })
         .collect())
 }

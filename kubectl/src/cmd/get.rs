@@ -236,7 +236,10 @@ async fn tables(
                 Err(other) => return Err(other),
             }
         }
-        let Some(mut table) = whole.filter(|_| !rows.is_empty()) else { continue };
+        if rows.is_empty() {
+            continue;
+        }
+        let Some(mut table) = whole else { continue };
         if let Some(path) = &args.sort_by {
             rows = sorted(rows, path, |row| &row["object"])?;
         }

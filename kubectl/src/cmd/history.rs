@@ -87,23 +87,23 @@ async fn fetch(
     limit: usize,
     path: impl Fn(&Query) -> String,
 ) -> Result<History> {
-    let mut all = History::default();
+    let mut combined = History::default();
     for _ in 0..MAX_PAGES {
-        query.limit = Some((limit - all.changes.len()).min(MAX_LIMIT));
+        query.limit = Some((limit - combined.changes.len()).min(MAX_LIMIT));
         let mut page: History = at::get(ctx, &path(&query)).await?;
-        all.changes.append(&mut page.changes);
-        all = History {
-            changes: all.changes,
-            hidden: all.hidden + page.hidden,
-            dependents_since: all.dependents_since.or(page.dependents_since),
+        combined.changes.append(&mut page.changes);
+        combined = History {
+            changes: combined.changes,
+            hidden: combined.hidden + page.hidden,
+            dependents_since: combined.dependents_since.or(page.dependents_since),
             ..page
         };
-        query.before = all.next;
-        if all.next.is_none() || all.changes.len() >= limit {
+        query.before = combined.next;
+        if combined.next.is_none() || combined.changes.len() >= limit {
             break;
         }
     }
-    Ok(all)
+    Ok(combined)
 }
 
 /// Formats a time to the second.
@@ -134,7 +134,10 @@ fn render(history: &History, with_namespace: bool, now: Timestamp) -> String {
     let mut rows = table.lines().map(str::to_owned);
     let mut lines: Vec<String> = rows.next().into_iter().collect();
     // A gap before the first row matters only if nothing earlier is left out.
-    let start = history.changes.last().filter(|_| history.next.is_some()).map(|first| first.time);
+    let start = match history.changes.last() {
+        Some(first) if history.next.is_some() => Some(first.time),
+        _ => None,
+    };
     let gaps = history.gaps.iter().rev().filter(|gap| start.is_none_or(|start| gap.to >= start));
     let mut gaps = gaps.map(|gap| {
         let from = seconds(gap.from);

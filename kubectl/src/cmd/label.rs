@@ -103,14 +103,14 @@ async fn run(ctx: &Context, args: &Common, what: &MetadataMap) -> Result<()> {
     if args.local {
         return local(ctx, args, &changes, what).await;
     }
-    let wanted = ObjectQuery {
+    let query = ObjectQuery {
         args: resources,
         files: Some(&args.files),
         select: Some(&args.select),
         all: args.all,
         all_namespaces: args.all_namespaces,
     };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         if let Err(e) = change_object(ctx, args, info, &changes, what).await {
             errors.push(e);
@@ -138,10 +138,9 @@ fn parse(args: &[String], what: &MetadataMap) -> Result<Changes> {
         if let Some(error) = rkube_api::selector::qualified_name_error(key) {
             return Err(Error::msg(format!("invalid {} key {key:?}: {error}", what.noun)));
         }
-        if let Some(value_error) = value
-            .as_deref()
-            .filter(|_| what.field == "labels")
-            .and_then(rkube_api::selector::label_value_error)
+        if what.field == "labels"
+            && let Some(value) = value.as_deref()
+            && let Some(value_error) = rkube_api::selector::label_value_error(value)
         {
             return Err(Error::msg(format!("invalid label value: {arg:?}: {value_error}")));
         }

@@ -79,11 +79,13 @@ pub struct AddArgs {
 
 pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
     let http = ctx.http().await?;
-    let mut all = targets(http).await?;
+    let mut configured = targets(http).await?;
     let unknown =
         |name| Error::msg(format!("there is no target {name:?}; `rkubectl notify list` shows all"));
     match command {
-        NotifyCommand::Add(args) if all.len() >= MAX_TARGETS && !all.contains_key(&args.name) => {
+        NotifyCommand::Add(args)
+            if configured.len() >= MAX_TARGETS && !configured.contains_key(&args.name) =>
+        {
             Err(Error::msg(format!("a cluster has at most {MAX_TARGETS} targets")))
         }
         NotifyCommand::Add(args) => {
@@ -92,17 +94,17 @@ pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
             ctx.io.line(format!("target {} added", args.name));
             await_test(ctx, &args.name, &target).await
         }
-        NotifyCommand::List(output) => list(ctx, &output, all).await,
+        NotifyCommand::List(output) => list(ctx, &output, configured).await,
         NotifyCommand::Test { name } => {
-            all.retain(|other, _| name.as_ref().is_none_or(|name| name == other));
-            if all.is_empty() {
+            configured.retain(|other, _| name.as_ref().is_none_or(|name| name == other));
+            if configured.is_empty() {
                 return Err(name.map_or(
                     Error::msg("there is no target; `rkubectl notify add` adds one"),
                     unknown,
                 ));
             }
             let mut errors = Vec::new();
-            for (name, target) in all {
+            for (name, target) in configured {
                 let test = async {
                     let target = Target { test: random::<8>()?, ..target? };
                     store(http, &name, Some(&target)).await?;
@@ -112,7 +114,7 @@ pub async fn run(ctx: &Context, command: NotifyCommand) -> Result<()> {
             }
             Error::collect(errors)
         }
-        NotifyCommand::Remove { name } if !all.contains_key(&name) => Err(unknown(name)),
+        NotifyCommand::Remove { name } if !configured.contains_key(&name) => Err(unknown(name)),
         NotifyCommand::Remove { name } => {
             store(http, &name, None).await.map(|()| ctx.io.line(format!("target {name} removed")))
         }
@@ -205,8 +207,8 @@ async fn list(ctx: &Context, output: &Output, all: BTreeMap<String, Result<Targe
         let unseen = || Status { error: Some("the leader has not seen it".into()), ..Status::default() };
         let Status { open, error, withheld, .. } = statuses.remove(&name).unwrap_or_else(unseen);
         let target = target.ok();
-        let host = target.as_ref().and_then(|one| Some(one.url.parse::<Uri>().ok()?.host()?.to_owned()));
-        json!({"name": name, "format": target.map(|one| one.format), "host": host, "open": open.len(),
+        let host = target.as_ref().and_then(|target| Some(target.url.parse::<Uri>().ok()?.host()?.to_owned()));
+        json!({"name": name, "format": target.map(|target| target.format), "host": host, "open": open.len(),
             "withheld": withheld, "error": error})
     }));
     output.print(ctx, "targets", &rows, &["NAME", "FORMAT", "HOST", "OPEN", "STATUS"], |row| {

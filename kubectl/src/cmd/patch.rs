@@ -61,9 +61,9 @@ pub async fn run(ctx: &Context, args: &PatchArgs) -> Result<()> {
     };
     let patch = rkube_api::yaml::parse_value(&text)
         .map_err(|e| Error::msg(format!("unable to parse {text:?}: yaml: {e}")))?;
-    let wanted =
+    let query =
         ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
-    let (infos, mut errors) = objects(ctx, &wanted, args.local).await?;
+    let (infos, mut errors) = objects(ctx, &query, args.local).await?;
     for info in &infos {
         if let Err(e) = patch_object(ctx, args, info, kind, &patch).await {
             errors.push(e);

@@ -35,8 +35,8 @@ pub async fn run(ctx: &Context, args: &ScaleArgs) -> Result<()> {
             "The --replicas=COUNT flag is required, and COUNT must be greater than or equal to 0",
         ));
     }
-    let wanted = args.target.wanted();
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let query = args.target.wanted();
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         if let Err(e) = scale_object(ctx, args, info).await {
             errors.push(e);

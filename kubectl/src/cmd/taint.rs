@@ -71,13 +71,13 @@ pub async fn run(ctx: &Context, args: &TaintArgs) -> Result<()> {
         return Err(Error::msg("at least one taint update is required"));
     }
     let changes = changes.iter().map(|c| parse(c)).collect::<Result<Vec<_>>>()?;
-    let wanted = ObjectQuery {
+    let query = ObjectQuery {
         args: resources,
         select: Some(&args.select),
         all: args.all,
         ..Default::default()
     };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         if info.resource.plural != "nodes" {
             return Err(Error::msg(format!(

@@ -143,24 +143,25 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
 pub async fn cluster_name(ctx: &Context) -> Result<String> {
     let config = ctx.kubeconfig().await?;
     let context = config.entry("contexts", &config.context_name(&ctx.flags));
-    let name = ctx.flags.cluster.as_deref().or(context.and_then(|one| one["cluster"].as_str()));
+    let name =
+        ctx.flags.cluster.as_deref().or(context.and_then(|context| context["cluster"].as_str()));
     Ok(name.unwrap_or("rkube").into())
 }
 
 async fn cluster_entry(ctx: &Context, args: &CreateArgs) -> Result<Value> {
-    let own = ctx.kubeconfig().await?.choose(&ctx.flags)?.cluster;
+    let current_cluster = ctx.kubeconfig().await?.choose(&ctx.flags)?.cluster;
     let server = args.endpoint.as_ref().unwrap_or(&ctx.http().await?.server);
     if ["//127.", "//localhost", "//[::1]"].iter().any(|host| server.contains(host)) {
         ctx.io.warn("the kubeconfig works only on this machine; --endpoint sets another address");
     }
     let mut cluster = json!({"server": server});
-    let others = members(&own);
-    if let authority @ [_, ..] = &kubeconfig::authority(&own)?[..] {
+    let others = members(&current_cluster);
+    if let authority @ [_, ..] = &kubeconfig::authority(&current_cluster)?[..] {
         cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
     }
     // Every member's certificate has this name.
     if let Some(name) =
-        args.endpoint.as_ref().map(|_| SERVER_NAME).or(own["tls-server-name"].as_str())
+        args.endpoint.as_ref().map(|_| SERVER_NAME).or(current_cluster["tls-server-name"].as_str())
     {
         cluster["tls-server-name"] = name.into();
     }
@@ -202,11 +203,11 @@ async fn bindings(http: &Http, selector: String) -> Result<Vec<(Kind, Value)>> {
 
 /// Returns whether the user had a binding.
 async fn unbind(http: &Http, user: &str) -> Result<bool> {
-    let all = bindings(http, format!("{LABEL}={user}")).await?;
-    for (kind, binding) in &all {
+    let user_bindings = bindings(http, format!("{LABEL}={user}")).await?;
+    for (kind, binding) in &user_bindings {
         http.delete(&kind.path(namespace(binding), name(binding)), &json!({})).await?;
     }
-    Ok(!all.is_empty())
+    Ok(!user_bindings.is_empty())
 }
 
 fn grant_text(role: &str, namespace: &str) -> String {
@@ -225,8 +226,10 @@ async fn list(ctx: &Context, output: &Output) -> Result<()> {
     let secrets = SECRET.items(http.get(&(SECRET.collection(NAMESPACE) + &selector)).await?);
     let bindings = bindings(http, LABEL.into()).await?;
     let row = |User { name, expires, .. }| {
-        let own = bindings.iter().filter(|(_, one)| one["metadata"]["labels"][LABEL] == name);
-        let roles = own.map(|(_, one)| grant_text(text(&one["roleRef"]["name"]), namespace(one)));
+        let user_bindings =
+            bindings.iter().filter(|(_, binding)| binding["metadata"]["labels"][LABEL] == name);
+        let roles =
+            user_bindings.map(|(_, one)| grant_text(text(&one["roleRef"]["name"]), namespace(one)));
         Row { roles: roles.collect(), name, expires }
     };
     let rows = Vec::from_iter(secrets.iter().filter_map(User::of).map(row));

@@ -106,13 +106,13 @@ fn condition_holds(object: &Value, name: &str, value: &str) -> bool {
                 (Some(seen), Some(now)) => seen >= now,
                 _ => true,
             };
-        let own = object["status"]["observedGeneration"]
+        let observed_generation = object["status"]["observedGeneration"]
             .as_i64()
             .is_none_or(|seen| seen >= object["metadata"]["generation"].as_i64().unwrap_or(0));
         text("type").eq_ignore_ascii_case(name)
             && text("status").eq_ignore_ascii_case(value)
             && current
-            && own
+            && observed_generation
     })
 }
 
@@ -123,11 +123,11 @@ pub async fn run(ctx: &Context, args: &WaitArgs) -> Result<()> {
     if args.target.is_empty() {
         return Err(Error::msg(resource::NO_RESOURCES_MESSAGE));
     }
-    let wanted = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
+    let query = ObjectQuery { all_namespaces: args.all_namespaces, ..args.target.wanted() };
     if matches!(condition, Condition::Create) {
-        return wait_created(ctx, args, &wanted, timeout).await;
+        return wait_created(ctx, args, &query, timeout).await;
     }
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     if matches!(condition, Condition::Delete) {
         errors.retain(|e| !e.is_not_found());
     }

@@ -54,8 +54,8 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
         let is_type = matches!(&args.target.resources[..], [only] if !only.contains('/'));
         let all = args.target.all || is_type;
         let all_namespaces = args.all_namespaces;
-        let wanted = ObjectQuery { all, all_namespaces, ..args.target.wanted() };
-        let (infos, errors) = resource::fetch(ctx, &wanted).await?;
+        let query = ObjectQuery { all, all_namespaces, ..args.target.wanted() };
+        let (infos, errors) = resource::fetch(ctx, &query).await?;
         if infos.is_empty() && errors.is_empty() {
             ctx.io.note("No resources found");
         }

@@ -44,8 +44,8 @@ pub fn node(
     system_info(page, &status["nodeInfo"]);
     if !text(&spec["podCIDR"]).is_empty() {
         page.field(0, "PodCIDR", text(&spec["podCIDR"]));
-        let all: Vec<&str> = list(&spec["podCIDRs"]).iter().map(text).collect();
-        page.field(0, "PodCIDRs", all.join(","));
+        let cidrs: Vec<&str> = list(&spec["podCIDRs"]).iter().map(text).collect();
+        page.field(0, "PodCIDRs", cidrs.join(","));
     }
     if !text(&spec["providerID"]).is_empty() {
         page.field(0, "ProviderID", text(&spec["providerID"]));

@@ -210,8 +210,8 @@ pub fn namespace(
 pub fn service_account(page: &mut Page, object: &Value, events: Option<&[Value]>) {
     page.header(object, true);
     let names = |v: &Value| {
-        let all: Vec<&str> = list(v).iter().map(|s| text(&s["name"])).collect();
-        or_none(&all.join("\n                     ")).to_owned()
+        let names: Vec<&str> = list(v).iter().map(|s| text(&s["name"])).collect();
+        or_none(&names.join("\n                     ")).to_owned()
     };
     page.field(0, "Image pull secrets", names(&object["imagePullSecrets"]));
     page.field(0, "Mountable secrets", names(&object["secrets"]));

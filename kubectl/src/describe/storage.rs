@@ -20,8 +20,8 @@ fn access_modes(value: &Value) -> String {
 }
 
 fn finalizers(page: &mut Page, metadata: &Value) {
-    let all: Vec<&str> = list(&metadata["finalizers"]).iter().map(text).collect();
-    page.field(0, "Finalizers", format!("[{}]", all.join(" ")));
+    let finalizers: Vec<&str> = list(&metadata["finalizers"]).iter().map(text).collect();
+    page.field(0, "Finalizers", format!("[{}]", finalizers.join(" ")));
 }
 
 /// Describes a PersistentVolumeClaim and lists the pods that use it.

@@ -118,8 +118,10 @@ pub struct Failure {
 impl Status {
     /// Parses the annotation of the claim with this UID. An invalid one counts as no backup.
     pub fn parse(annotation: &str, uid: &str) -> Self {
-        let own = serde_json::from_str(annotation).ok().filter(|status: &Self| status.uid == uid);
-        own.unwrap_or_else(|| Status { uid: uid.to_owned(), ..Status::default() })
+        match serde_json::from_str::<Self>(annotation) {
+            Ok(status) if status.uid == uid => status,
+            _ => Status { uid: uid.to_owned(), ..Status::default() },
+        }
     }
 
     pub fn of(claim: &Value) -> Self {

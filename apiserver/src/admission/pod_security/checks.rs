@@ -216,8 +216,8 @@ fn offenders(pod: bool, names: &[&str]) -> Option<String> {
 fn app_armor(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let mut how = Vec::new();
     let unconfined = |of: &Value| context(of)["appArmorProfile"]["type"] == "Unconfined";
-    let own = unconfined(&pod["spec"]);
-    if let Some(who) = offenders(own, &names_where(all, unconfined)) {
+    let pod_level = unconfined(&pod["spec"]);
+    if let Some(who) = offenders(pod_level, &names_where(all, unconfined)) {
         how.push(format!("{who} must not set AppArmor profile type to \"Unconfined\""));
     }
     let annotations = pod["metadata"]["annotations"].as_object().into_iter().flatten();
@@ -342,8 +342,8 @@ fn se_linux(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violation> {
     let bad_type = |of: &Value| !allows(&SE_LINUX_TYPES, &text(of, "type"), minor);
     let bad =
         |of: &Value| bad_type(of) || !text(of, "user").is_empty() || !text(of, "role").is_empty();
-    let own = bad(&pod["spec"]);
-    let who = offenders(own, &names_where(all, bad))?;
+    let pod_level = bad(&pod["spec"]);
+    let who = offenders(pod_level, &names_where(all, bad))?;
     let everyone = || std::iter::once(&pod["spec"]).chain(all.iter().copied());
     let found: Vec<String> =
         everyone().filter(|of| bad_type(of)).map(|of| text(of, "type")).collect();
@@ -385,8 +385,8 @@ fn baseline_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Violati
 
 fn unconfined(pod: &Value, all: &[&Value]) -> Option<String> {
     let bad = |of: &Value| context(of)["seccompProfile"]["type"] == "Unconfined";
-    let own = bad(&pod["spec"]);
-    let who = offenders(own, &names_where(all, bad))?;
+    let pod_level = bad(&pod["spec"]);
+    let who = offenders(pod_level, &names_where(all, bad))?;
     Some(format!("{who} must not set securityContext.seccompProfile.type to \"Unconfined\""))
 }
 
@@ -399,8 +399,8 @@ fn sysctls(pod: &Value, _: &[&Value], minor: Minor) -> Option<Violation> {
 
 fn host_process(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     let bad = |of: &Value| context(of)["windowsOptions"]["hostProcess"] == true;
-    let own = bad(&pod["spec"]);
-    let who = offenders(own, &names_where(all, bad))?;
+    let pod_level = bad(&pod["spec"]);
+    let who = offenders(pod_level, &names_where(all, bad))?;
     Some((
         "hostProcess",
         format!("{who} must not set securityContext.windowsOptions.hostProcess=true"),
@@ -452,7 +452,7 @@ fn restricted_volumes(pod: &Value, _: &[&Value], _: Minor) -> Option<Violation> 
 
 fn run_as_non_root(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
     const FORBIDDEN_REASON: &str = "runAsNonRoot != true";
-    let own = &spec_context(pod)["runAsNonRoot"];
+    let pod_level = &spec_context(pod)["runAsNonRoot"];
     let setting = |c: &Value| context(c)["runAsNonRoot"].clone();
     let wrong = names_where(all, |c| setting(c) == false);
     if !wrong.is_empty() {
@@ -463,10 +463,10 @@ fn run_as_non_root(pod: &Value, all: &[&Value], _: Minor) -> Option<Violation> {
         ));
     }
     let unset = names_where(all, |c| setting(c).is_null());
-    if unset.is_empty() || *own == true {
+    if unset.is_empty() || *pod_level == true {
         return None;
     }
-    if *own == false {
+    if *pod_level == false {
         return Some((
             FORBIDDEN_REASON,
             "pod must not set securityContext.runAsNonRoot=false".into(),
@@ -493,11 +493,11 @@ fn restricted_seccomp(pod: &Value, all: &[&Value], minor: Minor) -> Option<Viola
         return unconfined(pod, all).map(|how| ("seccompProfile", how));
     }
     let unset = names_where(all, |c| kind(c).is_null());
-    let own = kind(&pod["spec"]);
-    if unset.is_empty() || good(&own) {
+    let pod_level = kind(&pod["spec"]);
+    if unset.is_empty() || good(&pod_level) {
         return None;
     }
-    if !own.is_null() {
+    if !pod_level.is_null() {
         return unconfined(pod, all).map(|how| ("seccompProfile", how));
     }
     let who = containers(&unset);

@@ -96,8 +96,11 @@ impl Plugin for PodSecurity {
 /// The JSON pointer of the pod template, if the object is a workload.
 fn template(a: &Attributes<'_>) -> Option<&'static str> {
     let built_in = matches!(a.kind.group.as_str(), "" | "apps" | "batch");
+    if !built_in {
+        return None;
+    }
     let found = POD_TEMPLATE_PATHS.iter().find(|(plural, _)| *plural == a.kind.plural);
-    found.filter(|_| built_in).map(|(_, path)| *path)
+    found.map(|(_, path)| *path)
 }
 
 fn namespace_labels(view: &View, namespace: &str) -> Option<Value> {
@@ -134,13 +137,13 @@ impl Policy {
 
     /// The policy whose violations cause warnings. An invalid level counts as `privileged`.
     fn warn(labels: &Value) -> Self {
-        let own = version(labels, "warn-version");
+        let warn_version = version(labels, "warn-version");
         if let Some(word) = label(labels, "warn") {
             let level = Level::parse(word).unwrap_or(Level::Privileged);
-            return Policy { level, minor: own.unwrap_or(LATEST) };
+            return Policy { level, minor: warn_version.unwrap_or(LATEST) };
         }
         let enforced = label(labels, "enforce").and_then(Level::parse);
-        let minor = own.or_else(|| version(labels, "enforce-version")).unwrap_or(LATEST);
+        let minor = warn_version.or_else(|| version(labels, "enforce-version")).unwrap_or(LATEST);
         Policy { level: enforced.unwrap_or(Level::Privileged), minor }
     }
 

@@ -69,8 +69,8 @@ impl PruneFlags {
 /// The group, version and kind of the objects that may be deleted.
 fn kinds(allowlist: &[String]) -> Result<Vec<(String, String, String)>> {
     if allowlist.is_empty() {
-        let all = DEFAULT_ALLOWLIST.iter();
-        return Ok(all.map(|(g, v, k)| ((*g).into(), (*v).into(), (*k).into())).collect());
+        let allowlist = DEFAULT_ALLOWLIST.iter();
+        return Ok(allowlist.map(|(g, v, k)| ((*g).into(), (*v).into(), (*k).into())).collect());
     }
     let parse = |text: &String| match text.split('/').collect::<Vec<_>>().as_slice() {
         [group, version, kind] => {

@@ -173,9 +173,10 @@ fn save(cache: &Path, files: &[File]) -> io::Result<()> {
     drop(writer);
     replacement.commit()?;
 
-    let mut all = Vec::from_iter(fs::read_dir(directory)?.flatten());
-    all.sort_by_cached_key(|entry| entry.metadata().and_then(|metadata| metadata.modified()).ok());
-    all.iter().rev().skip(MAX_CACHE_FILES).try_for_each(|old| fs::remove_file(old.path()))
+    let mut entries = Vec::from_iter(fs::read_dir(directory)?.flatten());
+    entries
+        .sort_by_cached_key(|entry| entry.metadata().and_then(|metadata| metadata.modified()).ok());
+    entries.iter().rev().skip(MAX_CACHE_FILES).try_for_each(|old| fs::remove_file(old.path()))
 }
 
 #[cfg(test)]

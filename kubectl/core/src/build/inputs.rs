@@ -137,7 +137,7 @@ pub fn directories(options: &BuildOptions, build: &Build) -> Result<Vec<Director
         if !root.is_dir() {
             return Err(Error::msg(format!("the context {root:?} is not a directory")));
         }
-        let dockerfile = dockerfile_path(options).filter(|_| name.is_none());
+        let dockerfile = if name.is_none() { dockerfile_path(options) } else { None };
         Ok(Directory {
             name: name.cloned(),
             root: root.clone(),

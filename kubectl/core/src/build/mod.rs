@@ -80,10 +80,12 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
     }
     let publishing = images::publish(ctx, &node.name, &built.digest, &options.tags);
     let reference = display.during("share the image", publishing).await?;
-    for tag in options.tags.iter().filter(|_| options.push) {
-        let pushing = images::push(ctx, &node.name, &built.digest, tag);
-        let digest = display.during(&format!("push {tag}"), pushing).await?;
-        display.note(&format!("Pushed {tag}@{digest}"));
+    if options.push {
+        for tag in &options.tags {
+            let pushing = images::push(ctx, &node.name, &built.digest, tag);
+            let digest = display.during(&format!("push {tag}"), pushing).await?;
+            display.note(&format!("Pushed {tag}@{digest}"));
+        }
     }
     display.summary(&options.tags, &built, &node.name);
     Ok(Image { reference, digest: built.digest, id: built.id, config: built.config, shared: true })

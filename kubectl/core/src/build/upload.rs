@@ -29,13 +29,13 @@ pub fn locate(
     request: &BuildRequest,
     directories: &[Directory],
 ) -> Result<Vec<File>> {
-    let mut wanted: HashSet<&String> = digests.iter().collect();
+    let mut requested: HashSet<&String> = digests.iter().collect();
     let mut files = Vec::new();
     for Directory { name, root, .. } in directories {
         let named = name.as_ref().and_then(|name| request.named_contexts.get(name));
         for entry in named.unwrap_or(&request.context) {
             if let Kind::File { size, digest } = &entry.kind
-                && wanted.remove(digest)
+                && requested.remove(digest)
             {
                 files.push(File {
                     path: root.join(&entry.path),
@@ -45,7 +45,7 @@ pub fn locate(
             }
         }
     }
-    if wanted.is_empty() {
+    if requested.is_empty() {
         Ok(files)
     } else {
         Err(Error::msg("the node requested a file that is not part of the context"))

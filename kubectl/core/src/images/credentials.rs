@@ -46,7 +46,10 @@ pub async fn credentials(
     let registries =
         BTreeSet::from_iter(images.into_iter().map(rkube_api::extensions::images::registry));
     let mut found = BTreeMap::new();
-    let Some(path) = config_path().filter(|_| !registries.is_empty()) else { return Ok(found) };
+    if registries.is_empty() {
+        return Ok(found);
+    }
+    let Some(path) = config_path() else { return Ok(found) };
     let config = read(&path).map_err(|why| Error::msg(format!("{}: {why}", path.display())))?;
     for registry in registries {
         let credentials = config.lookup(registry).await.map_err(|why| {

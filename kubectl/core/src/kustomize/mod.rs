@@ -60,13 +60,13 @@ pub fn build_with(
     }
     let mut builder = Builder { restrictor, warnings, ancestors: Vec::new() };
     let layer = builder.layer(dir, Vec::new())?;
-    let mut all = layer.resources;
-    hash::add(&mut all)?;
-    names::fix(&mut all);
+    let mut resources = layer.resources;
+    hash::add(&mut resources)?;
+    names::fix(&mut resources);
     if layer.sort == Sort::Legacy {
-        fields::sort(&mut all);
+        fields::sort(&mut resources);
     }
-    Ok(all.into_iter().map(|r| r.object).collect())
+    Ok(resources.into_iter().map(|r| r.object).collect())
 }
 
 #[derive(PartialEq)]

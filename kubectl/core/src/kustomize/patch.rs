@@ -195,7 +195,9 @@ fn inner(schema: &Schema, shape: &Shape, key: &str) -> (Shape, Option<String>) {
         Shape::Struct(id) => match schema.get(*id).fields.get(key) {
             Some(field) => match &field.ty {
                 FieldType::List { item, .. } => {
-                    (of_field(item), field.patch_merge_key.clone().filter(|_| field.patch_merge))
+                    let merge_key =
+                        if field.patch_merge { field.patch_merge_key.clone() } else { None };
+                    (of_field(item), merge_key)
                 }
                 other => (of_field(other), None),
             },

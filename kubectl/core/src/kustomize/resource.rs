@@ -33,8 +33,8 @@ impl Res {
 
     /// The version part of `apiVersion`, such as `v1`.
     pub fn version(&self) -> &str {
-        let all = self.object["apiVersion"].as_str().unwrap_or("");
-        all.rsplit('/').next().unwrap_or(all)
+        let api_version = self.object["apiVersion"].as_str().unwrap_or("");
+        api_version.rsplit('/').next().unwrap_or(api_version)
     }
 
     /// The current name.

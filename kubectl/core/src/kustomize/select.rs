@@ -28,12 +28,13 @@ pub fn fits(res: &Res, target: &Value) -> Result<bool, String> {
         }
     }
     if let Some(wanted) = text("namespace") {
-        let mut own: Vec<&str> = res.previous_names.iter().map(|(_, n)| n.as_str()).collect();
-        own.push(res.namespace());
-        if own.iter().all(|n| n.is_empty()) {
-            own.push("default");
+        let mut namespaces: Vec<&str> =
+            res.previous_names.iter().map(|(_, n)| n.as_str()).collect();
+        namespaces.push(res.namespace());
+        if namespaces.iter().all(|n| n.is_empty()) {
+            namespaces.push("default");
         }
-        if !names(own, wanted)? {
+        if !names(namespaces, wanted)? {
             return Ok(false);
         }
     }

@@ -29,8 +29,8 @@ pub fn align_remembering(text: &str, layout: Layout, remembered: &mut Vec<usize>
 fn lay_out(text: &str, layout: Layout, mut remembered: Option<&mut Vec<usize>>) -> String {
     let lines: Vec<Vec<&str>> = text.split('\n').map(|l| l.split('\t').collect()).collect();
     let mut widths: Vec<Vec<usize>> = lines.iter().map(|l| vec![0; l.len() - 1]).collect();
-    let all = 0..lines.len();
-    measure(&lines, &mut widths, 0, all, layout, &mut remembered);
+    let line_range = 0..lines.len();
+    measure(&lines, &mut widths, 0, line_range, layout, &mut remembered);
     let mut out = String::with_capacity(text.len() * 2);
     for (i, (line, widths)) in lines.iter().zip(&widths).enumerate() {
         if i > 0 {

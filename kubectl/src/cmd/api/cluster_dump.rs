@@ -81,8 +81,8 @@ fn to_files(args: &DumpArgs) -> bool {
 
 async fn namespaces(ctx: &Context, args: &DumpArgs) -> Result<Vec<String>> {
     if args.all_namespaces {
-        let all = ctx.http().await?.get("/api/v1/namespaces").await?;
-        return Ok(list(&all["items"])
+        let namespace_list = ctx.http().await?.get("/api/v1/namespaces").await?;
+        return Ok(list(&namespace_list["items"])
             .iter()
             .map(|n| text(&n["metadata"]["name"]).to_owned())
             .collect());

@@ -55,7 +55,7 @@ pub struct VersionArgs {
 pub async fn resources(ctx: &Context, args: &ApiResourcesArgs) -> Result<()> {
     // Keep only the preferred version of each resource, which comes first.
     let mut seen = HashSet::new();
-    let mut all: Vec<&ApiResource> = ctx
+    let mut resources: Vec<&ApiResource> = ctx
         .resources()
         .await?
         .iter()
@@ -69,14 +69,14 @@ pub async fn resources(ctx: &Context, args: &ApiResourcesArgs) -> Result<()> {
         })
         .collect();
     match args.sort_by.as_str() {
-        "" => all.sort_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural))),
-        "name" => all.sort_by(|a, b| a.plural.cmp(&b.plural)),
-        "kind" => all.sort_by(|a, b| a.kind.cmp(&b.kind)),
+        "" => resources.sort_by(|a, b| (&a.group, &a.plural).cmp(&(&b.group, &b.plural))),
+        "name" => resources.sort_by(|a, b| a.plural.cmp(&b.plural)),
+        "kind" => resources.sort_by(|a, b| a.kind.cmp(&b.kind)),
         _ => return Err(Error::msg("--sort-by accepts only name or kind")),
     }
     let wide = match args.output.as_str() {
         "name" => {
-            all.iter().for_each(|r| ctx.io.line(r.qualified()));
+            resources.iter().for_each(|r| ctx.io.line(r.qualified()));
             return Ok(());
         }
         "" => false,
@@ -88,7 +88,7 @@ pub async fn resources(ctx: &Context, args: &ApiResourcesArgs) -> Result<()> {
         table.push_str("NAME\tSHORTNAMES\tAPIVERSION\tNAMESPACED\tKIND");
         table.push_str(if wide { "\tVERBS\tCATEGORIES\n" } else { "\n" });
     }
-    for r in all {
+    for r in resources {
         let row = format!(
             "{}\t{}\t{}\t{}\t{}",
             r.plural,
@@ -117,7 +117,7 @@ pub async fn versions(ctx: &Context) -> Result<()> {
 }
 
 pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
-    let own = format!("v{}", rkube_process::version::RELEASE);
+    let client_version = format!("v{}", rkube_process::version::RELEASE);
     let server = if args.client {
         Ok(None)
     } else {
@@ -126,7 +126,8 @@ pub async fn version(ctx: &Context, args: &VersionArgs) -> Result<()> {
             Err(e) => Err(e),
         }
     };
-    let mut shown = json!({"clientVersion": {"gitVersion": own, "platform": platform()}});
+    let mut shown =
+        json!({"clientVersion": {"gitVersion": client_version, "platform": platform()}});
     if let Some(commit) = rkube_process::version::commit() {
         shown["clientVersion"]["gitCommit"] = commit.into();
     }

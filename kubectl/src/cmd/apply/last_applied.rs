@@ -48,8 +48,8 @@ pub struct EditArgs {
 }
 
 pub async fn view(ctx: &Context, args: &ViewArgs) -> Result<()> {
-    let wanted = args.target.wanted();
-    let (infos, errors) = resource::fetch(ctx, &wanted).await?;
+    let query = args.target.wanted();
+    let (infos, errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         let last = known(info)?;
         match args.output.as_str() {
@@ -105,9 +105,9 @@ async fn write(ctx: &Context, change: &ChangeFlags, info: &Info, text: &str) -> 
 }
 
 pub async fn edit(ctx: &Context, args: &EditArgs) -> Result<()> {
-    let wanted =
+    let query =
         ObjectQuery { args: &args.resources, files: Some(&args.files), ..Default::default() };
-    let (infos, errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         let last = known(info)?;
         let as_json = args.change.output.output == "json";

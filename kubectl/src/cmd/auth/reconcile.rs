@@ -54,11 +54,11 @@ async fn reconcile_object(ctx: &Context, args: &ReconcileArgs, info: &Info) -> R
     };
     let binding = info.resource.kind.ends_with("Binding");
     let field = if binding { "subjects" } else { "rules" };
-    let wanted = list(&info.object[field]);
+    let desired = list(&info.object[field]);
     let has = list(&live[field]);
     let covers: fn(&[Value], &Value) -> bool = if binding { has_subject } else { grants };
-    let missing: Vec<Value> = wanted.iter().filter(|w| !covers(has, w)).cloned().collect();
-    let extra: Vec<Value> = has.iter().filter(|h| !covers(wanted, h)).cloned().collect();
+    let missing: Vec<Value> = desired.iter().filter(|w| !covers(has, w)).cloned().collect();
+    let extra: Vec<Value> = has.iter().filter(|h| !covers(desired, h)).cloned().collect();
     if binding && live["roleRef"] != with_group(&info.object["roleRef"]) && !try_only {
         // The roleRef of a binding is immutable, so the binding is replaced.
         http.delete(

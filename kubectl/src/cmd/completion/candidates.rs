@@ -77,8 +77,9 @@ fn spellings(flag: &clap::Arg) -> impl Iterator<Item = Candidate> {
 
 /// The server's kinds, or the built-in ones if it is unreachable.
 async fn kinds(ctx: &Context) -> Vec<String> {
-    let all = ctx.resources().await.map_or_else(|_| discovery::well_known().collect(), Vec::from);
-    all.iter().filter(|r| r.verbs.iter().any(|v| v == "get")).map(|r| r.qualified()).collect()
+    let resources =
+        ctx.resources().await.map_or_else(|_| discovery::well_known().collect(), Vec::from);
+    resources.iter().filter(|r| r.verbs.iter().any(|v| v == "get")).map(|r| r.qualified()).collect()
 }
 
 async fn names(ctx: &Context, kind: &str, everywhere: bool) -> Result<Vec<String>> {

@@ -304,22 +304,22 @@ fn contexts(
     no_headers: bool,
 ) -> Result<()> {
     let current = config.context_name(&ctx.flags);
-    let all: Vec<&Value> = config.value["contexts"].as_array().into_iter().flatten().collect();
-    let mut all: Vec<&Value> =
-        all.into_iter().filter(|c| name.is_none_or(|n| c["name"] == n)).collect();
-    all.sort_by_key(|c| c["name"].as_str().unwrap_or(""));
-    if let (Some(name), true) = (name, all.is_empty()) {
+    let contexts: Vec<&Value> = config.value["contexts"].as_array().into_iter().flatten().collect();
+    let mut contexts: Vec<&Value> =
+        contexts.into_iter().filter(|c| name.is_none_or(|n| c["name"] == n)).collect();
+    contexts.sort_by_key(|c| c["name"].as_str().unwrap_or(""));
+    if let (Some(name), true) = (name, contexts.is_empty()) {
         return Err(Error::msg(format!("context {name} not found")));
     }
     if output == "name" {
-        all.iter().for_each(|c| ctx.io.line(c["name"].as_str().unwrap_or("")));
+        contexts.iter().for_each(|c| ctx.io.line(c["name"].as_str().unwrap_or("")));
         return Ok(());
     }
     let mut table = String::new();
     if !no_headers {
         table.push_str("CURRENT\tNAME\tCLUSTER\tAUTHINFO\tNAMESPACE\n");
     }
-    for c in all {
+    for c in contexts {
         let text = |key: &str| c["context"][key].as_str().unwrap_or("").to_owned();
         let name = c["name"].as_str().unwrap_or("");
         let mark = if name == current { "*" } else { "" };

@@ -35,7 +35,7 @@ impl Revision {
 
 /// The revisions of a workload, oldest first. `None` if its kind has no rollout history.
 pub async fn of(ctx: &Context, info: &Info) -> Result<Option<Vec<Revision>>> {
-    let mut all = match (info.resource.group.as_str(), info.resource.kind.as_str()) {
+    let mut revisions = match (info.resource.group.as_str(), info.resource.kind.as_str()) {
         ("apps", "Deployment") => {
             let sets = owned(ctx, info, "/apis/apps/v1", "replicasets").await?;
             sets.into_iter().map(of_set).collect()
@@ -51,8 +51,8 @@ pub async fn of(ctx: &Context, info: &Info) -> Result<Option<Vec<Revision>>> {
         }
         _ => return Ok(None),
     };
-    all.sort_by_key(|entry| entry.number);
-    Ok(Some(all))
+    revisions.sort_by_key(|entry| entry.number);
+    Ok(Some(revisions))
 }
 
 fn of_set(set: Value) -> Revision {
@@ -77,23 +77,23 @@ fn of_revisions(items: &[Value], workload: &Value) -> Vec<Revision> {
 
 /// Prints the revision `wanted`, or the whole history if that is 0.
 pub async fn view(ctx: &Context, info: &Info, wanted: i64, output: &OutputFlags) -> Result<()> {
-    let all = of(ctx, info)
+    let revisions = of(ctx, info)
         .await?
         .ok_or_else(|| super::without_history(info, "history", "history viewer"))?;
     let format = output.format(true)?;
-    let found = all.iter().find(|entry| entry.number == wanted);
+    let found = revisions.iter().find(|entry| entry.number == wanted);
     let missing = || Error::msg("unable to find the specified revision");
     if !matches!(format, Format::Human { .. }) {
         let shown = match wanted {
-            0 => &all[..],
+            0 => &revisions[..],
             _ => std::slice::from_ref(found.ok_or_else(missing)?),
         };
         return objects(ctx, info, shown, &format, output);
     }
     let which = if wanted > 0 { format!("with revision #{wanted}") } else { String::new() };
     let body = match (wanted, found) {
-        _ if all.is_empty() => "No rollout history found.".into(),
-        (0, _) => table(&all),
+        _ if revisions.is_empty() => "No rollout history found.".into(),
+        (0, _) => table(&revisions),
         (_, Some(entry)) => template(ctx, info, entry),
         (_, None) => return Err(missing()),
     };

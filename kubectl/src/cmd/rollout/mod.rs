@@ -112,14 +112,14 @@ pub async fn run(ctx: &Context, args: &RolloutArgs) -> Result<()> {
         return Err(Error::msg(format!("revision must be a positive integer: {revision}")));
     }
     let selects = target.select.selector.is_some();
-    let wanted = ObjectQuery {
+    let query = ObjectQuery {
         args: &target.resources,
         files: Some(&target.files),
         select: Some(&target.select),
         all: !selects && target.resources.len() == 1 && !target.resources[0].contains('/'),
         ..Default::default()
     };
-    let (infos, mut errors) = resource::fetch(ctx, &wanted).await?;
+    let (infos, mut errors) = resource::fetch(ctx, &query).await?;
     for info in &infos {
         if let Err(e) = run_for(ctx, &args.sub, info).await {
             errors.push(e);

@@ -94,18 +94,18 @@ fn deployment(name: &str, d: &Value, wanted_revision: i64) -> Result<(String, bo
     {
         return Err(Error::msg(format!("deployment {name:?} exceeded its progress deadline")));
     }
-    let wanted = d["spec"]["replicas"].as_i64().unwrap_or(1);
+    let desired = d["spec"]["replicas"].as_i64().unwrap_or(1);
     let updated = number(&status["updatedReplicas"]);
-    let all = number(&status["replicas"]);
+    let total = number(&status["replicas"]);
     let available = number(&status["availableReplicas"]);
     let waiting = |what: String| {
         Ok((format!("Waiting for deployment {name:?} rollout to finish: {what}..."), false))
     };
-    if updated < wanted {
-        return waiting(format!("{updated} out of {wanted} new replicas have been updated"));
+    if updated < desired {
+        return waiting(format!("{updated} out of {desired} new replicas have been updated"));
     }
-    if all > updated {
-        return waiting(format!("{} old replicas are pending termination", all - updated));
+    if total > updated {
+        return waiting(format!("{} old replicas are pending termination", total - updated));
     }
     if available < updated {
         return waiting(format!("{available} of {updated} updated replicas are available"));
@@ -119,17 +119,17 @@ fn daemon_set(name: &str, d: &Value) -> Result<(String, bool)> {
     if number(&d["metadata"]["generation"]) > number(&status["observedGeneration"]) {
         return Ok(("Waiting for daemon set spec update to be observed...".into(), false));
     }
-    let wanted = number(&status["desiredNumberScheduled"]);
+    let desired = number(&status["desiredNumberScheduled"]);
     let updated = number(&status["updatedNumberScheduled"]);
     let available = number(&status["numberAvailable"]);
     let waiting = |what: String| {
         Ok((format!("Waiting for daemon set {name:?} rollout to finish: {what}..."), false))
     };
-    if updated < wanted {
-        return waiting(format!("{updated} out of {wanted} new pods have been updated"));
+    if updated < desired {
+        return waiting(format!("{updated} out of {desired} new pods have been updated"));
     }
-    if available < wanted {
-        return waiting(format!("{available} of {wanted} updated pods are available"));
+    if available < desired {
+        return waiting(format!("{available} of {desired} updated pods are available"));
     }
     Ok((format!("daemon set {name:?} successfully rolled out"), true))
 }
@@ -142,14 +142,14 @@ fn stateful_set(s: &Value) -> Result<(String, bool)> {
     if observed == 0 || number(&s["metadata"]["generation"]) > observed {
         return Ok(("Waiting for statefulset spec update to be observed...".into(), false));
     }
-    let wanted = spec["replicas"].as_i64().unwrap_or(1);
+    let desired = spec["replicas"].as_i64().unwrap_or(1);
     let ready = number(&status["readyReplicas"]);
-    if ready < wanted {
-        return Ok((format!("Waiting for {} pods to be ready...", wanted - ready), false));
+    if ready < desired {
+        return Ok((format!("Waiting for {} pods to be ready...", desired - ready), false));
     }
     let updated = number(&status["updatedReplicas"]);
     if let Some(partition) = spec["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
-        let due = wanted - partition;
+        let due = desired - partition;
         return Ok(if updated < due {
             (
                 format!(

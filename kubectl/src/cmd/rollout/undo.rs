@@ -67,8 +67,9 @@ fn deployment_patch(deployment: &Value, back: &Revision, template: &Value) -> Va
             || key == "deprecated.deployment.rollback.to"
     };
     let annotations = |object: &Value, of_deployment: bool| {
-        let all = object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-        all.into_iter().filter(move |(key, _)| stays(key) == of_deployment)
+        let annotations =
+            object["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.into_iter().filter(move |(key, _)| stays(key) == of_deployment)
     };
     let annotations: serde_json::Map<_, _> =
         annotations(&back.source, false).chain(annotations(deployment, true)).collect();

@@ -43,16 +43,18 @@ impl Common {
 /// The objects from the server, or with `local` from the files.
 pub async fn objects(
     ctx: &Context,
-    wanted: &ObjectQuery<'_>,
+    query: &ObjectQuery<'_>,
     local: bool,
 ) -> Result<(Vec<Info>, Vec<Error>)> {
-    match wanted.files.filter(|_| local) {
-        Some(files) if files.is_empty() => {
-            Err(Error::msg("one or more files must be specified as -f when --local is set"))
+    if local && let Some(files) = query.files {
+        if files.is_empty() {
+            return Err(Error::msg(
+                "one or more files must be specified as -f when --local is set",
+            ));
         }
-        Some(files) => Ok((resource::from_files(ctx, files).await?, Vec::new())),
-        None => resource::fetch(ctx, wanted).await,
+        return Ok((resource::from_files(ctx, files).await?, Vec::new()));
     }
+    resource::fetch(ctx, query).await
 }
 
 /// Sends the difference between the current and the new object as a patch.

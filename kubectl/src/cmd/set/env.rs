@@ -54,8 +54,8 @@ pub async fn imported(ctx: &Context, source: &EnvSource) -> Result<Vec<Value>> {
     let mut keys: Vec<&String> =
         object["data"].as_object().into_iter().flat_map(|m| m.keys()).collect();
     keys.sort();
-    let wanted = keys.into_iter().filter(|k| source.keys.is_empty() || source.keys.contains(k));
-    Ok(wanted
+    let selected = keys.into_iter().filter(|k| source.keys.is_empty() || source.keys.contains(k));
+    Ok(selected
         .map(|key| {
             let name_made = variable_name(key);
             if name_made != *key {

@@ -145,8 +145,8 @@ async fn for_each(
     if resources.is_empty() && common.files.is_empty() {
         return Err(Error::msg(resource::NO_RESOURCES_MESSAGE));
     }
-    let wanted = common.wanted(resources);
-    let (infos, mut errors) = objects(ctx, &wanted, common.local).await?;
+    let query = common.wanted(resources);
+    let (infos, mut errors) = objects(ctx, &query, common.local).await?;
     for info in &infos {
         let mut object = info.object.clone();
         let result = match change(info, &mut object) {

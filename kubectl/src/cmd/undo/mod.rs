@@ -178,9 +178,11 @@ impl Undo<'_> {
             None => self.target(args.to).await?,
         };
         self.keep_autoscaled_replicas(&mut restored).await?;
-        let volume = match earlier.as_ref().filter(|_| self.live.is_none()) {
-            Some(deleted) => claim::use_retained_volume(self.ctx, deleted, &mut restored).await?,
-            None => None,
+        let volume = match &earlier {
+            Some(deleted) if self.live.is_none() => {
+                claim::use_retained_volume(self.ctx, deleted, &mut restored).await?
+            }
+            _ => None,
         };
         let result = match args.dry_run {
             DryRun::Client => restored.object.clone(),

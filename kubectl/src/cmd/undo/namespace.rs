@@ -98,9 +98,14 @@ async fn deletion_time(undo: &Undo<'_>) -> Result<Timestamp> {
 
 /// Whether a controller creates the object again, or it was already being deleted.
 fn is_derived(object: &Value) -> bool {
+    if is_terminating(object) {
+        return true;
+    }
+    if object["apiVersion"] != "v1" {
+        return controller(object).is_some();
+    }
     let name = object::name(object);
-    match object["kind"].as_str().filter(|_| object["apiVersion"] == "v1") {
-        _ if is_terminating(object) => true,
+    match object["kind"].as_str() {
         // A StatefulSet may own its claims, but would create empty ones.
         Some("PersistentVolumeClaim") => {
             controller(object).is_some_and(|owner| owner["kind"] != "StatefulSet")

@@ -35,9 +35,11 @@ async fn claims_on(ctx: &Context, node: &str, pods: &[Info]) -> Result<BTreeMap<
     });
     let there = BTreeMap::from_iter(there);
     for pod in pods {
-        let own = Vec::from_iter(claims_of(pod).filter(|claim| there.contains_key(claim)));
-        let has_copies = own.iter().all(|claim| there[claim]);
-        own.into_iter().for_each(|claim| *claims.entry(claim).or_insert(true) &= has_copies);
+        let local_claims = Vec::from_iter(claims_of(pod).filter(|claim| there.contains_key(claim)));
+        let has_copies = local_claims.iter().all(|claim| there[claim]);
+        local_claims
+            .into_iter()
+            .for_each(|claim| *claims.entry(claim).or_insert(true) &= has_copies);
     }
     Ok(claims)
 }

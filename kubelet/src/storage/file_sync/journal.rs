@@ -3,7 +3,7 @@
 //! The first line is [`HEADER`]. Each further line is a JSON pair of a path and its record, or `null` for none.
 
 use crate::host::rooted::if_exists;
-use rkube_api::extensions::file_sync::{Manifest, Record};
+use rkube_api::extensions::file_sync::{Manifest, UploadedEntry};
 use rkube_process::file;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
@@ -24,7 +24,7 @@ impl Journal {
         OpenOptions::new().append(true).open(path).map(Self)
     }
 
-    pub fn append(&mut self, path: &str, record: Option<&Record>) -> io::Result<()> {
+    pub fn append(&mut self, path: &str, record: Option<&UploadedEntry>) -> io::Result<()> {
         self.0.write_all(&line(path, record)?)
     }
 
@@ -34,7 +34,7 @@ impl Journal {
 }
 
 /// The line break comes first, so that a line that a crash cut off does not damage the next one.
-fn line(path: &str, record: Option<&Record>) -> io::Result<Vec<u8>> {
+fn line(path: &str, record: Option<&UploadedEntry>) -> io::Result<Vec<u8>> {
     let mut line = vec![b'\n'];
     serde_json::to_writer(&mut line, &(path, record))?;
     Ok(line)
@@ -53,7 +53,7 @@ pub fn read(dir: &Path) -> io::Result<Manifest> {
     for text in lines {
         count += 1;
         // Without its record, a file is treated as a container's, and so is safe.
-        match serde_json::from_slice::<(String, Option<Record>)>(&text?) {
+        match serde_json::from_slice::<(String, Option<UploadedEntry>)>(&text?) {
             Ok((path, Some(record))) => drop(manifest.insert(path, record)),
             Ok((path, None)) => drop(manifest.remove(&path)),
             Err(error) => tracing::debug!(%error, "skipping a damaged line of an upload journal"),

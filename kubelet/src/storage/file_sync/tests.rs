@@ -2,7 +2,7 @@
 
 use super::container::Files;
 use super::*;
-use rkube_api::extensions::file_sync::{Batch, Manifest, Outcome, Part, Record};
+use rkube_api::extensions::file_sync::{Batch, Manifest, Outcome, Part, UploadedEntry};
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -107,7 +107,7 @@ fn upload_never_destroys_what_a_container_wrote() {
 #[test]
 fn upload_that_a_crash_interrupted_can_be_repeated() {
     let volume = Fixture::new();
-    let partial = Record { entry: file("whole").unwrap(), digest: None };
+    let partial = UploadedEntry { entry: file("whole").unwrap(), digest: None };
     journal::Journal::open(&volume.dir("state")).unwrap().append("f", Some(&partial)).unwrap();
     let journal = OpenOptions::new().append(true).open(volume.dir("state/journal"));
     journal.unwrap().write_all(b"\n[\"cut").unwrap();

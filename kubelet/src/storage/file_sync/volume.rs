@@ -6,7 +6,7 @@ use super::journal::Journal;
 use super::{Content, MODE_MASK, Slot, State, digest_of, failed, split};
 use crate::host::rooted::Handle;
 use nix::errno::Errno;
-use rkube_api::extensions::file_sync::{Change, Outcome, Record};
+use rkube_api::extensions::file_sync::{Change, Outcome, UploadedEntry};
 use std::io;
 use std::path::Path;
 
@@ -56,7 +56,7 @@ fn skipped(change: &Change) -> Outcome {
 }
 
 /// Whether the entry is absent, or is what the previous upload put there.
-fn is_replaceable(current: &State, previous: Option<&Record>) -> bool {
+fn is_replaceable(current: &State, previous: Option<&UploadedEntry>) -> bool {
     match (current, previous) {
         (State::Absent, _) => true,
         (State::File(_), Some(record)) if record.is_partial() => true,
@@ -85,7 +85,7 @@ fn apply_one(
         }
         return Ok(Outcome { record: None, conflict: !is_replaceable });
     };
-    let record = Record { entry: entry.clone(), digest: digest_of(entry, content)? };
+    let record = UploadedEntry { entry: entry.clone(), digest: digest_of(entry, content)? };
     let wanted = State::of_entry(entry, record.digest.as_deref());
     let was = previous.map(|previous| State::of_entry(&previous.entry, previous.digest.as_deref()));
     if slot.state == wanted {
@@ -97,7 +97,10 @@ fn apply_one(
         }
     } else if is_replaceable {
         if record.digest.is_some() {
-            journal.append(&change.path, Some(&Record { entry: entry.clone(), digest: None }))?;
+            journal.append(
+                &change.path,
+                Some(&UploadedEntry { entry: entry.clone(), digest: None }),
+            )?;
         }
         slot.write(entry, entry.owner, content)?;
     } else if was.as_ref() == Some(&wanted) {

@@ -284,9 +284,9 @@ fn verb_text(verb: char, flags: &str, value: &Value) -> String {
         't' => (*value == true).to_string(),
         _ => {
             let text = nested(value);
-            match precision.filter(|_| value.is_string()) {
-                Some(p) => text.chars().take(p).collect(),
-                None => text,
+            match precision {
+                Some(length) if value.is_string() => text.chars().take(length).collect(),
+                _ => text,
             }
         }
     }
