@@ -1,6 +1,6 @@
 //! The generic [`Strategy`] of most kinds. It does the common work and calls the hooks that an entry sets.
 
-use super::access::{carry_over, text};
+use super::access::carry_over;
 use super::age::age_cell;
 use super::field::{ErrorList, NameRule};
 use super::{Column, Strategy, Target, access, index, metadata, names};
@@ -191,12 +191,6 @@ pub(super) fn spec(object: &Value) -> &Value {
 /// The status of an object, null if it has none.
 pub(super) fn status(object: &Value) -> &Value {
     object.get("status").unwrap_or(&Value::Null)
-}
-
-/// An annotation, empty if it is missing.
-pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> &'a str {
-    let annotations = object.get("metadata").and_then(|m| m.get("annotations"));
-    annotations.map_or("", |a| text(a, key))
 }
 
 /// The warning for a name that is used in pod hostnames but is not a DNS label.
