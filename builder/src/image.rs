@@ -1,6 +1,6 @@
 //! The layers of a stage, and the configuration file of the resulting image.
 
-use crate::cache::Record;
+use crate::cache::StepResult;
 use anyhow::{Result, ensure};
 use rkube_cri::oci::{self, Descriptor};
 use rkube_cri::store::PlatformImage;
@@ -20,7 +20,7 @@ pub struct Layers {
     /// When the base image was created.
     created: Option<String>,
     /// For each step, the result of each of its parts.
-    steps: Vec<Vec<Record>>,
+    steps: Vec<Vec<StepResult>>,
 }
 
 /// The fields of a configuration file that the front end leaves out.
@@ -53,7 +53,7 @@ impl Layers {
     }
 
     /// Applies the result of a step, or that of a further part of the last step.
-    pub fn push(&mut self, record: Record, is_further_part: bool) {
+    pub fn push(&mut self, record: StepResult, is_further_part: bool) {
         if let Some(layer) = &record.layer {
             self.blobs.push(layer.blob.clone());
             self.diff_ids.push(layer.blob.digest.clone());
@@ -61,9 +61,9 @@ impl Layers {
             self.chain_id = oci::chain_id(&Vec::from_iter(chain));
         }
         self.digest.clone_from(&record.digest);
-        match self.steps.last_mut().filter(|_| is_further_part) {
-            Some(parts) => parts.push(record),
-            None => self.steps.push(vec![record]),
+        match self.steps.last_mut() {
+            Some(parts) if is_further_part => parts.push(record),
+            _ => self.steps.push(vec![record]),
         }
     }
 
@@ -73,7 +73,7 @@ impl Layers {
         let with_layer = history.filter_map(|(at, entry)| (!entry.empty_layer).then_some(at));
         for (at, parts) in Vec::from_iter(with_layer.zip(self.steps.iter().rev())) {
             let entry = image.history[at].clone();
-            let of_part = |part: &Record| History {
+            let of_part = |part: &StepResult| History {
                 created: Some(part.created.clone()),
                 empty_layer: part.layer.is_none(),
                 ..entry.clone()
@@ -120,7 +120,7 @@ mod tests {
         {
             let layer = blob.map(|blob| Layer { blob, lease: String::new(), bytes: 0 });
             layers.push(
-                Record { digest: String::new(), created: created.into(), layer },
+                StepResult { digest: String::new(), created: created.into(), layer },
                 is_further_part,
             );
         }

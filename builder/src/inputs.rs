@@ -1,7 +1,7 @@
 //! The files that steps read: from a context, an image, another stage, a URL or the Dockerfile.
 
 use crate::build::Build;
-use crate::cache::Record;
+use crate::cache::StepResult;
 use crate::copy::{self, Query, Selection};
 use crate::digest;
 use crate::download;
@@ -215,7 +215,7 @@ impl Build {
             return Ok(record.digest);
         }
         let digest = compute.await?;
-        cache.insert_record(&key, Record::new(digest.clone(), None), &self.pins).await?;
+        cache.insert_record(&key, StepResult::new(digest.clone(), None), &self.pins).await?;
         Ok(digest)
     }
 

@@ -1,7 +1,7 @@
 //! One step: finds its result in the cache, or applies it to a new snapshot.
 
 use crate::build::Build;
-use crate::cache::{Layer, Record};
+use crate::cache::{Layer, StepResult};
 use crate::copy::{self, Copier, Target};
 use crate::digest;
 use crate::image::Layers;
@@ -102,7 +102,7 @@ impl Build {
     }
 
     /// Executes a task on a new snapshot, and stores its record under `key`.
-    async fn perform(&self, task: &Task<'_>, parent: &Layers, key: &str) -> Result<Record> {
+    async fn perform(&self, task: &Task<'_>, parent: &Layers, key: &str) -> Result<StepResult> {
         self.hold_images().await?;
         for input in task.inputs {
             self.wait_for(input).await?;
@@ -122,7 +122,7 @@ impl Build {
                 None => None,
             };
             let digest = digest::of_value(&(key, layer.as_ref().map(|layer| &layer.blob.digest)));
-            let record = Record::new(digest, layer);
+            let record = StepResult::new(digest, layer);
             self.shared.cache.insert_record(key, record.clone(), &self.pins).await.map(|()| record)
         }
         .await;
@@ -156,7 +156,7 @@ impl Build {
             return Ok(Some(layer));
         }
         let layer = snapshot.store_layer(changes, cancel).await?;
-        cache.insert_record(&key, Record::new(layer.digest.clone(), None), &self.pins).await?;
+        cache.insert_record(&key, StepResult::new(layer.digest.clone(), None), &self.pins).await?;
         Ok(Some(layer))
     }
 

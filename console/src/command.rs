@@ -71,9 +71,11 @@ impl Command {
 /// Formats the command for a POSIX shell.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scope = ["-n", &self.namespace].into_iter().filter(|_| !self.namespace.is_empty());
-        let words = ["rkubectl"].into_iter().chain(scope);
-        let words = words.chain(self.arguments.iter().map(String::as_str));
-        f.write_str(&Vec::from_iter(words.map(rkube_why::remedy::quote)).join(" "))
+        let mut words = vec!["rkubectl"];
+        if !self.namespace.is_empty() {
+            words.extend(["-n", &self.namespace]);
+        }
+        words.extend(self.arguments.iter().map(String::as_str));
+        f.write_str(&Vec::from_iter(words.into_iter().map(rkube_why::remedy::quote)).join(" "))
     }
 }

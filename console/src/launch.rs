@@ -54,7 +54,7 @@ pub async fn run(ctx: &Context, args: &ConsoleArgs) -> Result<()> {
         link
     };
     let links = async {
-        let browser = browser().filter(|_| !args.no_browser);
+        let browser = if args.no_browser { None } else { browser() };
         let minutes = LINK_LIFETIME.as_secs() / 60;
         ctx.io.note(format!(
             "Console for {}. This link works once, within {minutes} minutes:",

@@ -17,7 +17,10 @@ pub fn masked_fields(object: &Value) -> Vec<(Vec<&str>, &Value)> {
         let map = meta::at(object, path).and_then(Value::as_object).into_iter().flatten();
         map.map(move |(key, value)| ([path, &[key.as_str()]].concat(), value))
     };
-    MASKED.into_iter().filter(|_| is_secret(object)).flat_map(fields_of).collect()
+    if !is_secret(object) {
+        return Vec::new();
+    }
+    MASKED.into_iter().flat_map(fields_of).collect()
 }
 
 /// Copies an object, with what `replace` returns for each masked field.

@@ -12,7 +12,10 @@ use serde_json::Value;
 /// Why a pod's node would reject it, with the kubelet's reason.
 pub fn rejection(pod: &Object, value: &Value, view: &View) -> Option<String> {
     let is_scheduled = |pod: &Value| condition(pod, "PodScheduled").is_object();
-    let node = pod::node(pod).filter(|_| pod::is_pending(pod) && !is_scheduled(value))?;
+    if !pod::is_pending(pod) || is_scheduled(value) {
+        return None;
+    }
+    let node = pod::node(pod)?;
     let term = format!("node={node}");
     let others = view.indexed(PODS, &term).filter(|other| pod::is_active(other));
     let others = others.filter_map(|other| {

@@ -42,7 +42,8 @@ impl Disks {
         let wants = match *method {
             Method::PUT => {
                 let request: Value = serde_json::from_slice(body)?;
-                let bytes = request["bytes"].as_i64().filter(|_| request["unlimited"] != true);
+                let is_unlimited = request["unlimited"] == true;
+                let bytes = if is_unlimited { None } else { request["bytes"].as_i64() };
                 bytes.unwrap_or(0).max(has)
             }
             _ => 0,

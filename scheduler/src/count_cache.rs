@@ -87,7 +87,8 @@ impl Query {
         match self {
             Query::Selected { topology_key, .. } => node.topology.domain(topology_key),
             Query::Spread(spread) => {
-                node.topology.domain(&spread.topology_key).filter(|_| spread.includes(node))
+                let domain = node.topology.domain(&spread.topology_key)?;
+                spread.includes(node).then_some(domain)
             }
         }
     }

@@ -412,7 +412,7 @@ fn unscheduled_condition(pod: &Pod) -> Option<(String, String)> {
     let condition = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
     // A message about an earlier generation has to be written again.
     let is_current = condition.observed_generation == pod.metadata.generation;
-    let message = condition.message.clone().filter(|_| is_current);
+    let message = if is_current { condition.message.clone() } else { None };
     Some((condition.reason.clone().unwrap_or_default(), message.unwrap_or_default()))
 }
 

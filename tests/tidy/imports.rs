@@ -177,12 +177,9 @@ impl Crate {
                     let mut defining = self.modules.values().filter(|m| m.file == file);
                     defining.any(|module| module.defined.contains(name)).then_some(file)
                 };
-                return module
-                    .globs
-                    .iter()
-                    .filter(|_| depth < 8)
-                    .find_map(named)
-                    .or_else(|| Some(module.file.clone()));
+                let through_glob =
+                    if depth < 8 { module.globs.iter().find_map(named) } else { None };
+                return through_glob.or_else(|| Some(module.file.clone()));
             }
         }
         self.modules.get(&place).map(|module| module.file.clone())

@@ -214,7 +214,8 @@ impl Cache {
     /// A preloaded list that has all objects of a kind in a namespace.
     pub fn collection(&self, kind: Kind, namespace: &str) -> Option<&Collection> {
         let (scope, request) = self.preloaded.get(&kind)?;
-        self.list(request).filter(|_| scope.is_empty() || scope == namespace)
+        let covers_namespace = scope.is_empty() || scope == namespace;
+        if covers_namespace { self.list(request) } else { None }
     }
 
     /// What the lists reveal about an object: `Some(None)` if it does not exist.

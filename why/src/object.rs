@@ -140,8 +140,8 @@ pub fn amount(resource: &str, milli: i64) -> String {
     }
     let whole = milli / 1000;
     let is_bytes = ["memory", "storage", "hugepages-"].iter().any(|word| resource.contains(word));
-    match rkube_api::amounts::in_binary_unit(whole).filter(|_| is_bytes) {
-        Some((number, prefix)) => format!("{number}{prefix}"),
-        None => whole.to_string(),
+    match rkube_api::amounts::in_binary_unit(whole) {
+        Some((number, prefix)) if is_bytes => format!("{number}{prefix}"),
+        _ => whole.to_string(),
     }
 }

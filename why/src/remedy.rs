@@ -81,11 +81,15 @@ pub(crate) fn patch_command(object: &ObjectRef, patch: &Value) -> String {
 /// Each `{}` in the template takes the next value, and a word that ends in `...` is repeated for the remaining values.
 /// Values come from the cluster, so only the template can add a flag: a value that would be one becomes `NAME`.
 pub fn command(namespace: &str, template: &'static str, values: &[&str]) -> String {
-    let scope = ["-n", "{}"].into_iter().filter(|_| !namespace.is_empty());
-    let home = [namespace].into_iter().filter(|_| !namespace.is_empty());
-    let mut values = home.chain(values.iter().copied()).peekable();
+    let mut template_words = Vec::from_iter(template.split(' '));
+    let mut values = values.to_vec();
+    if !namespace.is_empty() {
+        template_words.splice(..0, ["-n", "{}"]);
+        values.insert(0, namespace);
+    }
+    let mut values = values.into_iter().peekable();
     let mut words = vec!["rkubectl".to_owned()];
-    for word in scope.chain(template.split(' ')) {
+    for word in template_words {
         let Some(repeated) = word.strip_suffix("...") else {
             words.push(fill(word, &mut values));
             continue;
@@ -168,10 +172,12 @@ impl<'a> Workload<'a> {
 
     /// The Compose service that a container runs, or else the one that owns the pod.
     pub fn compose_service(&self, container: Option<&str>) -> Option<String> {
+        if self.reference.kind == "Pod" {
+            return None;
+        }
         let record = self.object["metadata"]["annotations"][rkube_api::extensions::compose::RECORD]
             .as_str()?;
-        let record: Value =
-            serde_json::from_str(record).ok().filter(|_| self.reference.kind != "Pod")?;
+        let record: Value = serde_json::from_str(record).ok()?;
         let mut services = list(&record["services"]).iter();
         let service = services.find(|s| container.is_none_or(|name| s["container"] == name))?;
         Some(text(&service["name"]).into())

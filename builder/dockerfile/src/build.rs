@@ -120,7 +120,8 @@ fn add_sources(filters: &mut BTreeMap<Option<String>, ContextFilter>, operation:
         Operation::Copy(copy) => {
             for source in &copy.sources {
                 if let CopySource::Path { path, wildcard, .. } = source {
-                    add(&copy.from, path, copy.pattern(path).ok().filter(|_| *wildcard));
+                    let pattern = if *wildcard { copy.pattern(path).ok() } else { None };
+                    add(&copy.from, path, pattern);
                 }
             }
         }
@@ -237,8 +238,8 @@ impl<'a> Planner<'a> {
         });
         let triggers: Vec<_> =
             triggers.collect::<Result<_, _>>().map_err(|why| self.error(from, why))?;
-        let own = definition.instructions.iter().filter(|_| replacement.is_none());
-        for instruction in triggers.iter().chain(own) {
+        let instructions = if replacement.is_none() { &definition.instructions[..] } else { &[] };
+        for instruction in triggers.iter().chain(instructions) {
             let roots = self.roots(index, instruction)?;
             match state.apply(instruction, &roots) {
                 Ok(step) => stage.steps.extend(step),

@@ -113,7 +113,10 @@ fn source(
         let name = path::file_name(&decoded).unwrap_or_else(|| "__unnamed__".into());
         return Ok(CopySource::Url { url: text, name, checksum, unpack: unpack.unwrap_or(false) });
     }
-    let removed = text.split_once("/./").filter(|_| copy.parents).map_or("", |(before, _)| before);
+    let removed = match text.split_once("/./") {
+        Some((before, _)) if copy.parents => before,
+        _ => "",
+    };
     let pivot = path::clean(removed).split('/').filter(|name| !name.is_empty()).count();
     let path = path::clean(&text);
     if pivot > 0 && text.split_once("/./").is_some_and(|(_, after)| path::leaves_base(after)) {

@@ -109,7 +109,8 @@ impl<'a> Lexer<'a> {
     fn next_before(&mut self, end: Option<char>) -> Result<Option<char>, String> {
         match (self.input.next(), end) {
             (None, Some(end)) => Err(format!("the closing {end} is missing")),
-            (next, _) => Ok(next.filter(|_| next != end)),
+            (next, _) if next == end => Ok(None),
+            (next, _) => Ok(next),
         }
     }
 

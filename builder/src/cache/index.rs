@@ -39,7 +39,7 @@ pub enum State {
     /// A file from before the last start. Files are not synced, so a crash may have damaged it.
     Unverified,
     Verified,
-    Step(Record),
+    Step(StepResult),
     Mount(MountState),
 }
 
@@ -53,7 +53,7 @@ pub struct MountState {
 
 /// The result of a step, or the digest of files of a snapshot, or that of a layer.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub struct Record {
+pub struct StepResult {
     /// What the keys of dependent steps include.
     pub digest: String,
     /// An RFC 3339 time.
@@ -78,7 +78,7 @@ pub struct Index {
     pub replaced: Vec<Entry>,
 }
 
-impl Record {
+impl StepResult {
     pub fn new(digest: String, layer: Option<Layer>) -> Self {
         Self { digest, created: jiff::Timestamp::now().to_string(), layer }
     }
@@ -102,7 +102,7 @@ impl Entry {
         Self { state, bytes, used: never, saved: never, pin: Pin::default() }
     }
 
-    pub fn step(record: Record) -> Self {
+    pub fn step(record: StepResult) -> Self {
         let bytes = record.layer.as_ref().map_or(0, |layer| layer.bytes);
         Self::new(State::Step(record), bytes)
     }

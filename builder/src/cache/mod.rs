@@ -7,7 +7,7 @@ mod files;
 mod index;
 mod mounts;
 
-pub use index::{Layer, Record};
+pub use index::{Layer, StepResult};
 pub use mounts::MountLock;
 
 use crate::task::blocking;
@@ -129,7 +129,7 @@ impl Cache {
         lock.lock_owned().await
     }
 
-    pub fn record(&self, key: &str, pins: &Pins) -> Option<Record> {
+    pub fn record(&self, key: &str, pins: &Pins) -> Option<StepResult> {
         let mut index = self.index.lock();
         let entry = index.entries.get_mut(&(Class::Step, key.to_owned()))?;
         pins.add(entry);
@@ -140,7 +140,7 @@ impl Cache {
     }
 
     /// Stores a record, which takes over the lease of its layer. The caller holds [`Cache::lock_step`].
-    pub async fn insert_record(&self, key: &str, record: Record, pins: &Pins) -> Result<()> {
+    pub async fn insert_record(&self, key: &str, record: StepResult, pins: &Pins) -> Result<()> {
         let key = (Class::Step, key.to_owned());
         let path = self.path(&key);
         let content = serde_json::to_vec(&record)?;

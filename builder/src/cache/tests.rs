@@ -55,9 +55,9 @@ async fn damaged_file_is_requested_again_after_a_restart() {
     assert!(cache.request_files(digests, &pins).is_empty());
 }
 
-fn record(lease: &str) -> Record {
+fn record(lease: &str) -> StepResult {
     let layer = Layer { blob: Default::default(), lease: lease.into(), bytes: 4096 };
-    Record { digest: String::new(), created: String::new(), layer: Some(layer) }
+    StepResult { digest: String::new(), created: String::new(), layer: Some(layer) }
 }
 
 fn leases(evicted: Vec<Entry>) -> Vec<String> {

@@ -135,9 +135,13 @@ impl Dialog {
         let Stage::Asking(_) = self.stage else { return None };
         if let Action::Scale { replicas, .. } = &mut self.action {
             let number = typed.and_then(|text| text.parse().ok());
-            (*replicas, self.is_valid) = (number.unwrap_or(*replicas), number.is_some());
+            *replicas = number.unwrap_or(*replicas);
+            self.is_valid = number.is_some();
         }
-        let command = self.action.command().ok().filter(|_| is_submitted && self.is_valid)?;
+        if !is_submitted || !self.is_valid {
+            return None;
+        }
+        let command = self.action.command().ok()?;
         self.stage = Stage::Running;
         Some(Step::Execute(command))
     }

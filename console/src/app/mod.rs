@@ -422,8 +422,12 @@ impl ProjectNames {
 
     /// The name of an application as the user wrote it.
     pub fn title<'a>(&'a self, id: &'a AppId) -> &'a str {
-        let all = self.0.as_ref().ok().filter(|_| id.ty == AppType::Compose);
-        let name = all.and_then(|all| all.items.get(&(String::new(), id.namespace.clone())));
+        if id.ty != AppType::Compose {
+            return &id.name;
+        }
+        let projects = self.0.as_ref().ok();
+        let name = projects
+            .and_then(|projects| projects.items.get(&(String::new(), id.namespace.clone())));
         name.filter(|name| names::label_value(name) == id.name).unwrap_or(&id.name)
     }
 }

@@ -88,7 +88,7 @@ impl Pod {
     pub fn new(pod: &Value) -> Self {
         let kind = rkube_api::registry::builtin().kind("", "v1", "Pod").expect("a built-in kind");
         let cells = kind.strategy.cells(pod, Timestamp::UNIX_EPOCH);
-        let rest = Rest::of_pod(pod).filter(|_| !is_terminating(pod));
+        let rest = if is_terminating(pod) { None } else { Rest::of_pod(pod) };
         let metadata = &pod["metadata"];
         let status = text(&cells[2]);
         let status = if rest == Some(Rest::Stopped) { "Stopped" } else { status };

@@ -89,9 +89,15 @@ pub fn decide(pod: &Pod) -> Action {
 
 /// The control of each container; empty unless they are [kept] ones.
 fn controls(pod: &Pod) -> Vec<(&Container, Control)> {
-    let all = kept::controls(&pod.metadata);
-    let containers = pod.spec.containers.iter().filter(|_| !all.is_empty());
-    containers.map(|c| (c, all.get(&c.name).copied().unwrap_or_default())).collect()
+    let by_name = kept::controls(&pod.metadata);
+    if by_name.is_empty() {
+        return Vec::new();
+    }
+    pod.spec
+        .containers
+        .iter()
+        .map(|c| (c, by_name.get(&c.name).copied().unwrap_or_default()))
+        .collect()
 }
 
 fn follows_controls(pod: &Pod) -> bool {

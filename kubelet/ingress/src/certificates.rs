@@ -71,7 +71,7 @@ impl Certificates {
             let (_, domain) = host.split_once('.')?;
             get(&format!("*.{domain}"), Specificity::Wildcard(domain.len()))
         };
-        let exact = get(host, Specificity::Exact).filter(|_| !host.is_empty());
+        let exact = if host.is_empty() { None } else { get(host, Specificity::Exact) };
         exact.or_else(wildcard).or_else(|| get("", Specificity::Any))
     }
 

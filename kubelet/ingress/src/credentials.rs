@@ -20,7 +20,7 @@ impl Credentials {
         let key = |name: &str| secret.data.as_ref()?.get(name);
         let users = |is_map| htpasswd::users(secret, is_map).ok().map(Users::new);
         // Revocation lists are not supported, and ignoring one would admit revoked certificates.
-        let bundle = key("ca.crt").filter(|_| key("ca.crl").is_none());
+        let bundle = if key("ca.crl").is_some() { None } else { key("ca.crt") };
         let authorities = bundle.and_then(|bundle| Verifier::from_pem(&bundle.0).ok());
         Credentials { user_file: users(false), user_map: users(true), authorities }
     }

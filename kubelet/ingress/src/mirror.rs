@@ -37,12 +37,15 @@ impl Mirrors {
         head: &Parts,
         body: &mut Upload,
     ) {
-        let mirrors = target.action.mirrors.iter().zip(&target.mirrors);
         // An upgraded connection is a two-way stream, which cannot be mirrored.
-        let mirrors = mirrors.filter(|_| !head.headers.contains_key(UPGRADE));
-        for backend in
-            mirrors.filter_map(|(mirror, at)| at.filter(|_| mirror.takes(rand::random())))
-        {
+        if target.mirrors.is_empty() || head.headers.contains_key(UPGRADE) {
+            return;
+        }
+        for (mirror, backend) in target.action.mirrors.iter().zip(&target.mirrors) {
+            let Some(backend) = *backend else { continue };
+            if !mirror.takes(rand::random()) {
+                continue;
+            }
             let Ok(permit) = self.permits.clone().try_acquire_owned() else { return };
             let request = Request::from_parts(head.clone(), body.tee());
             let pool = self.pool.clone();

@@ -135,7 +135,7 @@ impl<'a> Builder<'a> {
         let has_options = ingress.metadata.annotations.is_some() && *options != Options::default();
         if has_options || canary.is_some() || !client_auth.is_empty() {
             route.annotated = Some(self.table.annotated.len());
-            let pattern = pattern.clone().filter(|_| is_regex);
+            let pattern = if is_regex { pattern.clone() } else { None };
             let rule = AnnotatedRule { path: path.to_owned(), pattern, client_auth, canary };
             self.table.annotated.push(rule);
         }

@@ -262,7 +262,12 @@ fn random_service(node: &Node, n: u32, random: &mut StdRng) -> Service {
     }
     let entries =
         [json!({"ip": node.cluster_ip(5)}), json!({"ip": node.cluster_ip(9), "ipMode": "Proxy"})];
-    let ingress = Vec::from_iter(entries.iter().filter(|_| random.random_bool(0.3)));
+    let mut ingress = Vec::new();
+    for entry in entries {
+        if random.random_bool(0.3) {
+            ingress.push(entry);
+        }
+    }
     service.status = from_value(json!({"loadBalancer": {"ingress": ingress}})).unwrap();
     service
 }

@@ -371,7 +371,8 @@ impl Node {
             tracing::error!("failed to keep this node's certificate renewed: {error:#}");
         };
         let follow_address = || async {
-            let server = self.servers.first().filter(|_| self.args.kubelet.node_ip.is_none());
+            let has_fixed_address = self.args.kubelet.node_ip.is_some();
+            let server = if has_fixed_address { None } else { self.servers.first() };
             let server = server.map(String::as_str);
             let Err(error) =
                 OwnAddress { conditions: &network.conditions, ips: joined.ips, server }

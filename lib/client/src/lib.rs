@@ -197,9 +197,10 @@ impl Endpoints {
                     let mut state = self.shared.state.lock();
                     state.clock.observe(response.headers(), Timestamp::now());
                     state.record_response(&url, response.status());
-                    let Some(copy) = copy.filter(|_| is_retryable(&response)) else {
+                    let Some(copy) = copy else { return Ok(response) };
+                    if !is_retryable(&response) {
                         return Ok(response);
-                    };
+                    }
                     state.fail_over(&url);
                     request = copy;
                 }

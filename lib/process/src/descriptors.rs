@@ -35,10 +35,11 @@ pub fn limit() -> usize {
 /// Builds a command that runs with the limit this process started with. Containers inherit the limit, and some old
 /// programs close every possible descriptor or cannot handle more than 1024.
 pub fn command(program: &str) -> Command {
-    let Some((soft, hard)) = INHERITED.get().filter(|_| crate::programs::exists(program)) else {
+    let Some((soft, hard)) = INHERITED.get() else { return Command::new(program) };
+    if !crate::programs::exists(program) {
         // Spawning a missing binary directly gives a proper `NotFound` error.
         return Command::new(program);
-    };
+    }
     let mut command = Command::new("prlimit");
     command.arg(format!("--nofile={soft}:{hard}")).arg(program);
     command

@@ -6,7 +6,7 @@ use crate::object::{self, CLAIMS, REPLICA_SETS, is_node_ready, version_in};
 use crate::{admission, pod, references};
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER};
 use rkube_api::object::{claims_of, condition, namespace, text};
-use rkube_apiserver::plans::Object;
+use rkube_apiserver::plans::{Key, Object};
 use rkube_wire::plan::{Blocked, Cause, NotSimulated, Topic};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -20,17 +20,7 @@ enum Obstacle {
 }
 
 pub fn write(outcome: &Outcome, workloads: &[Workload], writer: &mut Writer) {
-    let mut rejections: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    // At the limit on writes, the copy itself rejects every request.
-    let is_full = outcome.fork.limit_reached().is_some();
-    for (key, message) in outcome.failures.iter().filter(|_| !is_full) {
-        let Some(object) = outcome.end.get(key) else { continue };
-        let workload =
-            if *key.resource == *REPLICA_SETS { outcome.workload_of(&object) } else { object };
-        let active = active_pods(&outcome.end, key).len();
-        let missing = desired(&outcome.end, key, active).saturating_sub(active as u32).max(1);
-        rejections.entry(workload.key.clone()).or_default().push((missing, message.clone()));
-    }
+    let mut rejections = rejections(outcome);
     for Workload { object, before, after, counts, .. } in workloads {
         let entry = |pods, cause, message| Blocked {
             workload: counts.object.clone(),
@@ -76,6 +66,24 @@ pub fn write(outcome: &Outcome, workloads: &[Workload], writer: &mut Writer) {
     }
 }
 
+/// The rejected creations of pods by workload, each with the number of missing pods and the message.
+fn rejections(outcome: &Outcome) -> BTreeMap<Key, Vec<(u32, String)>> {
+    let mut rejections: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    // At the limit on writes, the copy itself rejects every request.
+    if outcome.fork.limit_reached().is_some() {
+        return rejections;
+    }
+    for (key, message) in &outcome.failures {
+        let Some(object) = outcome.end.get(key) else { continue };
+        let workload =
+            if *key.resource == *REPLICA_SETS { outcome.workload_of(&object) } else { object };
+        let active = active_pods(&outcome.end, key).len();
+        let missing = desired(&outcome.end, key, active).saturating_sub(active as u32).max(1);
+        rejections.entry(workload.key.clone()).or_default().push((missing, message.clone()));
+    }
+    rejections
+}
+
 /// `None` for a pod that waits for a finalizer, that a limit has interrupted, or that has not started in the real cluster
 /// for an unknown reason.
 fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
@@ -91,7 +99,10 @@ fn obstacle(outcome: &Outcome, pod: &Object) -> Option<Obstacle> {
         {
             return Some(Obstacle::Blocked(Cause::Unschedulable, message));
         }
-        let missing = references::missing(&value, &outcome.end).filter(|_| !pod.header.terminating);
+        if pod.header.terminating {
+            return None;
+        }
+        let missing = references::missing(&value, &outcome.end);
         return missing.map(|message| Obstacle::Blocked(Cause::MissingReference, message));
     }
     if pod.header.terminating || outcome.limit.is_some() {

@@ -25,17 +25,17 @@ pub fn write(outcome: &Outcome, writer: &mut Writer) {
     };
     // A volume of the directory class has no size limit, so its capacity means nothing.
     let capacity = |object: &Value, part: &str| {
-        let size = object[part]["capacity"]["storage"].as_str().map(str::to_owned);
-        size.filter(|_| {
-            object["spec"]["storageClassName"] != rkube_api::extensions::docker::DIRECTORY_CLASS
-        })
+        if object["spec"]["storageClassName"] == rkube_api::extensions::docker::DIRECTORY_CLASS {
+            return None;
+        }
+        object[part]["capacity"]["storage"].as_str().map(str::to_owned)
     };
 
     let mut listed = HashSet::new();
     for claim in deleted(outcome, |key: &Key| *key.resource == *CLAIMS) {
         let value = object::json(&claim);
-        let volume = Some(text(&value["spec"]["volumeName"]))
-            .filter(|_| value["status"]["phase"] == "Bound");
+        let is_bound = value["status"]["phase"] == "Bound";
+        let volume = is_bound.then(|| text(&value["spec"]["volumeName"]));
         let entry = DeletedVolume {
             claim: Some(reference(&claim)),
             volume: volume.map(str::to_owned),

@@ -188,7 +188,9 @@ struct Data<'a> {
 
 impl io::Read for Data<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while let Some(from) = self.from.as_mut().filter(|_| self.chunk.is_empty()) {
+        while self.chunk.is_empty()
+            && let Some(from) = self.from.as_mut()
+        {
             match from.blocking_next().map_err(io::Error::other)? {
                 Frame::Data(chunk) => self.chunk = chunk,
                 Frame::Message(_) => self.from = None,

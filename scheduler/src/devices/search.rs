@@ -102,7 +102,9 @@ impl<'a> Search<'a, '_> {
             return self.satisfy(later);
         }
         let consumes = !offer.alternative.admin_access;
-        while let Some((&device, rest)) = from.split_first().filter(|_| from.len() >= count) {
+        while from.len() >= count
+            && let Some((&device, rest)) = from.split_first()
+        {
             from = rest;
             *self.steps = self.steps.checked_sub(1).ok_or(OutOfSteps)?;
             if let Some(obstacle) = self.obstacle(offer, device) {

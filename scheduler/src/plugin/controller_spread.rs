@@ -18,8 +18,10 @@ impl Plugin for ControllerSpread {
     const WEIGHT: i64 = 2;
 
     fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {
-        let replicas = snapshot.replicas().of(pod);
-        ControllerSpread(replicas.filter(|_| pod.profile.spreads_by_controller))
+        if !pod.profile.spreads_by_controller {
+            return ControllerSpread(None);
+        }
+        ControllerSpread(snapshot.replicas().of(pod))
     }
 
     fn score(&self, _pod: &PodInfo, node: &NodeState) -> i64 {

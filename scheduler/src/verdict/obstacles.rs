@@ -223,7 +223,9 @@ fn label(requirement: &Requirement, is_affinity: bool, snapshot: &Snapshot) -> O
     for node in snapshot.nodes().iter().filter(|node| node.known) {
         let value = value_of(node, &requirement.key);
         matching_nodes += usize::from(requirement.matches(value));
-        existing.extend(value.filter(|_| existing.len() < MAX_CANDIDATES));
+        if existing.len() < MAX_CANDIDATES {
+            existing.extend(value);
+        }
     }
     let values = Vec::from_iter(requirement.values.iter().take(MAX_VALUES).map(clipped));
     let existing = nearest(values.first().map_or("", String::as_str), existing, MAX_VALUES);

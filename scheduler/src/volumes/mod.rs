@@ -306,8 +306,9 @@ impl Volumes {
                 continue;
             };
             let is_local = self.class(claim).is_some_and(|c| c.provisioner == LOCAL_PROVISIONER);
-            let Some(node) = self.node_of(key).filter(|_| is_local) else { continue };
-            *pending.entry(node.into()).or_default() += size(claim);
+            if is_local && let Some(node) = self.node_of(key) {
+                *pending.entry(node.into()).or_default() += size(claim);
+            }
         }
         pending
     }

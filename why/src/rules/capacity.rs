@@ -13,8 +13,10 @@ use serde_json::{Value, json};
 
 /// A quantity in thousandths, if it is set.
 pub fn milli(quantity: &Value) -> Option<i64> {
-    let parsed = Quantity::from_value(quantity).ok().filter(|_| !quantity.is_null());
-    parsed.map(|quantity| quantity.as_milli())
+    if quantity.is_null() {
+        return None;
+    }
+    Quantity::from_value(quantity).ok().map(|quantity| quantity.as_milli())
 }
 
 /// Rounds thousandths of a resource down to two significant digits of its usual unit, and formats them exactly.
@@ -100,8 +102,10 @@ pub fn without_surge(workload: &Workload<'_>) -> Option<Remedy> {
 /// Reports a workload whose pods need the same volume, each for itself: its replicas, or the old and the new pod of a
 /// rollout.
 pub fn shared_volume(workload: &Workload<'_>, symptom: &str) -> Option<Finding> {
-    let replicas =
-        workload.object["spec"]["replicas"].as_i64().filter(|_| workload.shares_claim())?;
+    let replicas = workload.object["spec"]["replicas"].as_i64()?;
+    if !workload.shares_claim() {
+        return None;
+    }
     if replicas > 1 {
         let target = workload.reference.to_string();
         let scale = Remedy::new("run one replica").run(

@@ -91,7 +91,8 @@ fn backups(cluster: &Cluster<'_>, map: &Value) -> Vec<Finding> {
     let (late, current): (Vec<_>, Vec<_>) = present
         .into_iter()
         .partition(|(_, status)| cluster.now().duration_since(status.due) > MAX_DELAY);
-    let overdue = late.iter().filter(|_| current.is_empty()).map(|(member, status)| {
+    let overdue = if current.is_empty() { late } else { Vec::new() };
+    let overdue = overdue.iter().map(|(member, status)| {
         let cause = format!(
             "member {member} has not backed up the cluster, which was due at {:.0}",
             status.due

@@ -82,7 +82,10 @@ pub fn signature(pod: &Value, denied: &HashSet<&str>) -> String {
     let is_single = !list(&pod["metadata"]["finalizers"]).is_empty() && is_terminating(pod)
         || !is_ready(pod)
             && !pod["metadata"]["labels"]["statefulset.kubernetes.io/pod-name"].is_null();
-    let owner = controller(pod).filter(|_| !is_single).unwrap_or(&pod["metadata"]);
+    let owner = match controller(pod) {
+        Some(owner) if !is_single => owner,
+        _ => &pod["metadata"],
+    };
     let mut parts = vec![
         text(&owner["uid"]).to_owned(),
         text(&pod["metadata"]["labels"]["controller-revision-hash"]).to_owned(),

@@ -21,8 +21,8 @@ pub fn context(page: &Page, id: &AppId, parent: Option<AppId>) -> Markup {
 }
 
 pub fn render(page: &Page, app: &App, pods: &[Rc<Pod>], addresses: Option<&Addresses>) -> Markup {
-    let parent =
-        AppId::parent_of(&app.workloads[0].value).filter(|_| app.id.ty != AppType::Compose);
+    let is_compose = app.id.ty == AppType::Compose;
+    let parent = if is_compose { None } else { AppId::parent_of(&app.workloads[0].value) };
     let title = html! { (app.title) " " (health(app, pods)) };
     let links = addresses.map(Addresses::links).unwrap_or_default();
     html! {

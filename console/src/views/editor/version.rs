@@ -73,8 +73,10 @@ pub fn edited(base: &Value, text: &str) -> Result<(Manifest, Value), Problem> {
             }
         }
     }
-    let plain = object["stringData"].as_object().filter(|_| is_secret(base));
-    if let Some((key, _)) = plain.into_iter().flatten().find(|(_, value)| *value == HIDDEN) {
+    let plain = object["stringData"].as_object();
+    if is_secret(base)
+        && let Some((key, _)) = plain.into_iter().flatten().find(|(_, value)| *value == HIDDEN)
+    {
         return Err(error(&format!("stringData.{key}"), "needs a value"));
     }
     let is_new = |path: &[&str]| meta::at(base, path).is_none();
@@ -103,8 +105,11 @@ pub fn with_values(
     let mut lines = Vec::from_iter(text.split('\n').map(String::from));
     for (path, value) in masked_fields(live) {
         let is_unchanged = meta::str_at(base, &path) == digest(value);
+        if !is_unchanged {
+            continue;
+        }
         let position = manifests.first().and_then(|first| first.position(&path.join(".")));
-        let line = position.filter(|_| is_unchanged).and_then(|at| lines.get_mut(at.line - 1));
+        let line = position.and_then(|at| lines.get_mut(at.line - 1));
         let (Some(line), Some(&key)) = (line, path.last()) else { continue };
         let entry =
             |value: &Value| yaml_text::to_string(&json!({key: value})).trim_end().to_owned();

@@ -74,7 +74,7 @@ fn rows(page: &Page, resource: &ApiResource) -> Markup {
         let message = html! { strong { "Invalid label selector. " } (error.0) };
         return html! { div.panel-body { (ui::notice(Tone::Error, message)) } };
     }
-    let namespace = route.namespace().filter(|_| resource.namespaced);
+    let namespace = if resource.namespaced { route.namespace() } else { None };
     let selectors =
         Vec::from_iter((!selector.is_empty()).then(|| ("labelSelector", selector.into())));
     let path = resource.collection(namespace) + &query(&selectors);
@@ -122,7 +122,7 @@ fn namespace_hint(page: &Page, missing: &Missing) -> Markup {
 fn command(page: &Page, resource: &ApiResource) -> Command {
     let route = &page.route;
     let name = resource.qualified();
-    let namespace = route.namespace().filter(|_| resource.namespaced);
+    let namespace = if resource.namespaced { route.namespace() } else { None };
     let mut arguments = vec!["get", &name];
     if resource.namespaced && namespace.is_none() {
         arguments.push("-A");

@@ -127,7 +127,9 @@ impl Follower {
                     delay
                 }
                 Err(Interruption::Failed(error)) => {
-                    self.restarts = self.restarts.filter(|_| self.position.is_none());
+                    if self.position.is_some() {
+                        self.restarts = None;
+                    }
                     // The watch is about to report the deletion of a pod that was not found.
                     if !error.is_not_found() || delay > RETRY_DELAY {
                         self.report_problem(Some(error.unprefixed())).await;

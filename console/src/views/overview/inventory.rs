@@ -236,9 +236,10 @@ impl Metadata {
     fn stem(&self) -> &str {
         let is_generated = self.name.starts_with(&self.generate_name)
             && self.labels["statefulset.kubernetes.io/pod-name"].is_null();
-        let Some(owner) = self.generate_name.strip_suffix('-').filter(|_| is_generated) else {
+        if !is_generated {
             return &self.name;
-        };
+        }
+        let Some(owner) = self.generate_name.strip_suffix('-') else { return &self.name };
         crate::app::deployment_of(owner, &self.labels).unwrap_or(owner)
     }
 }

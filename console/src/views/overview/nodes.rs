@@ -144,7 +144,7 @@ fn card(page: &Page, inventory: &Inventory, card: &Card, tiles: Tiles) -> Markup
     let is_lost = node.is_some_and(|node| !node.is_ready);
     let has_pods = inventory.pods.is_ok();
     let load = node.map(|node| Load {
-        used: inventory.usage_of(name).filter(|_| !is_lost),
+        used: if is_lost { None } else { inventory.usage_of(name) },
         requested: has_pods.then(|| pods.iter().map(|(_, pod)| pod.requests).sum()),
         allocatable: node.allocatable,
     });

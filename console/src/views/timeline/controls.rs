@@ -76,7 +76,8 @@ pub fn filter_form(route: &Route, selection: &str, history: Option<&History>) ->
 }
 
 pub fn presets(route: &Route) -> Markup {
-    let current = Some(range::since(route)).filter(|_| route.param("until").is_empty());
+    let ends_now = route.param("until").is_empty();
+    let current = ends_now.then(|| range::since(route));
     html! {
         nav.segmented aria-label="Range" {
             @for preset in PRESETS {

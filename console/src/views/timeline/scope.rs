@@ -104,8 +104,8 @@ impl Scope {
 
     /// The collection that includes the events.
     pub fn events_path(&self, only_warnings: bool) -> String {
-        let kind = self.objects.first().filter(|_| self.pods_path.is_none());
-        let kind = kind.map(|object| format!("involvedObject.kind={}", object.kind));
+        let only_object = if self.pods_path.is_none() { self.objects.first() } else { None };
+        let kind = only_object.map(|object| format!("involvedObject.kind={}", object.kind));
         let terms = kind.into_iter().chain(only_warnings.then(|| "type=Warning".into()));
         let path = EVENT.collection(&self.namespace);
         match Vec::from_iter(terms).join(",") {

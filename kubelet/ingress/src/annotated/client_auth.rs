@@ -62,8 +62,8 @@ impl Exchange<'_> {
         let intermediates =
             &intermediates[..intermediates.len().min(auth.depth.unwrap_or(1) as usize)];
         let is_valid = authorities.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
-        let parsed = parse_x509_certificate(leaf).ok();
-        let parsed = parsed.filter(|_| is_valid || auth.verify == VerifyClient::OptionalNoCa);
+        let is_accepted = is_valid || auth.verify == VerifyClient::OptionalNoCa;
+        let parsed = if is_accepted { parse_x509_certificate(leaf).ok() } else { None };
         let (_, parsed) = parsed.ok_or_else(|| failed("the client certificate is not valid"))?;
         let subject = distinguished_name(parsed.subject());
         if auth

@@ -140,7 +140,7 @@ impl Exchange<'_> {
         let (_, route) = table.find(host, uri.path()).ok_or("no Ingress serves auth-url")?;
         let options = &*table.options[route.ingress];
         // Otherwise the protected application could itself return the 200 that admits the client.
-        let backend = route.backend.filter(|_| !options.access.restricts());
+        let backend = if options.access.restricts() { None } else { route.backend };
         let backend =
             backend.ok_or("the Ingress that serves auth-url must not have access control")?;
         if let Some(rule) = route.annotated.map(|index| &table.annotated[index]) {

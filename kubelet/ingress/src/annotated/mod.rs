@@ -223,7 +223,7 @@ impl Exchange<'_> {
     /// The request's URI after `rewrite-target`.
     fn rewritten(&self, uri: &Uri) -> Step<Uri> {
         let template = self.options.rewrite_of(&self.rule.path);
-        let Some(template) = template.filter(|_| self.rule.pattern.is_some()) else {
+        let (Some(template), Some(_)) = (template, &self.rule.pattern) else {
             return Ok(uri.clone());
         };
         let mut target = self.expand(template, uri.path());

@@ -137,7 +137,7 @@ impl Body for Download {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        let Some(timeout) = self.timeout.filter(|_| polled.is_pending()) else {
+        let (Some(timeout), Poll::Pending) = (self.timeout, &polled) else {
             self.timer = None;
             return polled;
         };

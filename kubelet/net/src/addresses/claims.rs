@@ -140,7 +140,10 @@ impl Claims {
     pub fn receive(&mut self, message: &Message, now: Instant) -> Option<Action> {
         let Message { from, kind, ip } = *message;
         let own = self.own;
-        let claim = self.all.get_mut(&ip).filter(|_| from != own)?;
+        if from == own {
+            return None;
+        }
+        let claim = self.all.get_mut(&ip)?;
         let later = now + PROBE_INTERVAL + jitter(own, ip);
         match (kind, claim.is_held) {
             (MessageKind::Probe, true) => None,

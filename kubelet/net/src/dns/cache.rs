@@ -47,9 +47,10 @@ impl Cache {
     pub fn put(&mut self, question: &Question, message: &[u8], response: &[u8], now: Instant) {
         let Some(foreign) = UpstreamResponse::read(response) else { return };
         let is_definitive = [Code::NoError as u16, Code::NameError as u16].contains(&foreign.code);
-        let Some(ttl @ 1..) = foreign.ttl.filter(|_| is_definitive && !foreign.is_truncated) else {
+        if !is_definitive || foreign.is_truncated {
             return;
-        };
+        }
+        let Some(ttl @ 1..) = foreign.ttl else { return };
         if self.entries.len() >= MAX_ENTRIES {
             self.entries.retain(|_, kept| now.saturating_duration_since(kept.since) < kept.ttl);
         }

@@ -9,7 +9,7 @@
 
 use super::aliases::Client;
 use super::message::{Code, Question, Reply};
-use super::names::{Data, Record, address_of};
+use super::names::{Data, ResourceRecord, address_of};
 use super::resolver::{Outcome, Resolver, TTL};
 use super::server::{Responder, serve};
 use super::upstream::{PORT, Transport, exchange, is_failure};
@@ -229,7 +229,8 @@ fn response(
     data: Vec<Data>,
 ) -> Vec<u8> {
     let fitting = data.into_iter().filter(|data| data.fits(question.kind));
-    let mut records: Vec<Record> = fitting.map(|data| (question.name.clone(), data)).collect();
+    let mut records: Vec<ResourceRecord> =
+        fitting.map(|data| (question.name.clone(), data)).collect();
     // Rotate the records, so that clients that use the first address are spread across all replicas.
     let turn = usize::from(question.id).checked_rem(records.len()).unwrap_or(0);
     records.rotate_left(turn);

@@ -1,7 +1,7 @@
 //! Parses and writes the parts of DNS messages (RFC 1035) that cluster DNS needs: queries of any type, responses with
 //! the records of [`Data`], and the TTLs of upstream responses.
 
-use super::names::{Data, Record};
+use super::names::{Data, ResourceRecord};
 use std::ops::Range;
 
 /// The length of the header.
@@ -216,9 +216,10 @@ impl Question {
 
     /// Whether `response` belongs to this query, which is `message`. An error response need not repeat the question.
     pub fn matches_response(&self, message: &[u8], response: &[u8]) -> bool {
-        let Some(flags) = response.get(3).filter(|_| response.len() >= HEADER_LEN) else {
+        if response.len() < HEADER_LEN {
             return false;
-        };
+        }
+        let flags = response[3];
         let is_definitive =
             [Code::NoError as u8, Code::NameError as u8].contains(&(flags & 0b1111));
         let place = if is_definitive { self.place.clone() } else { 0..0 };
@@ -283,7 +284,7 @@ impl Question {
 pub struct Reply<'a> {
     /// The cluster domain, for which the response is authoritative; empty for none.
     pub domain: &'a str,
-    pub records: &'a [Record],
+    pub records: &'a [ResourceRecord],
     /// The TTL in seconds.
     pub ttl: u32,
     /// The maximum length of the message.
@@ -369,7 +370,7 @@ pub struct UpstreamResponse {
     /// The smallest TTL, in seconds; `None` if there is no record.
     pub ttl: Option<u32>,
     /// The address and CNAME records of the answer section.
-    pub records: Vec<Record>,
+    pub records: Vec<ResourceRecord>,
 }
 
 impl UpstreamResponse {

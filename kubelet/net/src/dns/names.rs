@@ -39,13 +39,13 @@ impl Data {
 }
 
 /// A record's name and data.
-pub type Record = (String, Data);
+pub type ResourceRecord = (String, Data);
 
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
     /// The records at the name, of any type; empty if the name only has subdomains.
-    Records(Vec<Record>),
+    Records(Vec<ResourceRecord>),
     /// The name does not exist.
     Nothing,
     /// The name is outside the cluster domain.
@@ -140,7 +140,7 @@ struct Lookup<'a> {
 impl Lookup<'_> {
     /// The records for a name under the Service, where `rest` holds the labels before the Service name; `None` if the
     /// name does not exist.
-    fn below(&self, name: &str, rest: &[&str], wanted: u16) -> Option<Vec<Record>> {
+    fn below(&self, name: &str, rest: &[&str], wanted: u16) -> Option<Vec<ResourceRecord>> {
         let own = name_of(self.key, self.domain);
         match (&self.service.target, rest) {
             (Target::External(other), []) => Some(vec![(name.into(), Data::Cname(other.clone()))]),
@@ -185,7 +185,12 @@ impl Lookup<'_> {
     }
 
     /// SRV records for the ports that `fits` selects by name and protocol.
-    fn ports(&self, name: &str, own: &str, fits: impl Fn(&str, &str) -> bool) -> Vec<Record> {
+    fn ports(
+        &self,
+        name: &str,
+        own: &str,
+        fits: impl Fn(&str, &str) -> bool,
+    ) -> Vec<ResourceRecord> {
         if self.service.target == Target::Headless {
             let all = self
                 .reachable()
@@ -201,12 +206,12 @@ impl Lookup<'_> {
     }
 }
 
-fn some(records: Vec<Record>) -> Option<Vec<Record>> {
+fn some(records: Vec<ResourceRecord>) -> Option<Vec<ResourceRecord>> {
     (!records.is_empty()).then_some(records)
 }
 
 /// An endpoint may appear in several slices.
-fn unique(mut records: Vec<Record>) -> Vec<Record> {
+fn unique(mut records: Vec<ResourceRecord>) -> Vec<ResourceRecord> {
     records.sort_unstable();
     records.dedup();
     records

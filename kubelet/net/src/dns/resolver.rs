@@ -1,7 +1,7 @@
 //! Resolves a query, either from the cluster's Services or through upstream servers.
 
 use super::message::{Code, Question, Reply, UpstreamResponse, kind};
-use super::names::{Data, Found, Record, look_up};
+use super::names::{Data, Found, ResourceRecord, look_up};
 use super::upstream::{Forwarding, MAX_MESSAGE, PORT, Transport, Upstreams};
 use crate::services::Services;
 use parking_lot::RwLock;
@@ -37,7 +37,7 @@ pub enum Outcome<P = PendingQuery> {
 pub struct PendingQuery {
     question: Question,
     /// The CNAME records that the cluster has contributed so far.
-    records: Vec<Record>,
+    records: Vec<ResourceRecord>,
     forward: Forward,
 }
 
@@ -147,7 +147,7 @@ impl Resolver {
     }
 
     /// Collects the cluster's records for a question, following CNAMEs.
-    fn follow(&self, question: &Question, records: &mut Vec<Record>) -> Resolution {
+    fn follow(&self, question: &Question, records: &mut Vec<ResourceRecord>) -> Resolution {
         let services = self.services.read();
         let custom = self.custom.read();
         let mut name = question.name.clone();
@@ -211,7 +211,7 @@ impl Resolver {
         question: &Question,
         message: &[u8],
         code: Code,
-        records: &mut [Record],
+        records: &mut [ResourceRecord],
         by: Transport,
     ) -> Vec<u8> {
         // Rotate the records, so that clients that use the first address are spread across all of them.
@@ -245,7 +245,7 @@ impl Resolver {
     }
 }
 
-fn record(name: &str, host: &Host) -> Record {
+fn record(name: &str, host: &Host) -> ResourceRecord {
     let data = match host {
         Host::Address(ip) => Data::Address(*ip),
         Host::Name(name) => Data::Ptr(name.clone()),

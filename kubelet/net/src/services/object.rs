@@ -111,7 +111,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
             hostname: endpoint.hostname.clone(),
             pod_name: if is_headless { pod_name.map(Into::into) } else { None },
             is_local,
-            local_pod: pod.filter(|_| is_local).map(Into::into),
+            local_pod: if is_local { pod.map(Into::into) } else { None },
             ready,
             serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
             terminating: conditions.and_then(|c| c.terminating) == Some(true),

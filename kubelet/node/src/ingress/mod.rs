@@ -180,7 +180,8 @@ async fn serve(
             )
         };
         known.route_tester.send_replace(runner.tester());
-        publish_address(known.address, wanted.address.filter(|_| runner.is_open()));
+        let served_address = if runner.is_open() { wanted.address } else { None };
+        publish_address(known.address, served_address);
         retry_delay = if runner.publish().await && is_ok { Duration::MAX } else { RETRY_DELAY };
     }
     known.route_tester.send_replace(None);

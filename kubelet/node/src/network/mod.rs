@@ -202,7 +202,8 @@ impl NodeNetwork {
             }
             let applied = self.apply(&client, &mut state).await;
             // A later failure is retried without making the node NotReady, because its pods keep running.
-            let error = applied.as_ref().err().filter(|_| self.own_range.borrow().is_none());
+            let was_set_up = self.own_range.borrow().is_some();
+            let error = if was_set_up { None } else { applied.as_ref().err() };
             *self.pods.setup_error.lock() = error.map(summary);
             retry_delay = match applied {
                 Ok(()) => Duration::MAX,
@@ -422,9 +423,11 @@ fn neighbors(own: &str, local: &Local, state: &State) -> Neighbors {
             .get(name)
             .filter(|peer| (is_target || is_unknown) && local.is_other(peer))?;
         let path = [local.pod_cidrs, peer.pod_cidrs].map(|all| links::own_address(all.primary()));
+        let mut networks = Vec::from_iter(peer.pod_cidrs.iter());
         // Pods on the host's network. Another machine may get the address of one that is gone.
-        let hosts = peer.node_ips.iter().map(IpNet::from).filter(|_| !is_unknown);
-        let networks = peer.pod_cidrs.iter().chain(hosts).collect();
+        if !is_unknown {
+            networks.extend(peer.node_ips.iter().map(IpNet::from));
+        }
         Some((name.clone(), Neighbor { path: is_target.then_some(path), networks, is_unknown }))
     };
     state.ring.iter().filter_map(neighbor).collect()

@@ -60,7 +60,10 @@ fn covers(entry: &str, host: &str, ip: Option<IpAddr>, port: u16) -> bool {
     }
     let subdomains_only = name.strip_prefix("*.").or_else(|| name.strip_prefix('.'));
     let domain = subdomains_only.unwrap_or(name);
-    let prefix = host.strip_suffix(domain).filter(|_| !domain.is_empty());
+    if domain.is_empty() {
+        return false;
+    }
+    let prefix = host.strip_suffix(domain);
     prefix.is_some_and(|p| p.ends_with('.') || p.is_empty() && subdomains_only.is_none())
 }
 

@@ -133,7 +133,9 @@ fn failure(object: &Value, status: &Status, problem: &Problem, now: Timestamp) -
         Cause::RateLimited => Remedy::new("wait for the next attempt"),
         Cause::ForeignSecret | Cause::Other => Remedy::new("correct what the message names"),
     };
-    let retry = status.next_attempt.filter(|_| problem.cause != Cause::RateLimited).map(|at| {
+    let can_retry_early = problem.cause != Cause::RateLimited;
+    let next_attempt = if can_retry_early { status.next_attempt } else { None };
+    let retry = next_attempt.map(|at| {
         let values = [shown(object), format!("rkube.dev/retry={}", at.as_second())];
         Remedy::new("then try again without waiting").run(
             namespace(object),

@@ -41,10 +41,12 @@ impl<'a> Reference<'a> {
         let is_host = parts.get(1).is_some()
             || port.is_some()
             || HOST_SUFFIXES.iter().any(|s| key.ends_with(s));
+        if !is_host || host.as_str() == "localhost" {
+            return None;
+        }
         let qualified = selection::cluster_name(host.as_str());
         let local = (!host.as_str().contains('.')).then(|| (host.as_str(), namespace(pod)));
-        let (service, namespace) =
-            qualified.or(local).filter(|_| is_host && host.as_str() != "localhost")?;
+        let (service, namespace) = qualified.or(local)?;
         Some(Reference { container: text(&container["name"]), variable, service, namespace, port })
     }
 

@@ -198,9 +198,10 @@ pub(super) fn of_service<'a>(
     let is_open =
         ports.iter().any(|(_, port)| isolation.allowing(cluster, Peer::Any, *port).is_some());
     let is_closed = !is_open && !isolation.policies.iter().any(|policy| is_of_compose(policy));
-    let Some(&(service_port, port)) = ports.first().filter(|_| is_closed) else {
+    if !is_closed {
         return Vec::new();
-    };
+    }
+    let Some(&(service_port, port)) = ports.first() else { return Vec::new() };
     let findings = if proxy::is_proxied(cluster, service, service_port) {
         of_proxy(cluster, service, service_port, pod).findings
     } else {

@@ -56,9 +56,10 @@ enum Outcome<'s> {
 impl Sample<'_> {
     fn outcome(&self, port: &Value) -> Outcome<'_> {
         let Some(target) = target(port, self.pod) else { return Outcome::NoSuchName };
-        let Some(sockets) = self.sockets.as_ref().filter(|_| protocol(port) != "SCTP") else {
+        if protocol(port) == "SCTP" {
             return Outcome::Unknown;
-        };
+        }
+        let Some(sockets) = &self.sockets else { return Outcome::Unknown };
         let is_target =
             |s: &&Socket| i64::from(s.port) == target && s.protocol.as_str() == protocol(port);
         match sockets.iter().filter(is_target).min_by_key(|socket| socket.address.is_loopback()) {
@@ -82,7 +83,8 @@ fn address(socket: &Socket) -> SocketAddr {
 /// Examines the ports of a Service for one pod of each workload behind it.
 pub fn diagnose<'a>(cluster: &Cluster<'a>, service: &'a Value, pods: &[&'a Value]) -> Diagnosis {
     let ports = list(&service["spec"]["ports"]);
-    let samples = Vec::from_iter(pods.iter().filter(|_| !ports.is_empty()).map(|&pod| {
+    let sampled_pods = if ports.is_empty() { &[] } else { pods };
+    let samples = Vec::from_iter(sampled_pods.iter().map(|&pod| {
         let report = is_ready(pod).then(|| cluster.pod_diagnostics(pod)).flatten();
         let sockets = report.and_then(|report| report.sockets);
         Sample { pod, workload: Workload::of(cluster, pod), sockets }

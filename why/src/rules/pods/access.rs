@@ -195,11 +195,10 @@ fn finding(case: &Case, account: &str, denials: &[Denial]) -> Finding {
     };
     // Access to Secrets is limited to those that were requested.
     let names = BTreeSet::from_iter(denials.iter().map(|denial| denial.name.as_str()));
-    let names = Vec::from_iter(
-        names.iter().copied().filter(|_| target == "secrets" && !names.contains("")),
-    );
-    let words =
-        [home].into_iter().filter(|_| scope != home).chain([account]).chain(verbs.iter().copied());
+    let is_limited_by_name = target == "secrets" && !names.contains("");
+    let names = if is_limited_by_name { Vec::from_iter(names) } else { Vec::new() };
+    let foreign_namespace = (scope != home).then_some(home);
+    let words = foreign_namespace.into_iter().chain([account]).chain(verbs.iter().copied());
     let words = words
         .chain(target.split(['/', '.']).filter(|word| !word.is_empty()))
         .chain(names.iter().copied());

@@ -23,8 +23,10 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
     let event =
         container.event(case, "Failed", "Failed to pull image").map(|e| text(&e["message"]));
     // Older kubelets leave the error out of the message of a back-off.
-    let message = event.filter(|_| container.waiting_reason() == "ImagePullBackOff");
-    let message = message.unwrap_or(container.waiting_message());
+    let message = match event {
+        Some(message) if container.waiting_reason() == "ImagePullBackOff" => message,
+        _ => container.waiting_message(),
+    };
     // The runtime repeats the image's name in each layer of the error.
     let detail = message.rsplit_once("\": ").map_or(message, |(_, detail)| detail);
     let error = message.replace(&qualified(image), "").replace(image, "");
@@ -206,10 +208,8 @@ fn nearest_image<'a>(wanted: &str, known: &[&'a str]) -> Option<&'a str> {
         (*name != wanted).then(|| (class, strsim::osa_distance(wanted, name), *name))
     };
     // If the cluster has the image, its name is right.
-    known
-        .iter()
-        .filter_map(rank)
-        .min()
-        .filter(|_| !known.contains(&wanted))
-        .map(|(_, _, name)| name)
+    if known.contains(&wanted) {
+        return None;
+    }
+    known.iter().filter_map(rank).min().map(|(_, _, name)| name)
 }

@@ -125,7 +125,8 @@ fn began(case: &Case) -> Option<Timestamp> {
     let is_old = case.age().as_secs() > (restarts + 1).saturating_mul(MAX_RESTART_SECONDS);
     let changed = time(&condition(case.pod, "Ready")["lastTransitionTime"]);
     let created = time(&case.pod["metadata"]["creationTimestamp"]);
-    changed.filter(|_| is_old && (has_run || restarts > 0)).or(created)
+    let may_have_been_ready = is_old && (has_run || restarts > 0);
+    if may_have_been_ready { changed.or(created) } else { created }
 }
 
 fn unscheduled(case: &Case, diagnosis: &mut Diagnosis) {
@@ -301,7 +302,10 @@ fn terminating(case: &Case) -> Option<Finding> {
 fn stopped_by_node(case: &Case) -> Option<Finding> {
     let status = &case.pod["status"];
     let workload = &case.workload;
-    let reason = status["reason"].as_str().filter(|_| status["phase"] == "Failed")?;
+    if status["phase"] != "Failed" {
+        return None;
+    }
+    let reason = status["reason"].as_str()?;
     let message = text(&status["message"]);
     let node = text(&case.pod["spec"]["nodeName"]);
     let finding = match reason {

@@ -168,6 +168,8 @@ pub fn missing_by_field(
     };
     let existing =
         cluster.metadata(kind, within).filter(|all| similar.is_none() && !all.is_empty());
+    let hook =
+        if similar.is_none() { crate::rules::helm::early_hook(workload, &target) } else { None };
     let cause = format!("{field} refers to {target}, which does not exist{}", suggestion(similar));
     Finding::error("ReferenceNotFound", workload, cause)
         .part(target.to_string())
@@ -175,7 +177,7 @@ pub fn missing_by_field(
             existing
                 .map(|all| format!("existing {}: {}", kind.plural, joined(all.iter().map(name)))),
         )
-        .remedy(crate::rules::helm::early_hook(workload, &target).filter(|_| similar.is_none()))
+        .remedy(hook)
         .remedy(other)
 }
 

@@ -81,7 +81,8 @@ fn rejected<'a>(
     scheduled: &Value,
 ) -> Vec<Finding> {
     let annotations = BTreeMap::deserialize(&pod["metadata"]["annotations"]).unwrap_or_default();
-    let verdict = Verdict::of(&annotations).filter(|_| scheduled["reason"] == "Unschedulable");
+    let is_unschedulable = scheduled["reason"] == "Unschedulable";
+    let verdict = if is_unschedulable { Verdict::of(&annotations) } else { None };
     let fallback = || {
         let cause = format!("its pods fit no node: {}", text(&scheduled["message"]));
         let remedy = workload.edit("change the requirement that the message names");

@@ -32,7 +32,7 @@ pub fn requirement_text(key: &str, operator: &str, values: &[String]) -> String 
 impl Unmet<'_> {
     pub fn explain(&self, workload: &Workload<'_>, group: &NodeGroup) -> Finding {
         let Unmet { key, operator, values, .. } = *self;
-        let wanted = values.first().filter(|_| operator == "In");
+        let wanted = if operator == "In" { values.first() } else { None };
         let existing = || self.existing_values.iter().map(String::as_str);
         let near_value = wanted.and_then(|wanted| nearest(wanted, existing()));
         let (evidence, change) = match (self.similar_keys.first(), near_value) {
@@ -50,7 +50,8 @@ impl Unmet<'_> {
         };
         // The node's own labels describe its hardware and its name.
         let is_settable = key != NODE_NAME && !key.starts_with("kubernetes.io/");
-        let label = wanted.filter(|_| is_settable).map(|value| {
+        let value_to_set = if is_settable { wanted } else { None };
+        let label = value_to_set.map(|value| {
             let label = format!("{key}={value}");
             Remedy::new("label a node that is meant for these pods").run(
                 "",

@@ -399,7 +399,8 @@ impl<'a> Pending<'a, '_> {
             .evidence(format!("{most_free}, which is {} too little", show(requested - free)))
             .all_evidence((replicas.wanted > 1).then_some(placed));
         // An application does not run on a small fraction of its request.
-        self.with_fewer_pods(finding).remedy(lower.filter(|_| to >= from / 10)).remedy(
+        let lower = if to >= from / 10 { lower } else { None };
+        self.with_fewer_pods(finding).remedy(lower).remedy(
             Remedy::new("add a node, or lower the requests of other pods").run(
                 "",
                 "describe node {}",

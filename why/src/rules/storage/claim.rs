@@ -157,10 +157,8 @@ fn unbound<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let class = class_of(classes, claim);
     let provisioner = class.map_or(NO_PROVISIONER, |class| text(&class["provisioner"]));
     let is_shared = |mode: &&Value| matches!(text(mode), "ReadWriteMany" | "ReadOnlyMany");
-    let unsupported = list(&claim["spec"]["accessModes"])
-        .iter()
-        .find(is_shared)
-        .filter(|_| provisioner == LOCAL_PROVISIONER);
+    let shared_mode = list(&claim["spec"]["accessModes"]).iter().find(is_shared);
+    let unsupported = if provisioner == LOCAL_PROVISIONER { shared_mode } else { None };
     if provisioner != NO_PROVISIONER && unsupported.is_none() {
         return failed(cluster, claim).or_else(|| unanswered(cluster, claim, class?));
     }
@@ -437,7 +435,8 @@ fn expansion<'a>(cluster: &Cluster<'a>, claim: &'a Value, diagnosis: &mut Diagno
     let mut pods = cluster.users_of_claim(claim);
     pods.retain(|pod| !is_finished(pod));
     let users = joined(pods.iter().map(|pod| shown(pod)));
-    let offline = pods.first().filter(|_| action.starts_with("the volume can be expanded only"));
+    let needs_stop = action.starts_with("the volume can be expanded only");
+    let offline = if needs_stop { pods.first() } else { None };
     let remedy = offline.and_then(|pod| while_stopped(&Workload::of(cluster, pod), claim));
     let finding = Finding::warning("VolumeResizeStuck", claim, format!("{state}: {why}"))
         .evidence(format!("condition {}", text(&reported["type"])))
