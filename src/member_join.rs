@@ -146,7 +146,8 @@ mod tests {
     async fn invalid_flags_are_rejected_before_joining() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = ApiServerConfig::new(dir.path());
-        (config.secure_port, config.peer_port) = (0, 0);
+        config.secure_port = 0;
+        config.peer_port = 0;
         ensure_member(&args(None, None), &config).await.unwrap();
         let url = Some("https://127.0.0.1:1");
         let cases = [

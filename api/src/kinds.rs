@@ -103,7 +103,8 @@ impl Kind {
 
     /// Sets the `apiVersion` and `kind`, which the items of a list lack.
     pub fn typed(self, mut object: Value) -> Value {
-        (object["apiVersion"], object["kind"]) = (self.api_version.into(), self.name.into());
+        object["apiVersion"] = self.api_version.into();
+        object["kind"] = self.name.into();
         object
     }
 

@@ -65,7 +65,10 @@ impl Style {
             SgrOp::Reset => *self = Style::default(),
             SgrOp::SetBoldIntensity => self.bold = true,
             SgrOp::SetFaintIntensity => self.faint = true,
-            SgrOp::ResetIntensity => (self.bold, self.faint) = (false, false),
+            SgrOp::ResetIntensity => {
+                self.bold = false;
+                self.faint = false;
+            }
             SgrOp::SetItalic => self.italic = true,
             SgrOp::ResetItalic => self.italic = false,
             SgrOp::SetUnderline => self.underline = true,

@@ -96,7 +96,8 @@ impl Tab {
                 // No view has this path.
                 let route = Route::parse(&url).or_else(|| Route::parse("/invalid"));
                 self.page.route = route.unwrap_or_default();
-                (self.visit, self.is_outdated) = (Some(visit), true);
+                self.visit = Some(visit);
+                self.is_outdated = true;
                 self.next_render = Instant::now();
                 self.held_until = self.next_render + PLACEHOLDER_DELAY;
                 Ok(())
@@ -118,7 +119,8 @@ impl Tab {
         }
         let html = view.body.into_string();
         let message = json!({"visit": self.visit, "title": view.title, "html": html}).to_string();
-        (self.is_outdated, self.held_until) = (false, started);
+        self.is_outdated = false;
+        self.held_until = started;
         self.next_render = Instant::now() + RENDER_INTERVAL.max(started.elapsed() * IDLE_FACTOR);
         (message != self.sent).then(|| {
             self.sent.clone_from(&message);

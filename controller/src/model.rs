@@ -87,7 +87,8 @@ impl Model {
     /// Stops injecting faults.
     pub fn heal(&self) {
         let mut state = self.0.lock();
-        (state.loses, state.life) = (0, usize::MAX);
+        state.loses = 0;
+        state.life = usize::MAX;
     }
 
     async fn serve(

@@ -35,7 +35,8 @@ pub(crate) async fn in_batches<'a, F: Future<Output = Result<(), ClientError>>>(
     while !rest.is_empty() {
         let (now, later) = rest.split_at(batch.min(rest.len()));
         join_all(now.iter().map(&create)).await.into_iter().collect::<Result<(), _>>()?;
-        (rest, batch) = (later, batch * 2);
+        rest = later;
+        batch *= 2;
     }
     Ok(())
 }

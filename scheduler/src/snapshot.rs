@@ -87,10 +87,13 @@ impl Snapshot {
             self.count_node(i, -1);
         }
         let state = &mut self.nodes[i];
-        (state.known, state.unschedulable) = (true, unschedulable);
+        state.known = true;
+        state.unschedulable = unschedulable;
         state.topology = Topology::of(&labels);
-        (state.labels, state.taints) = (labels.into(), taints.into());
-        (state.max_pods, state.allocatable) = (max_pods, allocatable);
+        state.labels = labels.into();
+        state.taints = taints.into();
+        state.max_pods = max_pods;
+        state.allocatable = allocatable;
         if recount {
             self.count_node(i, 1);
         }
@@ -149,7 +152,8 @@ impl Snapshot {
         let Some(&i) = self.by_name.get(name) else { return };
         self.known -= usize::from(self.nodes[i].known);
         self.count_node(i, -1);
-        (self.nodes[i].known, self.nodes[i].volume_capacity) = (false, None);
+        self.nodes[i].known = false;
+        self.nodes[i].volume_capacity = None;
         self.nodes[i].images = self.images.replace(&self.nodes[i].images, &[]);
         self.count_node(i, 1);
         for pod in std::mem::take(&mut self.nodes[i].nominated) {

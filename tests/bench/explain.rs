@@ -27,7 +27,8 @@ pub fn commands() -> Vec<Measurement> {
     block_on(fill(&server));
     rkubectl(&server, "set resources deployment/web-1 --requests=cpu=1000", 0);
     let mut changed = deployment(2, REPLICAS);
-    (changed["apiVersion"], changed["kind"]) = (json!("apps/v1"), json!("Deployment"));
+    changed["apiVersion"] = json!("apps/v1");
+    changed["kind"] = json!("Deployment");
     changed["spec"]["template"]["spec"]["containers"][0]["image"] = json!("web:2");
     std::fs::write(server.dir.path().join("changed.json"), changed.to_string()).expect("a file");
     let began = Instant::now();

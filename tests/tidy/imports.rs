@@ -121,7 +121,9 @@ impl Crate {
                 (TokenTree::Group(group), _) => module.look_into(group),
                 _ => plain.push(token.clone()),
             }
-            (is_test, own_path, is_public) = (false, None, false);
+            is_test = false;
+            own_path = None;
+            is_public = false;
         }
         module.take_paths(&plain);
         self.modules.insert(place, module);
@@ -164,7 +166,8 @@ impl Crate {
             let inner = [place.clone(), vec![name.clone()]].concat();
             let module = self.modules.get(&place)?;
             if self.modules.contains_key(&inner) {
-                (place, rest) = (inner, after);
+                place = inner;
+                rest = after;
             } else if module.defined.contains(name) {
                 break;
             } else if let Some(alias) = module.aliases.get(name)

@@ -58,7 +58,8 @@ pub fn normalize(outcome: &Outcome) -> Value {
         managers.insert(key.join(":"), entry["fieldsV1"].take());
     }
     let mut parts = json!({"code": response.code, "written": outcome.written.then_some(true)});
-    (parts["object"], parts["managers"]) = (object, managers.into());
+    parts["object"] = object;
+    parts["managers"] = managers.into();
     parts
 }
 

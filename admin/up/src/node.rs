@@ -190,7 +190,9 @@ impl Node {
     pub fn exit_message(&mut self) -> Option<String> {
         let name = &self.name;
         if let Some(status) = self.init.as_mut().and_then(Process::ended) {
-            (self.init, self.agent, self.init_pid) = (None, None, 0);
+            self.init = None;
+            self.agent = None;
+            self.init_pid = 0;
             self.unlink_netns();
             let start = self.names.command(&format!("node start {name}"));
             return Some(format!("{name} died ({status}); `{start}` starts it"));

@@ -198,7 +198,8 @@ impl Checker<'_> {
         if let ExprKind::Call { function, target, .. } = &mut expr.kind {
             let name = format!("{qualified}.{function}");
             if overloads(&name).is_some() {
-                (*function, *target) = (name, None);
+                *function = name;
+                *target = None;
             }
         } else if let Some(ty) = type_constant(&qualified) {
             expr.kind = ExprKind::Literal(Value::Type(Arc::new(ty)));

@@ -187,7 +187,8 @@ fn string_length(json: &[u8]) -> Option<(usize, bool)> {
         if json[at] == b'"' {
             return Some((at + 1, has_escapes));
         }
-        (at, has_escapes) = (at + 2, true);
+        at += 2;
+        has_escapes = true;
     }
     None
 }
@@ -246,7 +247,8 @@ impl Strings {
         let mut backslashes = backslashes & !escaped;
         while backslashes != 0 {
             let first = backslashes & backslashes.wrapping_neg();
-            (escaped, self.escaped) = (escaped | first << 1, first >> 63);
+            escaped |= first << 1;
+            self.escaped = first >> 63;
             backslashes &= !(first | first << 1);
         }
         // Each bit becomes the parity of the quotes up to its byte.

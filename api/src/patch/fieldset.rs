@@ -97,7 +97,8 @@ impl FieldSet {
         let mut is_leaf = true;
         let mut is_marked = false;
         fields.fields(|below, element| {
-            (is_leaf, is_marked) = (false, is_marked || element == ".");
+            is_leaf = false;
+            is_marked = is_marked || element == ".";
             match self.child(&element) {
                 Some(child) => child.count_in(below).map(|more| count += more),
                 None => below.raw().map(drop),

@@ -166,8 +166,14 @@ fn parse_field(line: &str, names: &HashMap<String, TypeId>) -> Result<RawField, 
 fn apply_attribute(field: &mut Field, word: &str) -> Result<(), String> {
     let (key, argument) = word.split_once('=').unwrap_or((word, ""));
     match (key, &mut field.ty) {
-        ("!", _) => (field.required, field.keep_zero) = (true, true),
-        ("*", _) => (field.pointer, field.keep_zero) = (true, true),
+        ("!", _) => {
+            field.required = true;
+            field.keep_zero = true;
+        }
+        ("*", _) => {
+            field.pointer = true;
+            field.keep_zero = true;
+        }
         ("keep", _) => field.keep_zero = true,
         ("drop", _) => field.keep_zero = false,
         ("set", FieldType::List { kind, .. }) => *kind = ListKind::Set,

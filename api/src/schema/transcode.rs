@@ -66,7 +66,8 @@ impl<'s> Transcoder<'s> {
             };
             let from = w.len();
             self.recent_or_field((id, position), json, w)?;
-            (self.spans[base + position], next) = (from..w.len(), position + 1);
+            self.spans[base + position] = from..w.len();
+            next = position + 1;
             Ok(())
         })?;
         let unsorted = start..w.len();

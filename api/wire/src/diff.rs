@@ -212,7 +212,8 @@ impl Walk {
         let mut field = FieldChange { path: shorten(path, 0), ..FieldChange::default() };
         let is_multiline = |value: &Value| value.as_str().is_some_and(|text| text.contains('\n'));
         if self.is_hidden(path) {
-            (field.old, field.new) = (old.map(|_| HIDDEN.into()), new.map(|_| HIDDEN.into()));
+            field.old = old.map(|_| HIDDEN.into());
+            field.new = new.map(|_| HIDDEN.into());
         } else if old.into_iter().chain(new).any(is_multiline) {
             let [old, new] = [old, new].map(|value| value.map(text).unwrap_or_default());
             field.lines = changed_lines(&old, &new);
@@ -298,7 +299,8 @@ fn changed_lines(old: &str, new: &str) -> Vec<String> {
     let mut changed = Vec::new();
     while i < old.len() || j < new.len() {
         if i < old.len() && old.get(i) == new.get(j) {
-            (i, j) = (i + 1, j + 1);
+            i += 1;
+            j += 1;
         } else if j == new.len() || i < old.len() && length(i + 1, j) >= length(i, j + 1) {
             changed.push(('-', old[i]));
             i += 1;

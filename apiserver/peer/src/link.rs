@@ -54,7 +54,8 @@ pub(crate) async fn run<I: Inbox>(
         peer.dropped.add(peer.queue.close());
         let error = match end {
             LinkEnd::Changed => {
-                (backoff, as_listed) = (Backoff::new(REDIAL_BACKOFF), true);
+                backoff = Backoff::new(REDIAL_BACKOFF);
+                as_listed = true;
                 if address.has_changed().is_err() {
                     return;
                 }

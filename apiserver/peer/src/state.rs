@@ -158,13 +158,15 @@ impl PeerState {
 
     pub(crate) fn sending(&self) {
         let mut up = self.up.lock();
-        (up.sending, up.broke) = (true, None);
+        up.sending = true;
+        up.broke = None;
         up.made += 1;
     }
 
     pub(crate) fn receiving(&self) {
         let mut up = self.up.lock();
-        (up.receiving, up.broke) = (true, None);
+        up.receiving = true;
+        up.broke = None;
         up.accepted += 1;
         drop(up);
         self.alive.notify_one();

@@ -43,7 +43,8 @@ impl LogFile {
         let is_full = max_bytes > 0 && length > 0 && length + lines.len() as u64 > max_bytes;
         if is_full {
             fs::rename(path, free_name(path, now))?;
-            (file, length) = (open(path)?, 0);
+            file = open(path)?;
+            length = 0;
         }
         if is_full || now.duration_since(self.pruned).as_hours() != 0 {
             self.pruned = now;

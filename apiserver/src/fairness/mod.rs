@@ -124,7 +124,8 @@ mod tests {
     #[tokio::test]
     async fn seat_is_held_until_the_response_is_sent_and_waiting_times_out() {
         let mut config = ApiServerConfig::new("");
-        (config.limits.requests_in_flight, config.request_timeout) = (1, Duration::ZERO);
+        config.limits.requests_in_flight = 1;
+        config.request_timeout = Duration::ZERO;
         let fairness = Fairness::new(&config);
         let list = || fairness.serve("jane", ready(Response::new(Body::stream(stream::pending()))));
         let unsent = list().await.unwrap();

@@ -188,7 +188,8 @@ impl Scan<'_> {
                 self.history.dependents_since.get_or_insert(time_of(change.time));
                 continue;
             }
-            (read, lowest) = (read + 1, lowest.min(change.revision));
+            read += 1;
+            lowest = lowest.min(change.revision);
             self.dependent_changes += usize::from(root.is_some());
             if let Some(next) = rest.next().transpose()? {
                 self.sources.push(Source { next, rest, root: root.clone() });

@@ -78,9 +78,11 @@ impl Claims {
         } else {
             let account = named("serviceaccount")?;
             parsed.namespace = text(&private_claims["namespace"]);
-            (parsed.account, parsed.account_uid) = (account.name, account.uid);
-            (parsed.pod, parsed.secret, parsed.node) =
-                (named("pod"), named("secret"), named("node"));
+            parsed.account = account.name;
+            parsed.account_uid = account.uid;
+            parsed.pod = named("pod");
+            parsed.secret = named("secret");
+            parsed.node = named("node");
             // Only a legacy token may lack an expiry.
             parsed.expires?;
         }

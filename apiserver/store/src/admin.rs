@@ -306,7 +306,8 @@ fn create_member(
     dir: &Path,
     key: Option<PathBuf>,
 ) -> Result<(), StoreError> {
-    (state.applied_index, state.applied_term) = (1, 1);
+    state.applied_index = 1;
+    state.applied_term = 1;
     state.root.revision += REVISIONS_SKIPPED;
     state.remembered = Remembered::default();
     let disk = RealDisk;

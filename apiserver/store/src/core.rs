@@ -136,7 +136,8 @@ impl Core {
         // the next entries, so it may lie behind.
         hard_state.commit = hard_state.commit.max(state.applied_index);
         if hard_state.term < state.applied_term {
-            (hard_state.term, hard_state.vote) = (state.applied_term, 0);
+            hard_state.term = state.applied_term;
+            hard_state.vote = 0;
         }
         let persisted_term = hard_state.term;
         let log = MemLog::new(

@@ -257,7 +257,8 @@ impl LogStart {
 /// Raises the hard state to a state's position: everything up to it was committed, in its term at the latest.
 fn raise_hard_state(hard_state: &mut HardState, at: Position) {
     if hard_state.term < at.term {
-        (hard_state.term, hard_state.vote) = (at.term, 0);
+        hard_state.term = at.term;
+        hard_state.vote = 0;
     }
     hard_state.commit = hard_state.commit.max(at.index);
 }

@@ -170,7 +170,7 @@ mod tests {
         fn decoding_arbitrary_frames_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..120), kind in 0..8u8) {
             let _ = Frame::decode(&bytes.clone().into());
             if bytes.len() > 1 {
-                (bytes[0], bytes[1]) = (FRAME_VERSION, kind);
+                bytes[0] = FRAME_VERSION; bytes[1] = kind;
             }
             let _ = Frame::decode(&bytes.into());
         }

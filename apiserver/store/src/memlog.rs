@@ -54,7 +54,8 @@ impl MemLog {
 
     /// Restarts the log after a snapshot.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
-        (self.truncated_index, self.truncated_term) = (index, term);
+        self.truncated_index = index;
+        self.truncated_term = term;
         self.entries.clear();
         self.bytes = 0;
         self.offered = None;
@@ -69,7 +70,8 @@ impl MemLog {
             if first.index > index || (first.index > 1 && self.bytes <= keep_bytes) {
                 return;
             }
-            (self.truncated_index, self.truncated_term) = (first.index, first.term);
+            self.truncated_index = first.index;
+            self.truncated_term = first.term;
             self.bytes -= first.data.len();
             self.entries.pop_front();
         }

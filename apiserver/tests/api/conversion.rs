@@ -17,7 +17,8 @@ pub fn convert(review: &Value) -> Value {
             let host = object["host"].as_str().unwrap_or("").to_owned();
             if wanted.ends_with("v2") {
                 let (name, port) = host.split_once(':').unwrap_or((&host, ""));
-                (object["host"], object["port"]) = (name.into(), port.into());
+                object["host"] = name.into();
+                object["port"] = port.into();
             } else {
                 let port = object["port"].as_str().unwrap_or("").to_owned();
                 object["host"] = format!("{host}:{port}").into();

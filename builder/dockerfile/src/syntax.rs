@@ -192,7 +192,8 @@ pub(crate) fn trigger(text: &str, number: usize, escape: char) -> Result<Instruc
         return Err(forbidden);
     }
     let Parsed::Other(kind) = parse_line(&line, escape)? else { return Err(forbidden) };
-    (line.number, line.text) = (number, format!("ONBUILD {}", line.text));
+    line.number = number;
+    line.text = format!("ONBUILD {}", line.text);
     Ok(Instruction { line, kind })
 }
 

@@ -118,7 +118,9 @@ impl Cache {
             let mut index = self.index.lock();
             fs::rename(&temporary, self.path(&key))?;
             let entry = index.entries.entry(key).or_insert_with(|| Entry::new(State::Requested, 0));
-            (entry.state, entry.bytes, entry.saved) = (State::Verified, bytes, SystemTime::now());
+            entry.state = State::Verified;
+            entry.bytes = bytes;
+            entry.saved = SystemTime::now();
             pins.inspect(|pins| pins.add(entry));
             Ok(digest)
         };

@@ -131,7 +131,10 @@ fn closing_brace(text: &str) -> Option<usize> {
     for (offset, byte) in text.bytes().enumerate() {
         match byte {
             b'{' => open += 1,
-            b'}' => (open, last) = (open - 1, Some(offset)),
+            b'}' => {
+                open -= 1;
+                last = Some(offset);
+            }
             _ => {}
         }
         if open == 0 || byte == b'\n' {

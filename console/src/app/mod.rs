@@ -194,7 +194,8 @@ impl Workload {
         if let Some(metadata) = value["metadata"].as_object_mut() {
             metadata.remove("managedFields");
         }
-        (value["apiVersion"], value["kind"]) = (kind.api_version.into(), kind.name.into());
+        value["apiVersion"] = kind.api_version.into();
+        value["kind"] = kind.name.into();
         let uid = text(&value["metadata"]["uid"]).into();
         Workload { ty, object: ObjectRef::from(&value), uid, health: Health::of(ty, &value), value }
     }

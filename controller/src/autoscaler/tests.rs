@@ -45,7 +45,9 @@ fn samples(all: &[(&str, i64)]) -> Result<Reading, String> {
 /// An autoscaler between 1 and 10, whose target has two ready pods.
 fn seen(metrics: &[Value], readings: Vec<Result<Reading, String>>) -> Observation {
     let mut target = Target::default();
-    (target.wanted, target.present, target.selector) = (2, 2, "app=web".into());
+    target.wanted = 2;
+    target.present = 2;
+    target.selector = "app=web".into();
     let autoscaler = json!({"metadata": {"name": "web", "namespace": "shop", "generation": 3},
         "spec": {"minReplicas": 1, "maxReplicas": 10, "metrics": metrics,
             "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});

@@ -301,7 +301,8 @@ mod tests {
         view.changed = Some(at(8));
         assert_eq!(reconcile(&view), Plan::none());
         // A change without a timestamp removes the annotation.
-        (view.pods, view.changed) = (vec![pod(1, false)], None);
+        view.pods = vec![pod(1, false)];
+        view.changed = None;
         let [Action::Patch { patch, .. }] = &reconcile(&view).actions[..] else { panic!() };
         assert_eq!(patch["metadata"]["annotations"], json!({ key: null }));
     }

@@ -156,7 +156,8 @@ impl<'a> Progress<'a> {
             over.filter_map(|pod| index_of(pod)).for_each(|i| lost.insert(i));
         }
         self.succeeded = i32::try_from(done.len()).unwrap_or(i32::MAX);
-        (self.done, self.lost) = (done, lost);
+        self.done = done;
+        self.lost = lost;
         if self.spec.backoff_limit_per_index.is_some() {
             self.held = self.find_held();
         }

@@ -324,7 +324,8 @@ fn failed_indexes_fail_the_job() {
         let spec = json!({"completions": 4, "completionMode": "Indexed", "parallelism": 4,
             "backoffLimitPerIndex": 0, "maxFailedIndexes": most});
         let mut status = started();
-        (status["failedIndexes"], status["completedIndexes"]) = (failed.into(), done.into());
+        status["failedIndexes"] = failed.into();
+        status["completedIndexes"] = done.into();
         let actions = summarize(plan(&view(spec, status, vec![])));
         actions[0]["record"]["conditions"][0]["reason"].as_str().map(str::to_owned)
     };

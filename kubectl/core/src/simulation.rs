@@ -68,7 +68,10 @@ impl<'a> Simulation<'a> {
             let mut since = Instant::now();
             while since.elapsed() < STALL_TIMEOUT {
                 match self.settle().await? {
-                    revision if revision != known => (known, since) = (revision, Instant::now()),
+                    revision if revision != known => {
+                        known = revision;
+                        since = Instant::now();
+                    }
                     _ => tokio::time::sleep(SETTLE_INTERVAL).await,
                 }
             }

@@ -119,7 +119,8 @@ async fn taint_node(
         match http.patch(&path, PatchType::Merge, &patch).await {
             // The node's agent writes its status at any time.
             Err(e) if e.is_conflict() && retries > 0 => {
-                (object, retries) = (http.get(&info.path()).await?, retries - 1);
+                object = http.get(&info.path()).await?;
+                retries -= 1;
             }
             patched => {
                 object = patched?;

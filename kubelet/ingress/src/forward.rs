@@ -124,7 +124,8 @@ pub async fn forward(
         };
         let text = format!("{endpoint}: {error}");
         let Some(again) = again else { return Err(ForwardError::Broken(text)) };
-        (request, why) = (again, ForwardError::Unreachable(text));
+        request = again;
+        why = ForwardError::Unreachable(text);
         // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
         if is_new {
             attempts.skip(endpoint);

@@ -224,8 +224,8 @@ async fn serve_tls(
             let config = if has_client_auth { &tls.with_client_auth } else { &tls.plain };
             let stream = start.into_stream(config.clone()).await?;
             let chain = || stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            (downstream.server, downstream.client_chain) =
-                (Some(server), has_client_auth.then(chain));
+            downstream.server = Some(server);
+            downstream.client_chain = has_client_auth.then(chain);
             Result::Ok(stream)
         };
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;

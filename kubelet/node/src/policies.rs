@@ -239,7 +239,8 @@ impl<'a> Node<'a> {
             if self.may_have_table {
                 self.kernel.remove().await?;
                 self.known = Policies::new(self.place.clone());
-                (self.others, self.may_have_table) = (None, false);
+                self.others = None;
+                self.may_have_table = false;
             }
             self.started.set_enforced(at);
             return Ok(());

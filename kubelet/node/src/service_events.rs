@@ -31,8 +31,8 @@ impl ServiceEvents {
         tracing::info!("{message}");
         let mut node = Node::default();
         // Use the name as the UID, as kubelets do: clients look up a node's events that way.
-        (node.metadata.name, node.metadata.uid) =
-            (Some(self.node.clone()), Some(self.node.clone()));
+        node.metadata.name = Some(self.node.clone());
+        node.metadata.uid = Some(self.node.clone());
         self.events().event(&node, kind, reason, message);
     }
 

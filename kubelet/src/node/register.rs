@@ -201,7 +201,8 @@ impl Reporter {
         if self.gone {
             let node = register(client, config, view).await;
             context.csi.on_node(&node.uid().unwrap_or_default());
-            (self.gone, self.sent) = (false, None);
+            self.gone = false;
+            self.sent = None;
         }
         let before = self.sent.as_ref().or(self.known.as_ref());
         let status = node_status(config, view, before, Timestamp::now());
@@ -245,7 +246,8 @@ impl Reporter {
         {
             Ok(node) => {
                 self.revision = revision(&node).unwrap_or(0);
-                (self.sent, self.unreconciled) = (Some(status), None);
+                self.sent = Some(status);
+                self.unreconciled = None;
                 context.csi.on_reported(view.volumes_in_use.clone());
                 if view.is_shutting_down {
                     context.shutdown.send_replace(ShutdownState::Reported);

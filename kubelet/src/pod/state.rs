@@ -530,7 +530,8 @@ impl State {
             BackOff::after(Some(previous), ended, ran, limits)
         };
         if restarts_all {
-            (self.round, self.round_due) = (self.round + 1, Some(next.due));
+            self.round += 1;
+            self.round_due = Some(next.due);
         }
         self.backoff.insert(name.to_owned(), next);
         self.images.remove(name);

@@ -391,7 +391,8 @@ impl Worker {
             PodEvent::Evicted(eviction) => self.on_evicted(eviction, now),
             PodEvent::Shutdown { grace_seconds, ended, reported } => {
                 self.state.on_shutdown(grace_seconds, now);
-                (self.ended, self.reported) = (Some(ended), Some(reported));
+                self.ended = Some(ended);
+                self.reported = Some(reported);
             }
             PodEvent::Probe { container, id, kind, result } => {
                 self.on_probe(&container, &id, kind, result)

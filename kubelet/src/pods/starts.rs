@@ -126,7 +126,8 @@ impl Progress {
     /// A prompt failure is progress too: the runtime responds, and the pod's events show the error.
     fn complete(&mut self, succeeded: bool, began: Instant, now: Instant) {
         if succeeded || now - began < self.stall_timeout {
-            (self.since, self.timed_out) = (now, None);
+            self.since = now;
+            self.timed_out = None;
         } else {
             self.timed_out = Some(now);
         }

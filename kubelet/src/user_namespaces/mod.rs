@@ -59,7 +59,8 @@ impl IdRange {
 
     /// Makes a mount ID-mapped, so that its files have the same owners in the pod as on the disk.
     pub fn apply_to_mount(self, mount: &mut Mount) {
-        (mount.uid_mappings, mount.gid_mappings) = (self.mappings(), self.mappings());
+        mount.uid_mappings = self.mappings();
+        mount.gid_mappings = self.mappings();
     }
 
     fn join(self, namespaces: &mut Option<NamespaceOption>) {

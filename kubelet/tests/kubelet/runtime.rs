@@ -13,7 +13,8 @@ async fn running(app: Value) -> (Node, String) {
     let node = Node::start().await;
     node.runtime.add_image("web:1");
     let mut app = app;
-    (app["name"], app["image"]) = ("app".into(), "web:1".into());
+    app["name"] = "app".into();
+    app["image"] = "web:1".into();
     node.pod("web", json!({"containers": [app]}));
     let pod = node.api.until(APP, "running", |pod| phase(pod) == "Running").await;
     let id = pod["status"]["containerStatuses"][0]["containerID"].as_str().unwrap();

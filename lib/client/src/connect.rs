@@ -145,8 +145,10 @@ fn tls_config(config: &Config) -> kube::Result<ClientConfig> {
     // kube supplies the certificate of an exec plugin, and in a pod a verifier that reloads the CA file.
     let mut base = config.clone();
     let user = &mut base.auth_info;
-    (user.client_certificate, user.client_certificate_data) = (None, None);
-    (user.client_key, user.client_key_data) = (None, None);
+    user.client_certificate = None;
+    user.client_certificate_data = None;
+    user.client_key = None;
+    user.client_key_data = None;
     base.root_cert = Some(Vec::new());
     let mut tls = base.rustls_client_config()?;
     if !tls.client_auth_cert_resolver.has_certs()

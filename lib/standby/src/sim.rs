@@ -270,7 +270,8 @@ impl World {
             }
             Message::Commit(node) => {
                 self.roles = self.roles.replaced_on(NODES[node], self.now);
-                (self.is_held, self.promotions) = (false, self.promotions + 1);
+                self.is_held = false;
+                self.promotions += 1;
             }
             Message::Abort => self.is_held = false,
         }
@@ -295,7 +296,8 @@ impl World {
         if std::mem::take(&mut replica.promoting) {
             machine.data = machine.data.or(Some(replica.copy.as_ref()?.time.as_second() as u64));
         } else if replica.roles().primary != NODES[node] {
-            (machine.data, machine.runs_pod) = (None, false);
+            machine.data = None;
+            machine.runs_pod = false;
         }
         Some(())
     }

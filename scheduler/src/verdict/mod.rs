@@ -190,7 +190,8 @@ fn group_nodes<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> (Vec<Group<'a>>, bo
         group.nodes += 1;
         group.largest.raise_to(&node.allocatable);
         if distance < group.distance {
-            (group.closest, group.distance) = (misfit, distance);
+            group.closest = misfit;
+            group.distance = distance;
         }
     }
     let mut groups = Vec::from_iter(groups.into_values());

@@ -18,7 +18,8 @@ const IMAGE: &str = "registry.rkube.local/web:1";
 
 /// A pod on node-1 whose container `c` runs as root. Both arguments have additional fields.
 fn pod(name: &str, mut spec: Value, mut container: Value) -> Value {
-    (container["name"], container["image"]) = ("c".into(), IMAGE.into());
+    container["name"] = "c".into();
+    container["image"] = IMAGE.into();
     container["securityContext"]["runAsUser"] = 0.into();
     spec["containers"] = json!([container]);
     spec["hostUsers"] = false.into();

@@ -21,7 +21,8 @@ pub fn path(object: &Value) -> String {
 
 /// An object named `name` or `namespace/name`, with these top-level fields.
 pub fn object(version: &str, kind: &str, name: &str, mut fields: Value) -> Value {
-    (fields["apiVersion"], fields["kind"]) = (version.into(), kind.into());
+    fields["apiVersion"] = version.into();
+    fields["kind"] = kind.into();
     fields["metadata"] = match name.split_once('/') {
         Some((namespace, name)) => json!({"namespace": namespace, "name": name}),
         None => json!({"name": name}),

@@ -91,7 +91,8 @@ impl Correction {
                 (label, _) => {
                     let is_similar =
                         label.is_some_and(|(_, has)| nearest(text(value), [text(has)]).is_some());
-                    (others, similar) = (others + 1, similar + usize::from(is_similar));
+                    others += 1;
+                    similar += usize::from(is_similar);
                     label
                 }
             };

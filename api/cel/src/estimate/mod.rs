@@ -260,7 +260,8 @@ impl<'a> Estimator<'a> {
         let mut once = LIST_BASE_COST.add(value);
         if fold.accu_var == TARGET {
             // Upstream repeats the target of `optMap`, whereas we bind it to a variable.
-            (local.cost, once) = (value, Range::ZERO);
+            local.cost = value;
+            once = Range::ZERO;
         }
         self.scope.push((&fold.accu_var, local));
         let result = self.cost(&fold.result);

@@ -293,7 +293,8 @@ fn is_path(schema: &Json, path: &str) -> bool {
             _ => None,
         };
         let Some(next) = next else { return false };
-        (at, rest) = (next, after);
+        at = next;
+        rest = after;
     }
     // An embedded resource has metadata even if the schema does not declare it.
     !(embedded(at) && at.is_null())

@@ -277,7 +277,10 @@ impl Builder<'_, '_> {
             out["required"] = true.into();
         }
         match self.form {
-            Form::V2 => (out["type"], out["uniqueItems"]) = (ty.into(), true.into()),
+            Form::V2 => {
+                out["type"] = ty.into();
+                out["uniqueItems"] = true.into();
+            }
             Form::V3 => out["schema"] = json!({"type": ty, "uniqueItems": true}),
         }
         out

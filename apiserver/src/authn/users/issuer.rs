@@ -136,7 +136,8 @@ impl Issuer {
                         "failed to fetch the signing keys of OIDC issuer"
                     );
                     self.keys.send_modify(|keys| {
-                        (keys.fetch_started, keys.error) = (fetch_started, Some(format!("{why:#}")))
+                        keys.fetch_started = fetch_started;
+                        keys.error = Some(format!("{why:#}"));
                     });
                 }
             }

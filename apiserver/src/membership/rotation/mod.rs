@@ -158,7 +158,8 @@ fn next(mut keys: SharedKeys, which: SharedKey, now: Timestamp) -> Result<Shared
             if signs != old {
                 rotation.cross_certificate = pki::cross_sign(&signs, &old, now.into())?;
             }
-            (keys.ca_certificate, keys.ca_key) = (signs.certificate, signs.key);
+            keys.ca_certificate = signs.certificate;
+            keys.ca_key = signs.key;
         }
     }
     Ok(keys)

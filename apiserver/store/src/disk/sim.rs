@@ -110,14 +110,16 @@ impl SimDisk {
     /// Simulates a process restart without a reboot: everything written is kept.
     pub(crate) fn restart(&self) {
         let mut inner = self.0.lock();
-        (inner.crashed, inner.fault) = (false, None);
+        inner.crashed = false;
+        inner.fault = None;
     }
 
     /// Simulates a power loss: unsynced data is kept, lost or torn, depending on the seed.
     pub(crate) fn power_loss(&self, seed: u64) {
         let mut random = StdRng::seed_from_u64(seed);
         let mut inner = self.0.lock();
-        (inner.crashed, inner.fault) = (false, None);
+        inner.crashed = false;
+        inner.fault = None;
         let seen = std::mem::take(&mut inner.names);
         // A directory that was not synced has its old names, or the new ones.
         let kept = if random.random_bool(0.5) { inner.durable_names.clone() } else { seen };

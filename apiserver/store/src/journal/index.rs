@@ -85,7 +85,8 @@ pub(super) fn extend(database: &Database, summary: &mut Summary) -> Result<()> {
         // The limit only matters after a migration, which writes many records at once.
         while changes < 2 * SEGMENT_CHANGES {
             let Some(id) = database.first_in(HEADS, summary.indexed + 1..=summary.last)? else {
-                (summary.unindexed_changes, summary.unindexed_records) = (0, 0);
+                summary.unindexed_changes = 0;
+                summary.unindexed_records = 0;
                 break;
             };
             let heads = database.record_part(HEADS, id)?;

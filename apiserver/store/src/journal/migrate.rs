@@ -85,7 +85,8 @@ pub(super) fn migrate(
     convert(undo, &mut root, writer, time)?;
     let reason = (since > 0).then_some(GapReason::NotRecorded);
     writer.summary.start = Start { revision: since, time, reason };
-    (writer.summary.last, writer.summary.last_time) = (run.after, time);
+    writer.summary.last = run.after;
+    writer.summary.last_time = time;
     writer.database.commit(sled::Batch::default(), &writer.summary)
 }
 

@@ -100,7 +100,8 @@ impl Queue {
 
     /// Removes and returns all runs, oldest first. There is at least one.
     pub(super) fn take(&mut self) -> Vec<Run> {
-        (self.bytes, self.added_bytes) = (0, 0);
+        self.bytes = 0;
+        self.added_bytes = 0;
         let next = Run::new(self.current.through, None);
         self.ended.drain(..).chain([std::mem::replace(&mut self.current, next)]).collect()
     }

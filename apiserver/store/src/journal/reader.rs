@@ -372,7 +372,9 @@ impl Iterator for Scan<'_> {
     fn next(&mut self) -> Option<Result<Change>> {
         let next = self.advance();
         if next.is_err() {
-            (self.position, self.records, self.changes) = (Position::End, Vec::new(), Vec::new());
+            self.position = Position::End;
+            self.records = Vec::new();
+            self.changes = Vec::new();
         }
         next.transpose()
     }

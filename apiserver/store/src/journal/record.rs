@@ -58,7 +58,8 @@ impl EncodedChanges {
             }
             record.put_head(entry);
             record.put_body(&entry.event);
-            (record.id, record.time) = (entry.event.revision, entry.time);
+            record.id = entry.event.revision;
+            record.time = entry.time;
             record.changes += 1;
             *entries = rest;
         }

@@ -177,7 +177,8 @@ impl Summary {
         self.gaps.push(Gap { after: self.last, through, from: self.last_time, until, reason });
         if self.gaps.len() > MAX_GAPS {
             let oldest = self.gaps.remove(0);
-            (self.gaps[0].after, self.gaps[0].from) = (oldest.after, oldest.from);
+            self.gaps[0].after = oldest.after;
+            self.gaps[0].from = oldest.from;
         }
     }
 }

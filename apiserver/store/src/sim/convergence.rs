@@ -15,12 +15,15 @@ impl World {
         self.note(0, "heal", 0, 0);
         self.healed = Some(self.now);
         self.dying.clear();
-        (self.plan.drop, self.plan.duplicate, self.plan.reorder) = (0, 0, 0);
+        self.plan.drop = 0;
+        self.plan.duplicate = 0;
+        self.plan.reorder = 0;
         self.net.heal(self.now);
         let ids: Vec<_> = self.machines.keys().copied().collect();
         for id in ids {
             let Some(machine) = self.machines.get_mut(&id) else { continue };
-            (machine.slow_until, machine.tick) = (0, TICK);
+            machine.slow_until = 0;
+            machine.tick = TICK;
             machine.disk.limit(None);
             machine.disk.cancel_fault();
             let down = machine.process.is_none() && !machine.gone && !machine.damaged;

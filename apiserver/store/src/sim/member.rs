@@ -240,7 +240,8 @@ impl Process {
     /// Records a pending write. The entries that it replaces no longer count as durable.
     pub(super) fn writes(&mut self, write: &LogWrite) {
         if let Some(reset) = &write.reset {
-            (self.durable.index, self.writing) = (reset.index, VecDeque::new());
+            self.durable.index = reset.index;
+            self.writing = VecDeque::new();
         }
         if let [first, ..] = write.entries.as_slice() {
             self.durable.index = self.durable.index.min(first.index - 1);

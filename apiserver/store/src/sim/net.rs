@@ -80,7 +80,8 @@ impl Net {
 
     pub(super) fn delay(&mut self, from: u64, to: u64, extra: u64, until: u64) {
         let link = self.link(from, to);
-        (link.extra, link.slow_until) = (extra.max(MS), until);
+        link.extra = extra.max(MS);
+        link.slow_until = until;
     }
 
     /// Heals all links. Connections with an active delay are re-established.

@@ -47,7 +47,9 @@ impl World {
         let begun = if machine.boot == 0 { 0 } else { self.now };
         process.begun = begun;
         if let Some(machine) = self.machines.get_mut(&id) {
-            (machine.flipped, machine.closed, machine.boot) = (false, false, boot);
+            machine.flipped = false;
+            machine.closed = false;
+            machine.boot = boot;
             machine.process = Some(process);
         }
         self.expect(id, checked);

@@ -68,11 +68,13 @@ impl World {
     fn watch_at(&mut self, place: usize, id: u64) {
         let Some(p) = self.machines.get(&id).and_then(|m| m.process.as_ref()) else { return };
         let watcher = &mut self.watchers[place];
-        (watcher.watch, watcher.on) = (None, None);
+        watcher.watch = None;
+        watcher.on = None;
         let boot = p.boot;
         match p.history.watch(watcher.scope.clone(), watcher.at, p.revision) {
             Ok(watch) => {
-                (watcher.watch, watcher.on) = (Some(watch), Some((id, boot)));
+                watcher.watch = Some(watch);
+                watcher.on = Some((id, boot));
                 let resumed = std::mem::replace(&mut watcher.began, true);
                 self.count(if resumed { "resumed watch" } else { "watch" });
             }
@@ -81,7 +83,8 @@ impl World {
             Err(WatchError::Compacted { .. }) => {
                 // Relist, unless that would move the watcher back in time.
                 if p.revision >= watcher.at {
-                    (watcher.at, watcher.bookmark) = (p.revision, p.revision);
+                    watcher.at = p.revision;
+                    watcher.bookmark = p.revision;
                 }
                 self.count("watch compacted");
             }
@@ -94,7 +97,8 @@ impl World {
         // A bookmark that is requested while events are pending must neither cover them nor hold them back.
         let early = watch.progress();
         let Ok(events) = watch.try_batch() else {
-            (watcher.watch, watcher.on) = (None, None);
+            watcher.watch = None;
+            watcher.on = None;
             return self.count("lagged watch");
         };
         let bookmark = watch.progress();

@@ -145,7 +145,8 @@ impl Run {
             ..LogWrite::default()
         };
         self.opened().wal.append(&write)?;
-        (self.terms, self.hard_state) = (terms, hard_state);
+        self.terms = terms;
+        self.hard_state = hard_state;
         self.step(vec![], vec![]);
         Ok(())
     }
@@ -196,7 +197,8 @@ impl Run {
             ..LogWrite::default()
         };
         self.opened().wal.append(&write).unwrap();
-        (self.terms, self.hard_state) = (terms, hard_state);
+        self.terms = terms;
+        self.hard_state = hard_state;
         self.step(vec![], vec![]);
         snapshot::remove_older(&disk, &snap_dir(), index).unwrap();
         self.opened().wal.compact(index).unwrap();

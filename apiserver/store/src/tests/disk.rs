@@ -237,12 +237,14 @@ fn disk_usage_stays_bounded_under_lease_renewals() {
         let bytes = opened.wal.append(&LogWrite { entries, ..LogWrite::default() }).unwrap();
         state.begin_entry(index, 1, 1024);
         commands.into_iter().for_each(|command| drop(state.apply(command, index - 1)));
-        (since, written) = (since + bytes, written + bytes);
+        since += bytes;
+        written += bytes;
         if since >= SNAPSHOT_THRESHOLD_BYTES {
             save(&disk, &opened, &state).unwrap();
             snapshot::remove_older(&disk, &dirs().snap, index).unwrap();
             opened.wal.compact(index).unwrap();
-            (since, snapshots) = (0, snapshots + 1);
+            since = 0;
+            snapshots += 1;
         }
         most = most.max(disk.used());
         if batch == BATCHES / 3 {

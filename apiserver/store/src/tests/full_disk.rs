@@ -52,7 +52,8 @@ fn message(kind: MessageType, term: u64) -> Message {
 /// An append after the entry at `index`, with one entry of this many bytes or none.
 fn append(index: u64, bytes: usize) -> Message {
     let mut message = message(MessageType::MsgAppend, 1);
-    (message.index, message.log_term) = (index, 1);
+    message.index = index;
+    message.log_term = 1;
     let data = vec![7; bytes].into();
     let entry = Entry { index: index + 1, term: 1, data, ..Entry::default() };
     message.set_entries((bytes > 0).then_some(entry).into_iter().collect());
@@ -155,7 +156,8 @@ fn read_on_a_full_disk_does_not_wait_forever() {
         _ => None,
     });
     let mut confirmed = message(MessageType::MsgReadIndexResp, 1);
-    (confirmed.index, confirmed.entries) = (2, request.unwrap().entries);
+    confirmed.index = 2;
+    confirmed.entries = request.unwrap().entries;
     receive(&mut replica, confirmed);
     let responded = (1..1000).find_map(|tick| {
         receive(&mut replica, message(MessageType::MsgHeartbeat, 1));

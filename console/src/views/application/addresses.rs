@@ -160,7 +160,8 @@ impl Access {
             address.text += &format!("/{}", port.protocol);
         }
         if host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
-            (address.is_link, address.note) = (false, "Only on the pod's node".into());
+            address.is_link = false;
+            address.note = "Only on the pod's node".into();
         }
         address
     }

@@ -44,7 +44,8 @@ fn items(resource: &str) -> Vec<Value> {
     };
     let metadata = &mut object["metadata"];
     metadata["name"] = metadata["name"].as_str().unwrap_or(m).into();
-    (metadata["namespace"], metadata["uid"]) = ("shop".into(), m.into());
+    metadata["namespace"] = "shop".into();
+    metadata["uid"] = m.into();
     vec![object]
 }
 

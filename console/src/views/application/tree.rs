@@ -316,7 +316,8 @@ mod tests {
         let tones = counts.iter().flat_map(|(tone, count)| std::iter::repeat_n(*tone, *count));
         let pod = |tone| {
             let mut pod = Pod::new(&json!({}));
-            (pod.tone, pod.is_ready) = (tone, tone == Tone::Ok);
+            pod.tone = tone;
+            pod.is_ready = tone == Tone::Ok;
             pod
         };
         tones.map(pod).collect()

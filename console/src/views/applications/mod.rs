@@ -258,8 +258,8 @@ mod tests {
     fn workload(name: &str, ready: i64, metadata: Value) -> Value {
         let mut object = json!({"metadata": metadata, "status": {"observedGeneration": 1, "readyReplicas": ready},
             "spec": {"template": {"spec": {"containers": [{"image": MARKUP}]}}}});
-        (object["metadata"]["name"], object["metadata"]["namespace"]) =
-            (name.into(), "shop".into());
+        object["metadata"]["name"] = name.into();
+        object["metadata"]["namespace"] = "shop".into();
         object
     }
 

@@ -195,7 +195,8 @@ impl Session<'_> {
             let check = async move |_| Ok(problems::of_syntax(&text));
             let syntax = self.feed.console().offload(check).await?;
             self.replace(draft);
-            (self.state.syntax, self.state.problems) = (syntax, kept);
+            self.state.syntax = syntax;
+            self.state.problems = kept;
         }
         Ok(())
     }
@@ -209,7 +210,8 @@ impl Session<'_> {
         let console = Rc::clone(self.feed.console());
         let subject = self.subject.clone();
         let draft = Draft::clone(&self.state.draft);
-        (self.state.stage, self.state.problems) = (Stage::Planning, Vec::new());
+        self.state.stage = Stage::Planning;
+        self.state.problems = Vec::new();
         self.task = Some(spawn_local(async move {
             match review(&console, subject, draft).await {
                 Ok(review) if problems::has_error(&review.problems) => {
@@ -241,7 +243,9 @@ impl Session<'_> {
             self.feed.emit(Update::Applied(&draft)).await;
             self.replace(draft);
         }
-        (self.state.stage, self.state.problems, self.task) = (stage, problems, None);
+        self.state.stage = stage;
+        self.state.problems = problems;
+        self.task = None;
     }
 
     async fn fetch(&self) -> Result<Value> {

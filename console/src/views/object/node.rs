@@ -52,8 +52,8 @@ fn busiest(day: &Day, since: i64) -> Vec<Busy> {
             let new = || Busy { namespace: namespace.clone(), pod: pod.clone(), ..Busy::default() };
             let busy = all.entry((namespace, pod)).or_insert_with(new);
             busy.cpu_time += amount.cpu;
-            (busy.cpu, busy.memory) =
-                (busy.cpu.max((amount.cpu, time)), busy.memory.max((amount.memory, time)));
+            busy.cpu = busy.cpu.max((amount.cpu, time));
+            busy.memory = busy.memory.max((amount.memory, time));
         }
     }
     let mut all = Vec::from_iter(all.into_values());

@@ -111,7 +111,8 @@ async fn a_large_cluster_shows_its_faults_first_in_bounded_markup() {
 #[tokio::test]
 async fn untrusted_text_stays_text() {
     let mut pod = evicted(MARKUP, MARKUP);
-    (pod["metadata"]["namespace"], pod["status"]["reason"]) = (MARKUP.into(), MARKUP.into());
+    pod["metadata"]["namespace"] = MARKUP.into();
+    pod["status"]["reason"] = MARKUP.into();
     let responses =
         vec![("/api/v1/nodes", items([node(MARKUP, "False")])), ("/api/v1/pods", items([pod]))];
     let html = overview("/", responses).await;

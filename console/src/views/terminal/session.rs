@@ -139,11 +139,11 @@ impl Session<'_> {
                 Ok(permit) = sizes.reserve(), if process_size != Some(self.size) => {
                     permit.send((self.size.columns, self.size.rows));
                     screen.resize(self.size);
-                    (process_size, is_outdated) = (Some(self.size), true);
+                    process_size = Some(self.size); is_outdated = true;
                 }
                 () = sleep_until(next_frame), if is_outdated && is_browser_ready => {
                     self.feed.emit(screen.frame()).await;
-                    (is_outdated, is_browser_ready) = (false, false);
+                    is_outdated = false; is_browser_ready = false;
                     next_frame = Instant::now() + FRAME_INTERVAL;
                 }
                 _ = keep_alive.tick() => shell.keep_alive().await,

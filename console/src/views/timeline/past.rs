@@ -99,7 +99,8 @@ async fn follow(feed: &Feed<Past>, subject: &Subject, range: Range, unfold: bool
         if is_urgent || is_outdated && refreshed.elapsed() >= EFFECTS_INTERVAL {
             history = changes(&history).await?;
             feed.update(|past| past.history = Rc::clone(&history));
-            (refreshed, is_outdated) = (Instant::now(), false);
+            refreshed = Instant::now();
+            is_outdated = false;
         }
         read_deleted_pods(feed).await?;
         if is_last {

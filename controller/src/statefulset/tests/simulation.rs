@@ -209,7 +209,8 @@ impl Cluster {
         self.world.edit(|set| {
             set.spec.replicas = Some(4);
             let spec = set.spec.template.spec.as_mut().unwrap();
-            (spec.containers[0].image, spec.priority) = (Some("good".into()), Some(9));
+            spec.containers[0].image = Some("good".into());
+            spec.priority = Some(9);
         });
         for _ in 0..400 {
             self.world.deliver_all();

@@ -78,7 +78,10 @@ impl Follower {
             }
             match self.watch.open().await {
                 Err(e) if tries >= WATCH_RETRIES || !is_transient(&e) => return Some(Err(e)),
-                events => (self.events, tries) = (events.ok(), tries + 1),
+                events => {
+                    self.events = events.ok();
+                    tries += 1;
+                }
             }
         }
     }

@@ -132,7 +132,8 @@ impl Stored {
                 .ok_or("auth is not a base64-encoded USER:PASSWORD")?;
         }
         if username == TOKEN_USER {
-            (username, token) = (String::new(), std::mem::take(&mut password));
+            username = String::new();
+            token = std::mem::take(&mut password);
         }
         Ok(Credentials {
             username,

@@ -39,7 +39,8 @@ impl<'a> Line<'a> {
             && let Some((name, value)) = partial.split_once('=')
             && let [.., (flag, None)] = line.flags_in(name)[..]
         {
-            (line.open_flag, line.partial) = (Some(flag), value);
+            line.open_flag = Some(flag);
+            line.partial = value;
         }
         line
     }

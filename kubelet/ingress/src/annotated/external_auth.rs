@@ -80,7 +80,8 @@ impl Exchange<'_> {
         edits: &Edits,
     ) -> Result<response::Parts, AnyError> {
         let (mut head, ()) = Request::new(()).into_parts();
-        (head.method, head.headers) = (auth.method.clone(), original.headers.clone());
+        head.method = auth.method.clone();
+        head.headers = original.headers.clone();
         head.uri = url.path.expand(&self.variables, &[]).parse()?;
         headers::prepare_request(&mut head, self.client, None);
         let host = url.host.as_deref().unwrap_or(self.variables.host);

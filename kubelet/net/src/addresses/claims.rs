@@ -149,13 +149,15 @@ impl Claims {
             (MessageKind::Probe, true) => None,
             // A probe from the holder means that it has released the address.
             (MessageKind::Probe, false) if claim.holder == Some(from) => {
-                (claim.holder, claim.sent, claim.at) =
-                    (None, MAX_PROBES - 1, now + jitter(own, ip));
+                claim.holder = None;
+                claim.sent = MAX_PROBES - 1;
+                claim.at = now + jitter(own, ip);
                 None
             }
             (MessageKind::Probe, false) => {
                 if claim.sent == 0 || from < own {
-                    (claim.sent, claim.at) = (0, later);
+                    claim.sent = 0;
+                    claim.at = later;
                     let holder = claim.holder;
                     self.postpone(holder, now);
                 }
@@ -164,15 +166,20 @@ impl Claims {
             // Two nodes hold the address after a network partition. The one with the lower MAC keeps it and announces
             // it again.
             (_, true) if own < from => {
-                (claim.is_reported, claim.sent, claim.at) = (false, 0, now);
+                claim.is_reported = false;
+                claim.sent = 0;
+                claim.at = now;
                 None
             }
             (_, was_held) => {
                 if kind == MessageKind::Announce || was_held {
                     claim.last_announced = Some(now);
                 }
-                (claim.is_held, claim.holder, claim.last_seen) = (false, Some(from), now);
-                (claim.sent, claim.at) = (0, later);
+                claim.is_held = false;
+                claim.holder = Some(from);
+                claim.last_seen = now;
+                claim.sent = 0;
+                claim.at = later;
                 let is_conflict = claim
                     .last_announced
                     .is_some_and(|announced_at| now > announced_at + CONFLICT_TIMEOUT);
@@ -210,12 +217,15 @@ impl Claims {
         for (ip, claim) in self.all.iter_mut().filter(|(_, claim)| claim.at <= now) {
             if !claim.is_held && claim.sent < MAX_PROBES {
                 actions.push(Action::Send(MessageKind::Probe, *ip));
-                (claim.sent, claim.at) = (claim.sent + 1, now + PROBE_TIMEOUT);
+                claim.sent += 1;
+                claim.at = now + PROBE_TIMEOUT;
                 continue;
             }
             if !claim.is_held {
-                (claim.is_held, claim.is_reported, claim.holder, claim.sent) =
-                    (true, false, None, 0);
+                claim.is_held = true;
+                claim.is_reported = false;
+                claim.holder = None;
+                claim.sent = 0;
             }
             actions.push(Action::Send(MessageKind::Announce, *ip));
             claim.sent = (claim.sent + 1).min(MAX_PROBES);

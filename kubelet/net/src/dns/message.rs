@@ -156,7 +156,10 @@ impl Question {
                 _ => '?',
             }));
         }
-        (self.kind, self.class) = (reader.word()?, reader.word()?);
+        let kind = reader.word()?;
+        let class = reader.word()?;
+        self.kind = kind;
+        self.class = class;
         self.place = HEADER_LEN..reader.at;
         for _ in 0..records {
             reader.skip_name()?;

@@ -116,7 +116,8 @@ impl Loopback {
         let keys: Vec<_> = forwards.keys().copied().collect();
         *self.forwards.write() = forwards;
         if keys.is_empty() {
-            (self.open, self.has_table) = (None, false);
+            self.open = None;
+            self.has_table = false;
             return nft(&format!("table {TABLE} {{ }}\ndelete table {TABLE}\n")).await;
         }
         if is_same && self.has_table {

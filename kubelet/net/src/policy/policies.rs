@@ -92,7 +92,8 @@ impl Policies {
         if old != new.as_ref() {
             self.sets.change_namespace(&name, old, new.as_ref(), &self.known.pods);
             if identity::NAMESPACES.contains(&name.as_str()) {
-                (self.chains, self.rules) = (Chains::default(), None);
+                self.chains = Chains::default();
+                self.rules = None;
             }
         }
         match new {

@@ -95,7 +95,9 @@ pub async fn follow(
     let mut wanted = Wanted::default();
     loop {
         // Classes and settings are not watched while there is nothing to serve.
-        (wanted.classes, wanted.address, wanted.acme_hosts) = (None, None, None);
+        wanted.classes = None;
+        wanted.address = None;
+        wanted.acme_hosts = None;
         while wanted.is_empty() {
             watches.next(&mut wanted).await;
         }
@@ -274,7 +276,8 @@ impl Wanted {
         };
         let hosts =
             entries.map(|(name, text)| (name, serde_json::from_str(&text).unwrap_or_default()));
-        (self.acme_hosts, self.table) = (Some(hosts.collect()), None);
+        self.acme_hosts = Some(hosts.collect());
+        self.table = None;
     }
 
     fn take_here(&mut self, here: &NodeInfo) {

@@ -123,7 +123,8 @@ impl ProxyRunner {
         let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
         self.closed = if self.settings.sockets().is_empty() { "http,https" } else { "" }.into();
         if !has_ingresses && table.listeners.is_empty() {
-            (self.proxy, self.applied) = (None, None);
+            self.proxy = None;
+            self.applied = None;
             self.notified.clear();
             return true;
         }

@@ -89,7 +89,8 @@ impl Registry {
             #[serde(alias = "repositories")]
             tags: Option<Vec<String>>,
         }
-        (self.scope, self.authorization) = (scope, None);
+        self.scope = scope;
+        self.authorization = None;
         let response = success(self.request(Method::GET, url, None).await?).await?;
         let page = serde_json::from_slice::<Page>(response.body());
         let page =

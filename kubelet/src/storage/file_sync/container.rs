@@ -78,7 +78,8 @@ impl Files {
             (State::Directory, State::Link(_)) if self.is_directory(&change.path) => return Ok(()),
             (_, State::Directory) => {
                 remove_all(&slot)?;
-                (slot.existing, slot.state) = (None, State::Absent);
+                slot.existing = None;
+                slot.state = State::Absent;
             }
             _ => {}
         }

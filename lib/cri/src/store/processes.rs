@@ -39,7 +39,8 @@ impl Store {
         let mut spec: Value = serde_json::from_slice(&self.container(id).await?.spec.value)
             .map_err(|error| CriError::new("GetContainer", id, Code::Other, error.to_string()))?;
         let spec = &mut spec["process"];
-        (spec["args"], spec["terminal"]) = (json!(command), json!(tty));
+        spec["args"] = json!(command);
+        spec["terminal"] = json!(tty);
         spec["user"] = json!({"uid": uid, "gid": gid, "additionalGids": groups});
         if let Some(variables) = spec["env"].as_array_mut()
             && tty

@@ -51,7 +51,8 @@ fn populate(cluster: &Cluster) {
     let object = |api_version: &str, kind: &str, name: &str, mut fields: serde_json::Value| {
         let annotations = json!({"note": markup("annotation")});
         fields["metadata"] = json!({"name": name, "namespace": NS, "annotations": annotations});
-        (fields["apiVersion"], fields["kind"]) = (api_version.into(), kind.into());
+        fields["apiVersion"] = api_version.into();
+        fields["kind"] = kind.into();
         fields
     };
     let uid = cluster.get(&["-n", NS, "deployment/web"], "{.metadata.uid}");

@@ -170,8 +170,8 @@ fn each_backend_and_conflict_of_an_ingress_is_reported() {
 fn certificate_is_checked_for_validity_and_hosts() {
     let explain = |host: &str, secret: &str, (from, to): (i32, i32)| {
         let mut params = rcgen::CertificateParams::new(vec!["*.example".to_owned()]).unwrap();
-        (params.not_before, params.not_after) =
-            (rcgen::date_time_ymd(from, 1, 1), rcgen::date_time_ymd(to, 1, 1));
+        params.not_before = rcgen::date_time_ymd(from, 1, 1);
+        params.not_after = rcgen::date_time_ymd(to, 1, 1);
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let data = json!({"tls.crt": STANDARD.encode(params.self_signed(&key).unwrap().pem()), "tls.key": "eA=="});
         let site =
@@ -198,8 +198,8 @@ fn expiry_and_failed_renewal_are_reported_in_time() {
         let now = std::time::SystemTime::from(crate::fake::NOW.parse::<jiff::Timestamp>().unwrap());
         let days = |n| std::time::Duration::from_secs(n * 86_400);
         let mut params = rcgen::CertificateParams::default();
-        (params.not_before, params.not_after) =
-            ((now - days(90 - days_left)).into(), (now + days(days_left)).into());
+        params.not_before = (now - days(90 - days_left)).into();
+        params.not_after = (now + days(days_left)).into();
         let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let data = json!({"tls.crt": STANDARD.encode(params.self_signed(&key).unwrap().pem()), "tls.key": "eA=="});
         let metadata = json!({"annotations": {rkube_api::extensions::acme::STATUS: json!({"tls": status}).to_string()}});
