@@ -1,8 +1,10 @@
 //! Repository rules that can be checked automatically: allowed dependencies between crates, file size, language, and
 //! that the mutants still apply.
 
+mod annotations;
 mod ci_cache;
 mod commit;
+mod density;
 mod imports;
 mod install_script;
 mod keys;
@@ -126,6 +128,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-api",
             "rkube-client",
             "rkube-process",
+            "rkube-runtime",
             "rkube-wire",
             "rkube-transport",
             "rkube-why",
@@ -283,7 +286,8 @@ fn crates_have_only_allowed_dependencies() {
 
 #[test]
 fn top_level_directories_form_no_cycle() {
-    let (metadata, root) = (metadata(), root().canonicalize().expect("the repository"));
+    let metadata = metadata();
+    let root = root().canonicalize().expect("the repository");
     let directory = |path: &Value| {
         let relative = Path::new(path.as_str()?).strip_prefix(&root).ok()?;
         relative.iter().next().map(PathBuf::from)
@@ -320,10 +324,12 @@ fn every_library_is_in_the_workspace_hack() {
 /// With a feature that only one package's tests enable, `make test` builds the library and all its users twice.
 #[test]
 fn every_package_requests_the_same_features_of_a_library() {
-    let (metadata, mut known) = (metadata(), BTreeMap::new());
+    let metadata = metadata();
+    let mut known = BTreeMap::new();
     for package in metadata["packages"].as_array().expect("packages") {
         for library in package["dependencies"].as_array().expect("dependencies") {
-            let (name, features) = (&library["name"], &library["features"]);
+            let name = &library["name"];
+            let features = &library["features"];
             let first = *known.entry([name.as_str(), library["req"].as_str()]).or_insert(features);
             assert_eq!(first, features, "set the features of {name} in the workspace's Cargo.toml");
         }
@@ -439,7 +445,8 @@ fn every_file_has_a_module_header() {
 fn package_script_never_removes_installed_packages() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("a directory");
-    let (apt, log) = (dir.path().join("apt-get"), dir.path().join("log"));
+    let apt = dir.path().join("apt-get");
+    let log = dir.path().join("log");
     let script = "#!/bin/sh\necho \"$@\" >> \"$LOG\"\ncase \"$*\" in\n\
         *--simulate*containerd) echo 'Remv containerd.io [1.7]' ;;\n\
         install*containerd*) exit 100 ;;\nesac\n";
