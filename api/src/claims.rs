@@ -2,6 +2,7 @@
 //! to coordinate. The annotations are upstream's, so external provisioners work unchanged.
 
 use crate::affinity::NodeTerm;
+use crate::object::typed::annotation;
 use crate::quantity::Quantity;
 use crate::selector::LabelSelector;
 use k8s_openapi::api::core::v1::{
@@ -120,15 +121,6 @@ pub fn check_owner(claim: &PersistentVolumeClaim, pod: &str, uid: &str) -> Resul
 /// The claim's `spec.volumeName`; empty if unset.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> &str {
     claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or("")
-}
-
-/// The value of an annotation; empty if absent.
-pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
-    metadata
-        .annotations
-        .as_ref()
-        .and_then(|annotations| annotations.get(name))
-        .map_or("", String::as_str)
 }
 
 /// The storage class of a claim. `None` if it is unset, so that the claim may still get the default class.

@@ -30,10 +30,6 @@ pub fn namespace(meta: &ObjectMeta) -> &str {
     meta.namespace.as_deref().unwrap_or("")
 }
 
-pub fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(key).map(String::as_str)
-}
-
 /// A reference that makes `owner` the controller of an object.
 pub fn controlled_by(owner: &ObjectMeta, api_version: &str, kind: &str) -> OwnerReference {
     OwnerReference {

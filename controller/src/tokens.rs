@@ -3,7 +3,6 @@
 
 use crate::{
     claim::{if_same_version, ignore_not_found, this_object},
-    common::annotation,
     context::Context,
 };
 use async_trait::async_trait;
@@ -12,6 +11,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Secret, ServiceAccount};
 use kube::api::{DeleteParams, Patch};
 use rkube_api::authority::{Account, Authority};
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{
     ActError, Change, ClientError, Controller, ObjectKey, Plan, Reconcile, Store, WorkQueue,
 };
@@ -51,7 +51,7 @@ impl Reconcile for Reconciler {
     type Action = Action;
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
-        let known = annotation(&view.secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
+        let known = find_annotation(&view.secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
         let uid = view.account.as_ref().filter(|uid| known.is_empty() || **uid == known);
         let Some(uid) = uid else { return Plan::of(vec![Action::Delete]) };
         let data = view.secret.data.as_ref();
@@ -82,7 +82,8 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
     let all = secrets.clone();
     queue.feed(&accounts, move |change: &Change<ServiceAccount>| {
         let of_account = |secret: &Arc<Secret>| {
-            annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION) == Some(change.key.name.as_str())
+            find_annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION)
+                == Some(change.key.name.as_str())
         };
         let own = all.in_namespace(&change.key.namespace).into_iter().filter(of_account);
         own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
@@ -94,8 +95,8 @@ pub(crate) async fn start(ctx: Context, keys: Arc<dyn Authority>) {
 impl Tokens {
     /// Checks with a live read whether the Secret's ServiceAccount exists.
     async fn has_account(&self, key: &ObjectKey, secret: &Secret) -> Result<bool, ClientError> {
-        let name = annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
-        let known = annotation(&secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
+        let name = find_annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
+        let known = find_annotation(&secret.metadata, ACCOUNT_UID_ANNOTATION).unwrap_or("");
         let account = ObjectKey::new(key.namespace.clone(), name);
         let found = self.ctx.client.get_live::<ServiceAccount>(&account).await?;
         let uid = found.and_then(|account| account.metadata.uid);
@@ -123,7 +124,9 @@ impl Tokens {
     ) -> Result<Patch<Value>, ActError> {
         let account = Account {
             namespace: key.namespace.clone(),
-            name: annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("").to_owned(),
+            name: find_annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION)
+                .unwrap_or("")
+                .to_owned(),
             uid: uid.to_owned(),
         };
         let wanted =
@@ -157,7 +160,7 @@ impl Controller for Tokens {
 
     fn view(&self, key: &ObjectKey) -> Option<View> {
         let secret = self.secrets.get(key)?;
-        let name = annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
+        let name = find_annotation(&secret.metadata, ACCOUNT_NAME_ANNOTATION).unwrap_or("");
         let account = self.accounts.named(&key.namespace, name);
         let account = account.and_then(|account| account.metadata.uid.clone());
         let is_outdated = DATA_KEYS.iter().any(|name| self.is_outdated(&secret, name));

@@ -1,7 +1,7 @@
 //! Reads the store's objects.
 
 use rkube_api::meta::split_api_version;
-use rkube_api::object::{condition, controller, text};
+use rkube_api::object::{controller, text};
 use rkube_api::registry::Registry;
 use rkube_apiserver::plans::{Key, Object, View};
 use rkube_wire::plan::ObjectRef;
@@ -55,7 +55,7 @@ pub fn owned(view: &View, resource: &str, owner: &Object) -> Vec<Arc<Object>> {
 }
 
 pub fn is_node_ready(view: &View, name: &str) -> bool {
-    condition(&get(view, NODES, "", name), "Ready")["status"] == "True"
+    rkube_api::object::is_node_ready(&get(view, NODES, "", name))
 }
 
 /// The key of an object's controller, if its kind is served.

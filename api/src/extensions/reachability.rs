@@ -3,6 +3,7 @@
 //! The nodes form a ring in the order of their names. Each probes the [`MAX_WITNESSES`] nodes after it, so a node's cost
 //! does not grow with the cluster, and in a small cluster every node probes every other.
 
+use crate::object::typed::find_annotation;
 use k8s_openapi::api::core::v1::Node;
 
 /// The Node annotation for the transport to the node's pods. A node that sets it also has an address within its pod
@@ -15,17 +16,15 @@ pub const UNREACHABLE_NODES: &str = "rkube.dev/unreachable-nodes";
 /// How many nodes a node probes, and by how many it is probed.
 pub const MAX_WITNESSES: usize = 16;
 
-fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a String> {
-    node.metadata.annotations.as_ref()?.get(key)
-}
-
 pub fn is_in_ring(node: &Node) -> bool {
-    annotation(node, POD_NETWORK).is_some()
+    find_annotation(&node.metadata, POD_NETWORK).is_some()
 }
 
 /// The nodes that a node reports as unreachable.
 pub fn reported_by(node: &Node) -> impl Iterator<Item = &str> {
-    let names = annotation(node, UNREACHABLE_NODES).into_iter().flat_map(|text| text.split(','));
+    let names = find_annotation(&node.metadata, UNREACHABLE_NODES)
+        .into_iter()
+        .flat_map(|text| text.split(','));
     names.take(MAX_WITNESSES)
 }
 

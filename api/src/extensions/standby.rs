@@ -1,7 +1,8 @@
 //! Built-in volumes that have a copy on a second node: the parameters of their class, and the roles of their nodes.
 
-use crate::claims::{LOCAL_PROVISIONER, LOCAL_UNLIMITED, annotation};
+use crate::claims::{LOCAL_PROVISIONER, LOCAL_UNLIMITED};
 use crate::duration;
+use crate::object::typed::annotation;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde::{Deserialize, Serialize};

@@ -7,7 +7,6 @@ use super::requests::{Request, is_requesting};
 use super::secrets::{NAMESPACE, Secrets, record_store};
 use super::{Action, Job, Reconciler, StatusChange, View};
 use crate::claim::ignore_not_found;
-use crate::common::annotation;
 use crate::context::Context;
 use crate::ingress::Addresses;
 use async_trait::async_trait;
@@ -18,6 +17,7 @@ use kube::api::{DeleteParams, ObjectMeta, Patch};
 use parking_lot::Mutex;
 use rkube_api::extensions::acme::{self, Cause, Settings, Status};
 use rkube_api::gateway::{Kind, Objects};
+use rkube_api::object::typed::find_annotation;
 use rkube_api::{ingress::Classes, meta::split_api_version, tls_secret};
 use rkube_runtime::gateway::{resource, watch_definition};
 use rkube_runtime::{
@@ -97,8 +97,9 @@ async fn run(ctx: Context, queue: WorkQueue<()>, extensions: Arc<Mutex<Extension
     let ingresses = synced(&queue, ctx.caches.store::<Ingress>()).await;
     let hosts = synced(&queue, config_map(acme::HOSTS)).await;
     // Until a certificate is requested, no Secret is cached.
-    let is_involved =
-        |meta: &ObjectMeta| is_requesting(meta, false) || annotation(meta, acme::STATUS).is_some();
+    let is_involved = |meta: &ObjectMeta| {
+        is_requesting(meta, false) || find_annotation(meta, acme::STATUS).is_some()
+    };
     let has_gateway = || {
         let extensions = extensions.lock();
         let Some(objects) = &extensions.gateways else { return false };

@@ -38,13 +38,13 @@ mod tests;
 
 pub(crate) use controller::start;
 
-use crate::common::annotation;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use k8s_openapi::api::networking::v1::Ingress;
 use record::IssuanceRecord;
 use requests::{DesiredCertificate, LOCAL_CA, Owners, Request, Site};
 use rkube_api::extensions::acme::{self, Cause, Host, Problem, Settings, Status, Statuses};
+use rkube_api::object::typed::find_annotation;
 use rkube_api::tls_secret::Leaf;
 use rkube_api::{gateway::Objects, ingress::Classes};
 use rkube_runtime::{ObjectKey, Plan, Reconcile, Store};
@@ -147,7 +147,7 @@ impl Reconcile for Reconciler {
 fn status_changes(sites: &[Site], statuses: &BTreeMap<ObjectKey, Status>) -> Vec<StatusChange> {
     let mut changes = Vec::new();
     for site in sites {
-        let old = acme::statuses(annotation(site.metadata, acme::STATUS));
+        let old = acme::statuses(find_annotation(site.metadata, acme::STATUS));
         let mut new = Statuses::new();
         for (secret, _) in &site.secrets {
             new.insert(secret.name.clone(), statuses[secret].clone());

@@ -1,7 +1,7 @@
 //! Which certificates the Ingresses and Gateways request, and which of those they may have. Pure.
 
 use super::{View, digest};
-use crate::common::{annotation, namespace};
+use crate::common::namespace;
 use instant_acme::LetsEncrypt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::networking::v1::Ingress;
@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_api::extensions::acme::{self, Cause, Problem, Settings, is_local, is_within};
 use rkube_api::gateway::{self, Gateway, Kind, Object};
 use rkube_api::ingress::seniority;
+use rkube_api::object::typed::find_annotation;
 use rkube_api::object::{list, text};
 use rkube_runtime::{ObjectKey, event::reference};
 use serde::{Deserialize, Serialize};
@@ -49,14 +50,14 @@ pub struct Site<'a> {
 }
 
 fn cert_manager_issuer(metadata: &ObjectMeta) -> Option<&str> {
-    CERT_MANAGER_ISSUERS.iter().find_map(|key| annotation(metadata, key))
+    CERT_MANAGER_ISSUERS.iter().find_map(|key| find_annotation(metadata, key))
 }
 
 /// Whether an object requests certificates from this controller.
 pub fn is_requesting(metadata: &ObjectMeta, has_cert_manager: bool) -> bool {
-    let is_for_cert_manager =
-        cert_manager_issuer(metadata).is_some() || annotation(metadata, TLS_ACME) == Some("true");
-    match annotation(metadata, acme::REQUEST) {
+    let is_for_cert_manager = cert_manager_issuer(metadata).is_some()
+        || find_annotation(metadata, TLS_ACME) == Some("true");
+    match find_annotation(metadata, acme::REQUEST) {
         Some("false") => false,
         _ if is_for_cert_manager => !has_cert_manager,
         request => request.is_some(),
@@ -148,7 +149,7 @@ fn requested(
     if !is_requesting(metadata, view.has_cert_manager) {
         return Vec::new();
     }
-    if secrets.is_empty() && annotation(metadata, acme::REQUEST).is_some() {
+    if secrets.is_empty() && find_annotation(metadata, acme::REQUEST).is_some() {
         secrets.push((ObjectKey::new(namespace(metadata), ""), Vec::new()));
     }
     secrets
@@ -239,7 +240,8 @@ impl<'a> DesiredCertificate<'a> {
     ) -> Result<Request, Problem> {
         let hosts = &self.hosts;
         let invalid = |why: &str| Err(Cause::InvalidRequest.with(why));
-        let mut annotations = self.sites.iter().flat_map(|site| annotation(site, acme::REQUEST));
+        let mut annotations =
+            self.sites.iter().flat_map(|site| find_annotation(site, acme::REQUEST));
         if annotations.any(|value| value != "true") {
             return invalid("the annotation rkube.dev/acme is neither true nor false");
         }
@@ -285,7 +287,8 @@ impl<'a> DesiredCertificate<'a> {
             }
         }
         // With rkube's annotation, a site consents to the configured CA whatever issuer it names.
-        let implicit = self.sites.iter().filter(|site| annotation(site, acme::REQUEST).is_none());
+        let implicit =
+            self.sites.iter().filter(|site| find_annotation(site, acme::REQUEST).is_none());
         let issuers = Vec::from_iter(implicit.flat_map(|site| cert_manager_issuer(site)));
         // Any other name may mean a private CA, whose hosts must not appear in public logs.
         let is_known = |name: &str| {

@@ -3,12 +3,13 @@
 use super::record::IssuanceRecord;
 use super::requests::Request;
 use crate::claim::if_same_version;
-use crate::common::{annotation, name};
+use crate::common::name;
 use crate::context::Context;
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Patch;
 use rkube_api::extensions::acme::{self, Cause, Problem};
+use rkube_api::object::typed::find_annotation;
 use rkube_api::tls_secret::{self, Leaf};
 use rkube_runtime::{Client, ClientError, ObjectKey, Store};
 use serde_json::json;
@@ -42,7 +43,7 @@ pub fn leaf(secret: &Secret) -> Option<Leaf> {
 /// The issuer of a Secret that the controller has created. Fails if the Secret is the user's.
 pub fn issuer(secret: &Secret) -> Result<&str, Problem> {
     let is_tls = secret.type_.as_deref() == Some(tls_secret::TYPE);
-    match annotation(&secret.metadata, ISSUER) {
+    match find_annotation(&secret.metadata, ISSUER) {
         Some(issuer) if is_tls => Ok(issuer),
         _ => {
             Err(Cause::ForeignSecret.with("rkube did not create the Secret, and does not renew it"))

@@ -1,12 +1,13 @@
 //! Accessors for the load balancer fields of a Service.
 
-use crate::common::{annotation, uid};
+use crate::common::uid;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service, ServiceSpec};
 use rkube_api::extensions::balancer::{
     INGRESS_PORTS, PORTS_IN_USE, condition, ingress, own_addresses,
 };
 use rkube_api::family::Family;
+use rkube_api::object::typed::find_annotation;
 use std::collections::BTreeSet;
 
 /// The `loadBalancerClass` of the built-in load balancer, which also serves Services without a class.
@@ -62,13 +63,13 @@ pub(super) fn ports(service: &Service) -> BTreeSet<(String, i32)> {
 
 /// The TCP ports on which a node serves Ingresses.
 pub(super) fn ingress_ports(node: &Node) -> Vec<i32> {
-    let ports = annotation(&node.metadata, INGRESS_PORTS).unwrap_or("80,443");
+    let ports = find_annotation(&node.metadata, INGRESS_PORTS).unwrap_or("80,443");
     ports.split(',').filter_map(|port| port.parse().ok()).collect()
 }
 
 /// The ports of load balancers on which a process of the node listens, by protocol.
 pub(super) fn ports_in_use(node: &Node) -> BTreeSet<(String, i32)> {
-    let ports = annotation(&node.metadata, PORTS_IN_USE).unwrap_or_default().split(',');
+    let ports = find_annotation(&node.metadata, PORTS_IN_USE).unwrap_or_default().split(',');
     let ports = ports.filter_map(|port| port.split_once('/'));
     ports.filter_map(|(port, protocol)| Some((protocol.into(), port.parse().ok()?))).collect()
 }

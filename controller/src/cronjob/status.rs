@@ -2,7 +2,7 @@
 
 use super::plan::{Action, event};
 use crate::{
-    common::{annotation, name, uid},
+    common::{name, uid},
     job::finished,
 };
 use jiff::Timestamp;
@@ -13,6 +13,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use rkube_api::object::typed::find_annotation;
 use std::sync::Arc;
 
 /// The annotation with a Job's scheduled time, including the time zone offset.
@@ -33,7 +34,7 @@ pub(super) fn job_name(cron: &CronJob, at: Timestamp) -> String {
 
 /// The time for which the controller created this Job; `None` if another client created it.
 fn scheduled(cron: &CronJob, job: &Job) -> Option<Timestamp> {
-    let at: Timestamp = annotation(&job.metadata, SCHEDULED)?.parse().ok()?;
+    let at: Timestamp = find_annotation(&job.metadata, SCHEDULED)?.parse().ok()?;
     (job_name(cron, at) == name(&job.metadata)).then_some(at)
 }
 

@@ -3,10 +3,10 @@
 use super::plan::{Action, Work};
 use crate::{
     claim::claim,
-    common::annotation,
     history::{self, Change, DAEMON_SET, History, Owner, POD_LABEL, UpdateRevision},
 };
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
+use rkube_api::object::typed::find_annotation;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::Pod;
 use std::{collections::HashSet, sync::Arc};
@@ -17,7 +17,7 @@ const GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
 
 /// The legacy generation label for new pods.
 pub(super) fn generation_label(set: &DaemonSet) -> Option<(String, String)> {
-    let generation = annotation(&set.metadata, GENERATION_ANNOTATION)?;
+    let generation = find_annotation(&set.metadata, GENERATION_ANNOTATION)?;
     generation.parse::<i64>().ok()?;
     Some((GENERATION_LABEL.into(), generation.into()))
 }

@@ -2,7 +2,7 @@
 
 use super::plan::{Action, Work, size_of};
 use crate::common::{
-    annotation, controlled_by, fnv32, generated_name, letters_of, merge_diff, name, namespace,
+    controlled_by, fnv32, generated_name, letters_of, merge_diff, name, namespace,
 };
 use k8s_openapi::{
     api::{
@@ -12,6 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
 use rkube_api::meta::LAST_APPLIED;
+use rkube_api::object::typed::find_annotation;
 use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, sync::Arc};
@@ -62,7 +63,7 @@ fn hash_of(template: &PodTemplateSpec, collisions: i32) -> String {
 }
 
 fn revision_of(meta: &ObjectMeta) -> i64 {
-    annotation(meta, REVISION_ANNOTATION).and_then(|r| r.parse().ok()).unwrap_or(0)
+    find_annotation(meta, REVISION_ANNOTATION).and_then(|r| r.parse().ok()).unwrap_or(0)
 }
 
 /// Updates the annotations of the current template's ReplicaSet, and the Deployment's revision. A ReplicaSet that is
@@ -90,7 +91,7 @@ pub(super) fn sync(work: &mut Work) {
 
 fn annotate(work: &mut Work, revision: i64) {
     let revision = revision.to_string();
-    if annotation(&work.deployment.metadata, REVISION_ANNOTATION) != Some(revision.as_str()) {
+    if find_annotation(&work.deployment.metadata, REVISION_ANNOTATION) != Some(revision.as_str()) {
         work.plan.push(Action::Annotate(json!({ REVISION_ANNOTATION: revision })));
     }
 }

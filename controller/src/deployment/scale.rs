@@ -5,8 +5,8 @@ use super::{
     plan::{Work, age_of, available_of, size_of},
     revision::{DESIRED_REPLICAS_ANNOTATION, MAX_REPLICAS_ANNOTATION},
 };
-use crate::common::annotation;
 use k8s_openapi::api::apps::v1::ReplicaSet;
+use rkube_api::object::typed::find_annotation;
 use std::{cmp::Reverse, sync::Arc};
 
 /// Whether the Deployment's replica count has changed since its ReplicaSets were last scaled.
@@ -22,7 +22,7 @@ pub(super) fn is_scaling(work: &Work) -> bool {
 }
 
 fn number(set: &ReplicaSet, key: &str) -> Option<i32> {
-    annotation(&set.metadata, key)?.parse().ok()
+    find_annotation(&set.metadata, key)?.parse().ok()
 }
 
 /// Scales the ReplicaSets to the Deployment's replica count.

@@ -2,7 +2,7 @@
 
 use super::subsets::{subsets, truncate, uid_of};
 use crate::{
-    common::{annotation, merge_diff, pod_condition, uid},
+    common::{merge_diff, pod_condition, uid},
     endpointslice::{HEADLESS, has_pods},
 };
 use jiff::Timestamp;
@@ -10,6 +10,7 @@ use k8s_openapi::{
     api::core::v1::{EndpointSubset, Endpoints, Service},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Plan, Pod, Reconcile};
 use serde_json::{Value, json};
 use std::{
@@ -126,7 +127,7 @@ fn change(
     let before = old.subsets.as_deref().unwrap_or_default();
     let old_labels = old.metadata.labels.clone().unwrap_or_default();
     let labels = labels(service);
-    let was_over_capacity = annotation(&old.metadata, OVER_CAPACITY).is_some();
+    let was_over_capacity = find_annotation(&old.metadata, OVER_CAPACITY).is_some();
     if before == subsets && old_labels == labels && was_over_capacity == over_capacity {
         return None;
     }

@@ -1,11 +1,12 @@
 //! Topology hints: an endpoint serves clients of its own node or zone or, with `topology-mode: Auto`, of a zone that
 //! has too few endpoints for its CPU capacity.
 
-use crate::{common::annotation, node::condition};
+use crate::node::condition;
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone},
 };
+use rkube_api::object::typed::find_annotation;
 use rkube_api::quantity::Quantity;
 use std::collections::BTreeMap;
 
@@ -34,7 +35,8 @@ pub(super) enum Preference {
 }
 
 pub(super) fn preference(service: &Service) -> Preference {
-    let mode = TOPOLOGY_MODE_ANNOTATIONS.iter().find_map(|key| annotation(&service.metadata, key));
+    let mode =
+        TOPOLOGY_MODE_ANNOTATIONS.iter().find_map(|key| find_annotation(&service.metadata, key));
     if mode.is_some_and(|mode| mode == "Auto" || mode == "auto") {
         return Preference::Proportional;
     }

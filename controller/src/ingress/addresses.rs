@@ -1,13 +1,13 @@
 //! The addresses of the nodes' ingress proxy, for the status of Ingresses and Gateways.
 
 use crate::balancer::{settings, settings_store};
-use crate::common::annotation;
 use crate::context::Context;
 use crate::node::external_addresses;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use parking_lot::Mutex;
 use rkube_api::family::Dual;
 use rkube_api::ingress::CLOSED_PORTS;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Change, Store, WorkQueue};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -71,5 +71,5 @@ impl Addresses {
 }
 
 fn closed_ports(node: &Node) -> &str {
-    annotation(&node.metadata, CLOSED_PORTS).unwrap_or_default()
+    find_annotation(&node.metadata, CLOSED_PORTS).unwrap_or_default()
 }

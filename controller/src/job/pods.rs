@@ -2,11 +2,12 @@
 
 use crate::{
     claim,
-    common::{after, annotation, is_terminal, phase, pod_condition, spec_seconds, uid},
+    common::{after, is_terminal, phase, pod_condition, spec_seconds, uid},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::Patch;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::Pod;
 use serde_json::{Value, json};
 
@@ -39,12 +40,12 @@ pub(super) fn untracked(pod: &Pod) -> Patch<Value> {
 
 /// The pod's completion index, if it has a valid one.
 pub(super) fn index_of(pod: &Pod) -> Option<u32> {
-    annotation(&pod.metadata, INDEX)?.parse().ok()
+    find_annotation(&pod.metadata, INDEX)?.parse().ok()
 }
 
 /// The counted and ignored failures of the pod's index before this pod.
 pub(super) fn failures_before(pod: &Pod) -> (i32, i32) {
-    let count = |key| annotation(&pod.metadata, key).and_then(|n| n.parse().ok()).unwrap_or(0);
+    let count = |key| find_annotation(&pod.metadata, key).and_then(|n| n.parse().ok()).unwrap_or(0);
     let counted: i32 = count(FAILURE_COUNT);
     let ignored: i32 = count(IGNORED_FAILURE_COUNT);
     (counted.max(0), ignored.max(0))

@@ -8,12 +8,13 @@ use super::{
     plan::Reconciler,
 };
 use crate::{
-    common::{annotation, is_active, is_terminal, uid},
+    common::{is_active, is_terminal, uid},
     model::{Dice, Model, key},
     pods::PodControl,
     testing::at,
 };
 use k8s_openapi::api::batch::v1::Job;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Caches, Client, Controller, Metrics, Pod, Reconcile, Recorder, Store, Stored};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -305,7 +306,7 @@ async fn every_index_succeeds_once() {
         let ends = sim.ends();
         let right = if waits { counted == ends } else { counted <= ends };
         assert!(right, "seed {seed}: {counted} of {ends}: {}", sim.dump_history());
-        let index = |pod: &Pod| annotation(&pod.metadata, super::pods::INDEX).is_some();
+        let index = |pod: &Pod| find_annotation(&pod.metadata, super::pods::INDEX).is_some();
         assert!(sim.pods().iter().all(index));
     }
 }

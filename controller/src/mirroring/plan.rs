@@ -1,7 +1,7 @@
 //! Plans the actions for the slices that mirror an Endpoints object.
 
 use crate::{
-    common::{annotation, name},
+    common::name,
     endpointslice::{
         self,
         slices::{Groups, MANAGED_BY, SERVICE_NAME, Wanted, plan},
@@ -12,6 +12,7 @@ use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointSubset, Endpoints, Service},
     discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
 };
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Plan, Reconcile};
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -90,7 +91,7 @@ pub(super) fn is_mirrored(service: Option<&Service>, endpoints: &Endpoints) -> b
     let skips = endpoints.metadata.labels.as_ref().and_then(|l| l.get(SKIP_MIRROR_LABEL));
     service.is_some_and(|service| selector(service).is_none_or(|s| s.is_empty()))
         && skips.is_none_or(|value| value != "true")
-        && annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
+        && find_annotation(&endpoints.metadata, LEADER_ANNOTATION).is_none()
 }
 
 /// Addresses that are not mirrored.

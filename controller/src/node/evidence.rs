@@ -119,7 +119,8 @@ pub fn is_replaceable(pod: &Pod, owner: &ReplicaSet, deployment: Option<&Deploym
     let is_exclusive = deployment.is_some_and(|deployment| {
         let strategy = deployment.spec.strategy.as_ref().and_then(|s| s.type_.as_deref());
         strategy == Some("Recreate")
-            && crate::common::annotation(&deployment.metadata, compose::RECORD).is_none()
+            && rkube_api::object::typed::find_annotation(&deployment.metadata, compose::RECORD)
+                .is_none()
     });
     // A webhook may have added claims to the pod. The cache keeps its other volumes only in the template.
     let mut volumes = template.volumes.iter().chain(&spec.volumes).flatten();

@@ -1,8 +1,9 @@
 //! Ranks a ReplicaSet's pods for scale-down.
 
-use crate::common::{annotation, is_ready, phase, pod_condition, uid};
+use crate::common::{is_ready, phase, pod_condition, uid};
 use jiff::Timestamp;
 use rkube_api::object::DELETION_COST;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::Pod;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
@@ -49,7 +50,9 @@ fn rank(pod: &Pod, on_node: &HashMap<String, usize>) -> Rank {
             _ => 2,
         },
         ready,
-        cost: annotation(&pod.metadata, DELETION_COST).and_then(|c| c.parse().ok()).unwrap_or(0),
+        cost: find_annotation(&pod.metadata, DELETION_COST)
+            .and_then(|c| c.parse().ok())
+            .unwrap_or(0),
         doubled_up: Reverse(on_node.get(node).copied().unwrap_or(0)),
         ready_since: Reverse(ready_since),
         restarts: Reverse(restarts(pod)),

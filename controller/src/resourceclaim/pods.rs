@@ -4,7 +4,7 @@
 use super::{Consumer, is_bound, owner};
 use crate::{
     claim::{if_same_version, ignore_not_found},
-    common::{annotation, controlled_by, fnv32, generated_name, is_active, name, suffix_of, uid},
+    common::{controlled_by, fnv32, generated_name, is_active, name, suffix_of, uid},
     context::Context,
 };
 use async_trait::async_trait;
@@ -17,6 +17,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::api::Patch;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{
     ActError, Change, Controller, EventType, ObjectKey, Plan, Pod, Reconcile, Recorder, Store,
     WorkQueue,
@@ -88,7 +89,8 @@ impl View {
         let is_own = |claim: &&Arc<ResourceClaim>| {
             is_controlled_by_pod(claim, &pod.metadata)
                 && (is_recorded(claim)
-                    || annotation(&claim.metadata, POD_CLAIM_NAME_ANNOTATION) == Some(&entry.name))
+                    || find_annotation(&claim.metadata, POD_CLAIM_NAME_ANNOTATION)
+                        == Some(&entry.name))
         };
         match names(pod, entry).filter_map(|name| self.claim(&name)).find(is_own) {
             Some(claim) if is_recorded(claim) => self.reserve(claim),

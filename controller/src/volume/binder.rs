@@ -12,10 +12,10 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_FREE, annotation,
-    class_of_claim, class_of_volume, find_class, refers_to, volume_name,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, DEFAULT_CLASS, LOCAL_CLASS, LOCAL_FREE, class_of_claim,
+    class_of_volume, find_class, refers_to, volume_name,
 };
-use rkube_api::object::typed::is_node_unreachable;
+use rkube_api::object::typed::{annotation, is_node_unreachable};
 use rkube_runtime::{
     ActError, Change, Client, Controller, Index, ObjectKey, Pod, Recorder, Store, WorkQueue,
 };

@@ -8,11 +8,11 @@ use k8s_openapi::api::{
 };
 use rkube_api::claims::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, LOCAL_FREE, LOCAL_PROVISIONER, OLD_PROVISIONER,
-    PROVISIONER, SELECTED_NODE, annotation, capacity, class_of_claim, class_of_volume, is_enough,
-    is_of_mode, reaches, refers_to, requested, smallest, volume_name,
+    PROVISIONER, SELECTED_NODE, capacity, class_of_claim, class_of_volume, is_enough, is_of_mode,
+    reaches, refers_to, requested, smallest, volume_name,
 };
 use rkube_api::extensions::standby;
-use rkube_api::object::typed::is_node_unreachable;
+use rkube_api::object::typed::{annotation, is_node_unreachable};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -6,7 +6,7 @@
 //! is deleted or fails meanwhile: another one is selected, and an empty directory may stay behind.
 
 use super::dirs::VolumeKind;
-use crate::common::{annotation as find, name, seconds, uid};
+use crate::common::{name, seconds, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{
@@ -17,11 +17,11 @@ use k8s_openapi::api::{
 };
 use rkube_api::claims::{
     BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, affinity_to,
-    annotation, capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited,
-    requested, volume_name,
+    capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited, requested,
+    volume_name,
 };
 use rkube_api::extensions::standby::{Policy, ROLES, Roles};
-use rkube_api::object::typed::is_node_unreachable;
+use rkube_api::object::typed::{annotation, find_annotation, is_node_unreachable};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -250,7 +250,7 @@ fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     let Some(volume) = view.volume.as_ref().filter(|v| is_built_in(v)) else {
         return Vec::new();
     };
-    let Some(node) = find(&volume.metadata, NODE) else { return Vec::new() };
+    let Some(node) = find_annotation(&volume.metadata, NODE) else { return Vec::new() };
     let (Some(wanted), Some(has)) = (requested(&view.claim), capacity(volume)) else {
         return Vec::new();
     };

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     claim::{if_same_uid, if_same_version, ignore_not_found, stale_cache_error, this_version},
-    common::{annotation, name},
+    common::name,
     context::Context,
 };
 use async_trait::async_trait;
@@ -19,7 +19,7 @@ use k8s_openapi::api::{
 };
 use kube::api::DeleteParams;
 use rkube_api::claims::{SELECTED_NODE, class_of_claim, find_class, requested, volume_name};
-use rkube_api::object::typed::is_node_unreachable;
+use rkube_api::object::typed::{find_annotation, is_node_unreachable};
 use rkube_runtime::{
     ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
     Recorder, Store, WorkQueue,
@@ -114,7 +114,7 @@ pub(crate) async fn start(ctx: Context) {
 
 fn on_node(volumes: &Store<PersistentVolume>, node: &str) -> Vec<String> {
     let all = volumes.list();
-    let there = all.iter().filter(|volume| annotation(&volume.metadata, NODE) == Some(node));
+    let there = all.iter().filter(|volume| find_annotation(&volume.metadata, NODE) == Some(node));
     there.filter_map(|volume| volume.metadata.name.clone()).collect()
 }
 
@@ -268,7 +268,7 @@ impl Controller for ProvisionController {
             "" => provisioned_name(&claim),
             named => named.to_owned(),
         };
-        let node = annotation(&claim.metadata, SELECTED_NODE);
+        let node = find_annotation(&claim.metadata, SELECTED_NODE);
         Some(provision::View {
             class: class_of_claim(&claim)
                 .and_then(|class| find_class(class, |name| self.0.classes.named("", name))),
@@ -295,7 +295,7 @@ impl Controller for ProvisionController {
             provision::Action::Remove(node) => {
                 let volume = ObjectKey::cluster(provisioned_name(claim));
                 match self.0.client.get_live::<PersistentVolume>(&volume).await? {
-                    Some(live) if annotation(&live.metadata, NODE) == Some(node.as_str()) => {
+                    Some(live) if find_annotation(&live.metadata, NODE) == Some(node.as_str()) => {
                         Err(stale_cache_error::<PersistentVolume>(&volume).into())
                     }
                     _ => self.0.remove(claim, &node, &volume.name).await,
@@ -338,7 +338,7 @@ impl Controller for ReclaimController {
 
     fn view(&self, name: &String) -> Option<reclaim::View> {
         let volume = self.0.volumes.named("", name)?;
-        let node = annotation(&volume.metadata, NODE)?;
+        let node = find_annotation(&volume.metadata, NODE)?;
         Some(reclaim::View {
             has_node: self.0.nodes.named("", node).is_some(),
             claim: claim_of(&volume).and_then(|(_, claim)| self.0.claims.get(&claim)),

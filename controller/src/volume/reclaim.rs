@@ -7,11 +7,12 @@ use super::{
     provision::{NODE, VOLUME_FINALIZER},
     volumes::reclaim_policy,
 };
-use crate::common::{annotation, name};
+use crate::common::name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::{OPERATION, is_built_in};
 use rkube_api::extensions::standby::Roles;
+use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -51,7 +52,8 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
         let volume = &view.volume;
-        let (true, Some(node)) = (is_built_in(volume), annotation(&volume.metadata, NODE)) else {
+        let (true, Some(node)) = (is_built_in(volume), find_annotation(&volume.metadata, NODE))
+        else {
             return Plan::none();
         };
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -66,7 +68,7 @@ impl Reconcile for Reconciler {
             }
             "Bound" => Vec::new(),
             // A running backup would otherwise save half-deleted data as the newest state.
-            _ if annotation(&volume.metadata, OPERATION).is_some() => Vec::new(),
+            _ if find_annotation(&volume.metadata, OPERATION).is_some() => Vec::new(),
             _ if is_terminating && !is_held => Vec::new(),
             _ if is_terminating && !is_deleted => {
                 vec![Action::RecordRetained(kept(volume, node)), remove_finalizer()]

@@ -3,9 +3,8 @@
 use crate::common::{name, seconds, uid};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
-use rkube_api::claims::{
-    BOUND_BY_CONTROLLER, PROVISIONED_BY, annotation, is_of_mode, refers_to, volume_name,
-};
+use rkube_api::claims::{BOUND_BY_CONTROLLER, PROVISIONED_BY, is_of_mode, refers_to, volume_name};
+use rkube_api::object::typed::annotation;
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -6,9 +6,9 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, 
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
-use rkube_api::claims::{self, LOCAL_NODE, annotation};
+use rkube_api::claims::{self, LOCAL_NODE};
 use rkube_api::extensions::standby::{Policy, Roles};
-use rkube_api::object::typed::{is_finished, is_node_ready, is_node_unreachable};
+use rkube_api::object::typed::{annotation, is_finished, is_node_ready, is_node_unreachable};
 use rkube_runtime::{Cached, Caches, Index, ObjectKey};
 use rkube_wire::volumes::{MODE, Mode, STATUS, Status, standby};
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,8 +21,8 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, PersistentVolume};
 use kube::ResourceExt;
-use rkube_api::claims::{LOCAL_NODE, annotation};
-use rkube_api::object::typed::is_node_ready;
+use rkube_api::claims::LOCAL_NODE;
+use rkube_api::object::typed::{annotation, is_node_ready};
 use rkube_runtime::{
     ActError, Caches, Change, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };

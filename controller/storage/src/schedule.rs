@@ -9,8 +9,9 @@ use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Secret};
-use rkube_api::claims::{LOCAL_NODE, annotation, volume_name};
+use rkube_api::claims::{LOCAL_NODE, volume_name};
 use rkube_api::cron::Schedule;
+use rkube_api::object::typed::annotation;
 use rkube_runtime::{
     ActError, Caches, Controller, Metrics, Plan, Reconcile, Store, SystemClock, WorkQueue,
 };

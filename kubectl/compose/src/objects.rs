@@ -4,12 +4,12 @@ use super::args::ProjectFlags;
 use super::binds;
 use super::project::Deployed;
 use super::rollout::decide::{counterpart, reference, unused};
-use super::session::{Session, annotation, kind_named, kind_of};
+use super::session::{Session, kind_named, kind_of};
 use super::state::pod_of;
 use super::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
-use rkube_api::object::{is_terminating, list, name, uid};
+use rkube_api::object::{find_annotation, is_terminating, list, name, uid};
 use rkube_compose_planner::{External, external_claim, labels, names};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -162,7 +162,7 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
                 )));
             }
             Some(live) if live["kind"] == kinds::CLAIM.name => {}
-            Some(live) if annotation(live, APPLIED_HASH) == Some(&hash) => {}
+            Some(live) if find_annotation(live, APPLIED_HASH) == Some(&hash) => {}
             _ => {
                 let mut object = object.clone();
                 object["metadata"]["annotations"][APPLIED_HASH] = json!(hash);
@@ -194,12 +194,13 @@ pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value
 fn split_routes(objects: &[Value]) -> (Vec<&Value>, Vec<&Value>) {
     let (mut routes, others): (Vec<_>, _) =
         objects.iter().partition(|object| object["kind"] == kinds::INGRESS.name);
-    routes.sort_by_key(|route| Some(annotation(route, labels::URL)?.split_once("://")?.1.len()));
+    routes
+        .sort_by_key(|route| Some(find_annotation(route, labels::URL)?.split_once("://")?.1.len()));
     (routes, others)
 }
 
 pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
-    session.report("Volume", annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
+    session.report("Volume", find_annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
 }
 
 /// Waits for each of the project's deleted claims to disappear, and reports that. `timed_out` makes the error from the name
@@ -238,7 +239,7 @@ pub async fn prune(
     let (routes, others) = split_routes(&unused);
     for route in routes {
         session.delete_all([route]).await?;
-        session.report("Route", annotation(route, labels::URL).unwrap_or_default(), "Removed");
+        session.report("Route", find_annotation(route, labels::URL).unwrap_or_default(), "Removed");
     }
     session.delete_all(others).await
 }

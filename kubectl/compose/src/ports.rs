@@ -3,13 +3,13 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Session, annotation, label, printable};
+use super::session::{Session, label, printable};
 use super::state::{OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::balancer::{self, PORT_TAKEN};
 use rkube_api::extensions::docker::{LOCALHOST_PORTS, localhost_key};
 use rkube_api::kinds;
-use rkube_api::object::{condition, list, name, text};
+use rkube_api::object::{condition, find_annotation, list, name, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{PublishedPort, labels};
 use rkube_kubectl_core::context::Context;
@@ -189,7 +189,7 @@ pub async fn release(session: &Session<'_>, tracker: &Tracker, workload: &str) -
 /// Undoes [`release`].
 pub async fn reclaim(session: &Session<'_>, tracker: &Tracker, workload: &str) -> Result<()> {
     for service in services_of(tracker, workload)?.iter().filter(|service| !is_balancer(service)) {
-        let Some(saved) = annotation(service, RELEASED_SPEC) else { continue };
+        let Some(saved) = find_annotation(service, RELEASED_SPEC) else { continue };
         let spec: Value = serde_json::from_str(saved).map_err(|error| {
             Error::msg(format!("failed to parse the annotation {RELEASED_SPEC}: {error}"))
         })?;

@@ -1,10 +1,10 @@
 //! Asks the nodes whether their proxies get a response through a route.
 
-use super::session::{Session, annotation, label};
+use super::session::{Session, label};
 use super::state::{Snapshot, State};
 use futures::future::join_all;
 use rkube_api::ingress::{CLOSED_PORTS, EXCLUDED};
-use rkube_api::object::{is_node_unreachable, name, text};
+use rkube_api::object::{find_annotation, is_node_unreachable, name, text};
 use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -74,7 +74,7 @@ impl Testers {
         let pod = containers.first()?.pod?;
         let scheme = if is_secure { "https" } else { "http" };
         let entrances = snapshot.nodes.iter().filter(|node| {
-            let is_closed = annotation(node, CLOSED_PORTS)
+            let is_closed = find_annotation(node, CLOSED_PORTS)
                 .is_some_and(|closed| closed.split(',').any(|entry| entry == scheme));
             !is_closed && !is_node_unreachable(node) && label(node, EXCLUDED).is_none()
         });

@@ -3,7 +3,7 @@
 use super::args::{Ansi, ProjectFlags};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::meta::ACCEPT_METADATA;
-use rkube_api::object::{name, text, uid};
+use rkube_api::object::{find_annotation, name, text, uid};
 use rkube_compose_planner::{labels, names};
 use rkube_kubectl_core::build::Progress;
 use rkube_kubectl_core::client::{Http, PatchType, escape};
@@ -28,10 +28,6 @@ pub fn kind_of(object: &Value) -> Result<Kind> {
 
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["labels"][key].as_str()
-}
-
-pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
-    object["metadata"]["annotations"][key].as_str()
 }
 
 /// Parses an object. The error names it.
@@ -111,7 +107,7 @@ impl<'a> Session<'a> {
         let mut objects = futures::future::try_join_all(lists).await?.concat();
         // A user may have given an Ingress of their own the project's label.
         objects.retain(|object| {
-            object["kind"] != kinds::INGRESS.name || annotation(object, labels::URL).is_some()
+            object["kind"] != kinds::INGRESS.name || find_annotation(object, labels::URL).is_some()
         });
         Ok(objects)
     }

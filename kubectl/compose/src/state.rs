@@ -1,11 +1,12 @@
 //! Reads workloads and pods as Docker's services and containers. Pure.
 
-use super::session::{annotation, label};
+use super::session::label;
 use jiff::Timestamp;
 use rkube_api::extensions::compose::workload_of;
 use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::object::{
-    condition, is_finished, is_node_unreachable, is_terminating, list, name, number, text, uid,
+    condition, find_annotation, is_finished, is_node_unreachable, is_terminating, list, name,
+    number, text, uid,
 };
 use rkube_compose_planner::labels::{self, ServiceRecord, WorkloadRecord};
 use rkube_compose_planner::names;
@@ -37,8 +38,9 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
     pub fn new(object: T) -> Result<Self, String> {
         let value = object.borrow();
         let failed = |error| format!("failed to read {}: {error}", rkube_why::object::shown(value));
-        let record = WorkloadRecord::parse(annotation(value, labels::RECORD).unwrap_or_default())
-            .map_err(failed)?;
+        let record =
+            WorkloadRecord::parse(find_annotation(value, labels::RECORD).unwrap_or_default())
+                .map_err(failed)?;
         if record.services.is_empty() {
             return Err(failed("its record names no service".into()));
         }
@@ -86,7 +88,8 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     /// Whether a pod has the workload's current version.
     pub fn is_current(&self, pod: &Value) -> bool {
-        let is_equal = |key| annotation(pod, key) == annotation(pod_of(self.value()), key);
+        let is_equal =
+            |key| find_annotation(pod, key) == find_annotation(pod_of(self.value()), key);
         [labels::CONFIG_HASH, RESTARTED_AT].into_iter().all(is_equal)
     }
 
@@ -229,7 +232,7 @@ impl<'a> Snapshot<'a> {
     pub fn new(objects: impl IntoIterator<Item = &'a Value>) -> Result<Self, String> {
         let mut snapshot = Snapshot::default();
         for object in objects {
-            let has_record = annotation(object, labels::RECORD).is_some();
+            let has_record = find_annotation(object, labels::RECORD).is_some();
             match text(&object["kind"]) {
                 "Deployment" | "DaemonSet" | "Job" if has_record => {
                     snapshot.workloads.push(Workload::new(object)?)

@@ -4,14 +4,14 @@ use super::args::WaitFlags;
 use super::conditions::PORT_TIMEOUT;
 use super::ports::Forwarded;
 use super::route_tests::{Testers, Verdict};
-use super::session::{Session, annotation, printable};
+use super::session::{Session, printable};
 use super::state::Snapshot;
 use super::tracker::Tracker;
 use super::wait::{REPORT_DELAY, findings};
 use futures::future::join_all;
 use rkube_api::extensions::acme::{self, Status};
 use rkube_api::kinds;
-use rkube_api::object::{name, number, text};
+use rkube_api::object::{find_annotation, name, number, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Plan, PublishedPort, labels};
 use rkube_kubectl_core::error::{Error, Result};
@@ -36,7 +36,7 @@ fn host(ingress: &Value) -> &str {
 }
 
 pub fn is_secure(ingress: &Value) -> bool {
-    annotation(ingress, labels::URL).is_some_and(|url| url.starts_with("https:"))
+    find_annotation(ingress, labels::URL).is_some_and(|url| url.starts_with("https:"))
 }
 
 /// Tests and prints the routes of a rollout that began at `began`.
@@ -69,7 +69,9 @@ pub async fn report(
         join_all(routes.iter().map(|route| route.publish(session, tracker, wait, deadline)));
     Error::collect(results.await.into_iter().filter_map(Result::err).collect())?;
     let mut secured = BTreeMap::new();
-    for route in routes.iter().filter(|route| annotation(route.ingress, acme::REQUEST).is_some()) {
+    for route in
+        routes.iter().filter(|route| find_annotation(route.ingress, acme::REQUEST).is_some())
+    {
         secured.entry(host(route.ingress)).or_insert(route.ingress);
     }
     if secured.is_empty() { Ok(()) } else { report_certificates(session, &secured).await }
@@ -155,7 +157,7 @@ impl Route<'_> {
     }
 
     fn test(&self) -> RouteTest {
-        let url = annotation(self.ingress, labels::URL).unwrap_or_default();
+        let url = find_annotation(self.ingress, labels::URL).unwrap_or_default();
         let prefix = url.splitn(4, '/').nth(3).unwrap_or_default();
         let backend = &self.ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
         let host = host(self.ingress);
@@ -172,7 +174,7 @@ impl Route<'_> {
 
 /// The URL of an Ingress. `rkube up` uses another port of `localhost` if the usual one is unavailable.
 async fn url(session: &Session<'_>, ingress: &Value) -> Result<String> {
-    let url = annotation(ingress, labels::URL).unwrap_or_default();
+    let url = find_annotation(ingress, labels::URL).unwrap_or_default();
     let host = host(ingress);
     let usual = if is_secure(ingress) { 443 } else { 80 };
     let port =
@@ -192,7 +194,7 @@ async fn report_certificates(
 ) -> Result<()> {
     let outcome = |snapshot: &Snapshot<'_>, ingress: &Value| {
         let live = snapshot.others.iter().find(|live| name(live) == name(ingress))?;
-        let mut statuses = acme::statuses(annotation(live, acme::STATUS)).into_iter();
+        let mut statuses = acme::statuses(find_annotation(live, acme::STATUS)).into_iter();
         statuses.find(|(_, status)| status.expires.is_some() || status.problem.is_some())
     };
     let tracker =

@@ -15,10 +15,11 @@ use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVo
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use rkube_api::affinity::NodeTerm;
 use rkube_api::claims::{
-    LOCAL_PROVISIONER, SELECTED_NODE, annotation, class_of_claim, find_class, is_enough, refers_to,
-    requested, volume_name,
+    LOCAL_PROVISIONER, SELECTED_NODE, class_of_claim, find_class, is_enough, refers_to, requested,
+    volume_name,
 };
 use rkube_api::extensions::docker::VOLUME_GROUP;
+use rkube_api::object::typed::annotation;
 use rkube_runtime::ObjectKey;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -11,10 +11,11 @@ use crate::pod::{PodClaim, PodInfo};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, annotation, check_owner,
-    class_of_claim, preference_key, suits, volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, NO_PROVISIONER, SWITCHING, check_owner, class_of_claim,
+    preference_key, suits, volume_name,
 };
 use rkube_api::extensions::standby;
+use rkube_api::object::typed::annotation;
 use rkube_api::quantity::Quantity;
 use rkube_api::selector::LabelSelector;
 use rkube_runtime::ObjectKey;

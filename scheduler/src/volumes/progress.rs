@@ -9,7 +9,8 @@ use super::needs::is_bound;
 use super::{Choice, Volumes};
 use crate::node::NodeState;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use rkube_api::claims::{BOUND_BY_CONTROLLER, SELECTED_NODE, annotation, refers_to, volume_name};
+use rkube_api::claims::{BOUND_BY_CONTROLLER, SELECTED_NODE, refers_to, volume_name};
+use rkube_api::object::typed::annotation;
 use rkube_runtime::ObjectKey;
 use serde_json::{Value, json};
 

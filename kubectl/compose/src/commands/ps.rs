@@ -3,11 +3,11 @@
 use crate::args::{LsArgs, ProjectFlags, PsArgs};
 use crate::ports::Forwarded;
 use crate::project::Deployed;
-use crate::session::{annotation, label, printable};
+use crate::session::{label, printable};
 use crate::state::{Container, Snapshot, State};
 use jiff::Timestamp;
 use rkube_api::kinds::{self, Kind};
-use rkube_api::object::{list, name, text};
+use rkube_api::object::{find_annotation, list, name, text};
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::context::Context;
@@ -247,8 +247,9 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
         // The label is a hash if the name is not a DNS label.
         let namespace =
             namespaces.iter().find(|namespace| label(namespace, labels::PROJECT) == Some(project));
-        let project =
-            namespace.and_then(|namespace| annotation(namespace, labels::NAME)).unwrap_or(project);
+        let project = namespace
+            .and_then(|namespace| find_annotation(namespace, labels::NAME))
+            .unwrap_or(project);
         projects
             .entry((printable(project), text(&object["metadata"]["namespace"])))
             .or_default()

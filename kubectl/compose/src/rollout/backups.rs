@@ -1,8 +1,8 @@
 //! What `up` does about the backups of a project's data.
 
 use super::decide::counterpart;
-use crate::session::{Session, annotation, label};
-use rkube_api::object::name;
+use crate::session::{Session, label};
+use rkube_api::object::{find_annotation, name};
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::Result;
 use rkube_wire::volumes::{COMMAND, MODE, SECRET, unclaimed_data};
@@ -21,8 +21,8 @@ pub async fn update_settings(
         }
         let Some(old) = counterpart(existing, new) else { continue };
         for key in [MODE, COMMAND] {
-            let value = annotation(new, key);
-            if value != annotation(old, key) {
+            let value = find_annotation(new, key);
+            if value != find_annotation(old, key) {
                 session.patch(old, json!({"metadata": {"annotations": {key: value}}})).await?;
                 let value = value.map_or("unset".into(), |value| format!("{value:?}"));
                 let volume = name(new);

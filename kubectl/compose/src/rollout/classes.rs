@@ -12,10 +12,10 @@
 
 use super::decide::counterpart;
 use crate::objects::await_removal;
-use crate::session::{Session, annotation, typed};
+use crate::session::{Session, typed};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::kinds;
-use rkube_api::object::{name, text};
+use rkube_api::object::{find_annotation, name, text};
 use rkube_api::quantity::Quantity;
 use rkube_compose_planner::{Model, labels};
 use rkube_kubectl_core::error::{Error, Result};
@@ -73,7 +73,7 @@ pub async fn check(
         if counterpart(existing, new).is_none() {
             continue;
         }
-        let Some(requested) = annotation(new, labels::REQUESTED) else { continue };
+        let Some(requested) = find_annotation(new, labels::REQUESTED) else { continue };
         // `existing` has only metadata.
         let Some(old) = session.get(kinds::CLAIM, name(new)).await? else { continue };
         let name = name(new);

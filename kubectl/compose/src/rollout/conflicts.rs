@@ -4,7 +4,7 @@
 //! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
 
 use crate::ports::{self, Holders};
-use crate::session::{Session, annotation, label, printable, typed};
+use crate::session::{Session, label, printable, typed};
 use crate::state::{OwnedWorkload, Snapshot};
 use crate::tracker::Tracker;
 use crate::urls::is_secure;
@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};
 use rkube_api::ingress::{Classes, lost};
 use rkube_api::kinds::{self, Kind};
-use rkube_api::object::{is_terminating, name, namespace};
+use rkube_api::object::{find_annotation, is_terminating, name, namespace};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Protocol;
 use rkube_kubectl_core::error::{Error, Result, found};
@@ -30,7 +30,7 @@ impl ProxyPorts {
     const DEFAULT: ProxyPorts = ProxyPorts { http: 80, https: 443 };
 
     fn of_node(node: &Value) -> Option<Self> {
-        let Some(ports) = annotation(node, INGRESS_PORTS) else { return Some(Self::DEFAULT) };
+        let Some(ports) = find_annotation(node, INGRESS_PORTS) else { return Some(Self::DEFAULT) };
         let (http, https) = ports.split_once(',')?;
         Some(ProxyPorts { http: http.parse().ok()?, https: https.parse().ok()? })
     }
@@ -138,7 +138,7 @@ pub fn taken_routes(routes: &[&Value], served: &[Value]) -> Result<Vec<String>> 
 }
 
 fn url(route: &Value) -> &str {
-    annotation(route, labels::URL).unwrap_or_default()
+    find_annotation(route, labels::URL).unwrap_or_default()
 }
 
 /// Names an Ingress, and its project if it has one.

@@ -1,8 +1,8 @@
 //! Finds where a rollout would start a service on other data than before, although its mounts are unchanged. Pure.
 
-use crate::session::{annotation, label};
+use crate::session::label;
 use crate::state::OwnedWorkload;
-use rkube_api::object::{list, name, text};
+use rkube_api::object::{find_annotation, list, name, text};
 use rkube_compose_loader::join_paths;
 use rkube_compose_planner::model::BindSource;
 use rkube_compose_planner::{Upload, labels, names};
@@ -102,7 +102,7 @@ pub fn switched_uploads(
     let mut switched = Vec::new();
     for claim in claims {
         let claim_name = name(claim);
-        let Some(origin) = annotation(claim, labels::NAME) else { continue };
+        let Some(origin) = find_annotation(claim, labels::NAME) else { continue };
         let is_shared_upload = label(claim, labels::VOLUME) == Some(labels::UPLOAD)
             && claim_name == names::shared_upload(origin);
         if !is_shared_upload {
@@ -114,7 +114,7 @@ pub fn switched_uploads(
         });
         let Some(source) = overlapping.max_by_key(|source| source.path.len()) else { continue };
 
-        let was_used = annotation(claim, SUPERSEDED).is_none();
+        let was_used = find_annotation(claim, SUPERSEDED).is_none();
         let will_be_used = uploads.iter().any(|upload| upload.claim == claim_name);
         if was_used == will_be_used {
             continue;

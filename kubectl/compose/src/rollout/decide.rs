@@ -12,11 +12,11 @@
 //! - The caller passes only objects of the project.
 
 use crate::order::restarts_with;
-use crate::session::{annotation, label};
+use crate::session::label;
 use crate::state::{OwnedWorkload, Snapshot, Workload, pod_of};
 use rkube_api::extensions::kept;
 use rkube_api::object::references::required;
-use rkube_api::object::{is_terminating, list, name, text};
+use rkube_api::object::{find_annotation, is_terminating, list, name, text};
 use rkube_compose_planner::labels::{self, ServiceRecord};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -61,7 +61,7 @@ impl Step {
 }
 
 pub fn config_hash(object: &Value) -> Option<&str> {
-    annotation(object, labels::CONFIG_HASH)
+    find_annotation(object, labels::CONFIG_HASH)
 }
 
 /// The step that makes the cluster's workload match `planned`, and starts those of its services that are in `to_start`.
@@ -217,7 +217,7 @@ pub fn unused<'a>(
         if belongs_to_one_off || needed.contains(&reference(object)) {
             continue;
         }
-        let belongs_to_route = annotation(object, labels::URL).is_some();
+        let belongs_to_route = find_annotation(object, labels::URL).is_some();
         let is_unused = match text(&object["kind"]) {
             "Secret" | "ConfigMap" if !belongs_to_route => true,
             "Secret" | "Service" | "Ingress" | "NetworkPolicy" => {

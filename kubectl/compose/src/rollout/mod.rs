@@ -35,7 +35,7 @@ use super::commands::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
 use super::objects::{self, Namespace, SUPPORTING_KINDS};
 use super::project::{Checked, invalid};
-use super::session::{Session, annotation, kind_of, label, printable};
+use super::session::{Session, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
 use super::{binds, ports};
@@ -43,7 +43,7 @@ use data::SUPERSEDED;
 use decide::{Action, Recreate, Step, config_hash, counterpart, reference};
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
-use rkube_api::object::{name, uid};
+use rkube_api::object::{find_annotation, name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{
     Binds, External, Inputs, OneOff, Plan, Upload, labels, plan, plan_one_off,
@@ -435,7 +435,7 @@ impl<'a> Rollout<'a> {
     /// their volume group.
     async fn mark_claims(&self) -> Result<()> {
         for claim in &self.switched {
-            let was_superseded = annotation(claim, SUPERSEDED).is_some();
+            let was_superseded = find_annotation(claim, SUPERSEDED).is_some();
             // Null removes the annotation.
             let mark = if was_superseded { None } else { Some("true") };
             let patch = json!({"metadata": {"annotations": {SUPERSEDED: mark}}});
@@ -522,7 +522,7 @@ fn add_existing<'a>(
     for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
         // A dangling claim keeps its annotation, but must not be mounted again.
         let is_anonymous = label(claim, labels::VOLUME) == Some(labels::ANONYMOUS);
-        let origin = if is_anonymous { annotation(claim, labels::NAME) } else { None };
+        let origin = if is_anonymous { find_annotation(claim, labels::NAME) } else { None };
         inputs.claims.insert(name(claim).into(), origin.map(Into::into));
     }
     let Binds::Nodes(nodes) = &inputs.binds else { return };

@@ -76,7 +76,7 @@ impl Bound {
         let name = self.volume.name_any();
         let is_block = spec.volume_mode.as_deref() == Some("Block");
         if claims::is_built_in(&self.volume) {
-            let annotation = |key| claims::annotation(&self.volume.metadata, key);
+            let annotation = |key| rkube_api::object::typed::annotation(&self.volume.metadata, key);
             if !annotation(claims::SWITCHING).is_empty() {
                 bail!("the data of volume {name} is being restored or moved");
             }

@@ -8,8 +8,8 @@ use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeN
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
-use rkube_api::claims::annotation;
 use rkube_api::csi::NODE_IDS;
+use rkube_api::object::typed::annotation;
 use rkube_proto::csi::NodeGetInfoResponse;
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -6,9 +6,10 @@ use k8s_openapi::api::storage::v1::{CSINode, StorageClass, VolumeAttachment};
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Resource, ResourceExt};
 use rkube_api::claims::{
-    OLD_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, annotation, class_of_claim,
-    requested, volume_name,
+    OLD_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, class_of_claim, requested,
+    volume_name,
 };
+use rkube_api::object::typed::annotation;
 use rkube_api::quantity::{Format, Quantity};
 use rkube_proto::csi::volume_content_source::{SnapshotSource, Type as Source, VolumeSource};
 use rkube_proto::csi::{

@@ -4,8 +4,9 @@ use crate::nodes::State;
 use crate::site::{Application, CLAIMS};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::ResourceExt;
-use rkube_api::claims::{LOCAL_NODE, SWITCHING, annotation};
+use rkube_api::claims::{LOCAL_NODE, SWITCHING};
 use rkube_api::extensions::standby::Roles;
+use rkube_api::object::typed::annotation;
 use rkube_testing::volumes::Contents;
 use std::collections::BTreeSet;
 

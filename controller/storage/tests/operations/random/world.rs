@@ -10,8 +10,9 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rkube_api::claims::{self, LOCAL_NODE, LOCAL_PROVISIONER, OPERATION, annotation};
+use rkube_api::claims::{self, LOCAL_NODE, LOCAL_PROVISIONER, OPERATION};
 use rkube_api::extensions::standby::Roles;
+use rkube_api::object::typed::annotation;
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::ClaimMetrics;
 use rkube_testing::volumes::{
