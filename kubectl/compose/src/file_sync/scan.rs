@@ -68,10 +68,10 @@ impl Scan {
         scopes.dedup_by(|inner, outer| is_within(inner, outer));
         let mut scan = Self::default();
         for scope in &scopes {
-            // A directory on the way may have been replaced by a link, below which nothing counts.
-            let mut parents = scope.match_indices('/').map(|(end, _)| source.join(&scope[..end]));
-            if parents.all(|parent| parent.symlink_metadata().is_ok_and(|found| found.is_dir())) {
-                scan.walk(source, scope, &visit)?;
+            match has_only_directories_above(source, scope) {
+                Ok(true) => scan.walk(source, scope, &visit)?,
+                Ok(false) => {}
+                Err(error) => scan.skip(scope.clone(), &error),
             }
         }
         Ok(Self { scopes, ..scan })
@@ -140,6 +140,16 @@ impl Scan {
         let changed = changed.map(|(path, entry)| (path.clone(), entry.clone())).collect();
         Difference { removed, changed }
     }
+}
+
+/// A directory on the way to a scope may have been replaced by a link, below which nothing counts.
+fn has_only_directories_above(source: &Path, scope: &str) -> io::Result<bool> {
+    for (end, _) in scope.match_indices('/') {
+        if !source.join(&scope[..end]).symlink_metadata()?.is_dir() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn entry_at(path: &Path, follows: bool) -> io::Result<Entry> {
@@ -228,6 +238,17 @@ mod tests {
         assert_eq!(since(&["a/b", "a", "same"]), ["-a/b/f", "-a/b", "+a"]);
         assert!(since(&["a/f"]).is_empty(), "a link is not followed");
         assert_eq!(since(&[""]), ["-a/b/f", "-a/b", "-a-z/f", "-a-z", "+a", "+elsewhere/f"]);
+    }
+
+    #[test]
+    fn entry_below_a_directory_that_cannot_be_examined_is_not_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        // Unlike a missing permission, this error also occurs for root.
+        let below_long_name = format!("{}/f", "d".repeat(300));
+        let before = BTreeMap::from([(below_long_name.clone(), ()), ("gone/f".into(), ())]);
+        let after = scan(dir.path(), &[&below_long_name, "gone/f"]);
+        assert_eq!(paths(&after.difference(&before, |(), _| true)), ["-gone/f"]);
+        assert_eq!(after.skipped.len(), 1);
     }
 
     #[test]
