@@ -5,13 +5,13 @@
 //!
 //! # Guarantees
 //!
-//! [`check_pod`] accepts a pod only if it is at rest, or if none of its `containers` has a writable mount of a host
+//! [`check_pod`] accepts a pod only if it is at rest, or if none of its containers has a writable mount of a host
 //! path, of an NFS share, or of a claim that the command keeps. [`check`] also accepts the pods in [`replaced`].
 //!
 //! # Assumptions
 //!
 //! - A pod that its node last reported at rest has not started since.
-//! - Init containers, and volumes of other types, write no data that a successor would use. They are not examined.
+//! - Volumes of other types hold no data that a successor would use. They are not examined.
 
 use super::session::printable;
 use super::state::{OwnedWorkload, Snapshot, is_at_rest, is_scheduled};
@@ -68,12 +68,12 @@ pub fn check_pod(pod: &Value, discarded: &Discarded) -> Result<()> {
         "cannot remove the pod {}: its node {node} is unreachable, and it may still write to {}; start that \
          node, or make sure that the machine is off and run `{delete}`",
         name(pod),
-        paths.join(", ")
+        Vec::from_iter(paths).join(", ")
     ))))
 }
 
 /// The paths at which a pod can write data that outlasts it.
-fn written_paths<'p>(pod: &'p Value, discarded: &Discarded) -> Vec<&'p str> {
+fn written_paths<'p>(pod: &'p Value, discarded: &Discarded) -> BTreeSet<&'p str> {
     let outlasts_pod = |volume: &&Value| match volume["persistentVolumeClaim"]["claimName"].as_str()
     {
         Some(claim) => !discarded.contains(claim),
@@ -82,6 +82,7 @@ fn written_paths<'p>(pod: &'p Value, discarded: &Discarded) -> Vec<&'p str> {
     let volumes = Vec::from_iter(list(&pod["spec"]["volumes"]).iter().filter(outlasts_pod));
     let containers = list(&pod["spec"]["containers"]).iter();
     containers
+        .chain(list(&pod["spec"]["initContainers"]))
         .flat_map(|container| list(&container["volumeMounts"]))
         .filter(|mount| mount["readOnly"] != true)
         .filter(|mount| volumes.iter().any(|volume| volume["name"] == mount["name"]))

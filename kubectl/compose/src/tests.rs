@@ -253,6 +253,18 @@ fn pod_with_data_is_left_behind_only_if_it_is_replaced_or_its_data_is_discarded(
 }
 
 #[test]
+fn pod_whose_hook_may_write_data_is_not_left_behind() {
+    let mut pod = running(true);
+    pod["spec"]["volumes"] =
+        json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    assert!(stranded::check_pod(&pod, &BTreeSet::new()).is_ok());
+    pod["spec"]["initContainers"] =
+        json!([{"volumeMounts": [{"name": "data", "mountPath": "/data"}]}]);
+    let error = stranded::check_pod(&pod, &BTreeSet::new()).unwrap_err();
+    assert!(error.unprefixed().contains("may still write to /data"));
+}
+
+#[test]
 fn service_that_has_never_pulled_its_image_is_created_again() {
     let stuck = pod("Pending", json!({"state": {"waiting": {"reason": "ImagePullBackOff"}}}));
     let mut has_run = stuck.clone();
