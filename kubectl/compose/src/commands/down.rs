@@ -153,7 +153,7 @@ pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()
     Lifecycle::new(session, tracker, None).discarding(&claims).remove_all(&removed).await?;
     prune(session, tracker, &existing, &[], &BTreeSet::new()).await?;
     if args.volumes {
-        delete_volumes(session, tracker, claims).await
+        delete_volumes(session, tracker, claims).await.map(drop)
     } else {
         retire_volumes(session, tracker, claims).await
     }
@@ -221,17 +221,19 @@ pub async fn retire_volumes(
 }
 
 /// Deletes those of the claims that no workload or pod uses, and waits until they are gone.
-pub async fn delete_volumes(
+/// Returns the deleted claims, which lack those that are still in use.
+pub async fn delete_volumes<'a>(
     session: &Session<'_>,
     tracker: &Tracker,
-    claims: Vec<&Value>,
-) -> Result<()> {
+    claims: Vec<&'a Value>,
+) -> Result<Vec<&'a Value>> {
     let claims = unused(session, tracker, claims)?;
     session.delete_all(claims.iter().copied()).await?;
     let timed_out = |name: &str| {
         format!("failed to delete the claim {name}: a pod outside the project may use it")
     };
-    await_removal(session, &claims, CLAIM_DELETION_TIMEOUT, timed_out).await
+    await_removal(session, &claims, CLAIM_DELETION_TIMEOUT, timed_out).await?;
+    Ok(claims)
 }
 
 /// Stops sharing the images that were built for the services.

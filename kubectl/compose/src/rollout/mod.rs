@@ -507,8 +507,8 @@ impl<'a> Rollout<'a> {
         replaced.retain(|workload| workload.is_among(&renewed));
         let claims = anonymous_volumes(&self.existing, &renewed);
         self.lifecycle().discarding(&claims).remove_all(&replaced).await?;
-        delete_volumes(self.session, &self.tracker, claims.clone()).await?;
-        Ok(claims.into_iter().map(uid).collect())
+        let deleted = delete_volumes(self.session, &self.tracker, claims).await?;
+        Ok(deleted.into_iter().map(uid).collect())
     }
 }
 
