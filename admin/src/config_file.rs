@@ -5,6 +5,7 @@
 
 use crate::args::DATA_DIR;
 use anyhow::{Context, Result, bail};
+use rkube_wire::machine::PER_FAMILY_FLAGS;
 use serde_yaml::Value;
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -14,8 +15,6 @@ use std::path::Path;
 pub const SERVICE_FILE: &str = "/etc/rkube/config.yaml";
 /// The subcommands that take a configuration file.
 const CONFIGURABLE_SUBCOMMANDS: [&str; 3] = ["up", "server", "agent"];
-/// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
-const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
 
 /// Inserts the flags from the configuration file, if `args` names one. `command` defines the environment variables.
 pub fn expand(args: Vec<OsString>, command: &clap::Command) -> Result<Vec<OsString>> {

@@ -10,6 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The subcommand of `rkube` that prints [`Facts`] as JSON.
 pub const FACTS_COMMAND: &str = "machine-facts";
 
+/// Flags that take one comma-separated value per IP family. If they were repeated, only the last would count.
+pub const PER_FAMILY_FLAGS: [&str; 4] = ["cluster-cidr", "service-cidr", "node-ip", "node-subnet"];
+
 /// The installation of rkube on one machine.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -1,7 +1,7 @@
 //! Reads the flags of `rkube server` and `rkube agent`, and derives them from settings.
 
 use rkube_why::object::plain;
-use rkube_wire::machine::{Role, SettingRules};
+use rkube_wire::machine::{PER_FAMILY_FLAGS, Role, SettingRules};
 use serde_json::Value;
 
 /// Whether a word is `--KEY` or `--KEY=VALUE`.
@@ -37,6 +37,10 @@ pub fn inherited(
             continue;
         }
         let values = match setting {
+            Value::Array(values) if PER_FAMILY_FLAGS.contains(&key.as_str()) => {
+                let joined = Vec::from_iter(values.iter().map(plain)).join(",");
+                &[Value::from(joined)][..]
+            }
             Value::Array(values) => values.as_slice(),
             value => std::slice::from_ref(value),
         };
@@ -70,5 +74,12 @@ mod tests {
             "--cluster-cidr=10.1.0.0/16 --tls-san=x --tls-san=y --upstream-timings"
         );
         assert_eq!(flags(Role::Agent, ""), "--pod-mtu=1300 --upstream-timings");
+    }
+
+    #[test]
+    fn list_of_cidrs_is_inherited_as_one_flag() {
+        let settings = serde_json::json!({"cluster-cidr": ["10.1.0.0/16", "fd00::/56"]});
+        let flags = inherited(&settings, &legacy::setting_rules(), Role::Server, &[]);
+        assert_eq!(flags, ["--cluster-cidr=10.1.0.0/16,fd00::/56"]);
     }
 }
