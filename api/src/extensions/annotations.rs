@@ -87,7 +87,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/acme",                   "Ingress, Gateway",                        &[User],              Setting),
     row("rkube.dev/retry",                  "Ingress, Gateway",                        &[User],              Setting),
     row("rkube.dev/certificates.v1",        "Ingress, Gateway",                        &[Acme],              Status),
-    row("rkube.dev/issuer",                 "Secret",                                  &[Acme],              Status),
+    row("rkube.dev/issuer",                 "Secret",                                  &[Acme],              DurableStatus),
     // Diagnosis, history and users
     row("rkube.dev/scheduling-verdict.*",   "Pod",                                     &[Scheduler],         VolatileStatus),
     row("rkube.dev/denial.v1",              "Event",                                   &[ApiServer],         Status),
