@@ -128,8 +128,10 @@ fn await_detached(image: &Path) -> Result<()> {
     while let Some(device) = find_device(image)? {
         // A process that has it mounted elsewhere would keep writing during the resize.
         let is_mounted = Path::new(&device.replacen("/dev", "/sys/fs/ext4", 1)).exists();
+        // The device may have been detached since the query, and given to another image.
+        let is_in_use = is_mounted && find_device(image)?.as_ref() == Some(&device);
         ensure!(
-            !is_mounted && Instant::now() < deadline,
+            !is_in_use && Instant::now() < deadline,
             "the volume can be expanded only when no pod uses it"
         );
         std::thread::sleep(BUSY_RETRY_DELAY);
