@@ -1,6 +1,6 @@
 //! Resource types as clients learn them from API discovery.
 
-use crate::object::{list, text};
+use crate::object::{list, owned_text, owned_texts};
 use crate::uri::escape;
 use serde_json::Value;
 
@@ -94,24 +94,16 @@ fn aggregated_group(group: &Value, found: &mut Vec<ApiResource>) {
     for version in list(&group["versions"]) {
         for r in list(&version["resources"]) {
             found.push(ApiResource {
-                group: string(&group["metadata"]["name"]),
-                version: string(&version["version"]),
-                plural: string(&r["resource"]),
-                singular: string(&r["singularResource"]),
-                kind: string(&r["responseKind"]["kind"]),
-                short_names: texts(&r["shortNames"]),
-                categories: texts(&r["categories"]),
+                group: owned_text(&group["metadata"]["name"]),
+                version: owned_text(&version["version"]),
+                plural: owned_text(&r["resource"]),
+                singular: owned_text(&r["singularResource"]),
+                kind: owned_text(&r["responseKind"]["kind"]),
+                short_names: owned_texts(&r["shortNames"]),
+                categories: owned_texts(&r["categories"]),
                 namespaced: r["scope"] == "Namespaced",
-                verbs: texts(&r["verbs"]),
+                verbs: owned_texts(&r["verbs"]),
             });
         }
     }
-}
-
-fn string(value: &Value) -> String {
-    text(value).to_owned()
-}
-
-fn texts(value: &Value) -> Vec<String> {
-    list(value).iter().map(string).collect()
 }

@@ -167,6 +167,13 @@ impl Cluster {
         self.rkubectl(&args).stdout
     }
 
+    /// Waits until [`Cluster::get`] returns the `expected` value.
+    #[track_caller]
+    pub fn await_field(&self, seconds: u64, what: &[&str], jsonpath: &str, expected: &str) {
+        let description = format!("{jsonpath} of `{}` is {expected:?}", what.join(" "));
+        eventually(&description, seconds, || (self.get(what, jsonpath) == expected).then_some(()));
+    }
+
     /// Runs `rkube node VERB NAME`.
     #[track_caller]
     pub fn node(&self, verb: &str, name: &str) -> String {

@@ -16,6 +16,16 @@ pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Like [`text`], but returns a copy.
+pub fn owned_text(value: &Value) -> String {
+    text(value).to_owned()
+}
+
+/// The [`owned_text`] of each item of an array.
+pub fn owned_texts(value: &Value) -> Vec<String> {
+    list(value).iter().map(owned_text).collect()
+}
+
 /// An integer, or 0.
 pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or_default()

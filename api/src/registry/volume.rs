@@ -456,7 +456,9 @@ fn changed_claim(errors: &mut ErrorList, new: &Value, old: &Value) {
     };
     let has = get(status(old), "capacity").and_then(|c| pod::quantity(get(c, "storage")?));
     // A pending expansion may be reduced, as long as the request stays above the current capacity.
-    if let (true, Some(now), Some(before)) = (bound, storage(new), storage(old))
+    if bound
+        && let Some(now) = storage(new)
+        && let Some(before) = storage(old)
         && now < before
         && !is_conversion
         && has.is_some_and(|has| now <= has)

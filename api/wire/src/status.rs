@@ -1,5 +1,6 @@
 //! An error response of the API server, as its clients read it.
 
+use rkube_api::object::{list, owned_text};
 use serde_json::Value;
 
 /// The parts of a server's `Status` that are shown.
@@ -33,16 +34,18 @@ impl Status {
 
     /// Converts a `Status` object. `code` is the fallback if the object has none.
     pub fn from_value(v: &Value, code: u16) -> Self {
-        let text = |v: &Value| v.as_str().unwrap_or("").to_owned();
         let details = &v["details"];
-        let causes = details["causes"].as_array().map(Vec::as_slice).unwrap_or(&[]);
+        let causes = list(&details["causes"]);
         Status {
             code: v["code"].as_u64().and_then(|c| u16::try_from(c).ok()).unwrap_or(code),
-            reason: text(&v["reason"]),
-            message: text(&v["message"]),
-            kind: text(&details["kind"]),
-            name: text(&details["name"]),
-            causes: causes.iter().map(|c| (text(&c["field"]), text(&c["message"]))).collect(),
+            reason: owned_text(&v["reason"]),
+            message: owned_text(&v["message"]),
+            kind: owned_text(&details["kind"]),
+            name: owned_text(&details["name"]),
+            causes: causes
+                .iter()
+                .map(|c| (owned_text(&c["field"]), owned_text(&c["message"])))
+                .collect(),
             retry_after_seconds: details["retryAfterSeconds"].as_u64().unwrap_or(0),
             is_status_object: true,
         }

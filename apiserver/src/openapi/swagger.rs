@@ -43,9 +43,10 @@ pub fn merge(document: &mut Value, parts: &[Swagger]) {
 fn add(document: &mut Value, mut other: Value, prefix: &str) {
     let mut paths = take(&mut other, "paths");
     let mut theirs = take(&mut other, "definitions");
-    let (Some(own_paths), true) = (document["paths"].as_object(), !paths.is_empty()) else {
+    if paths.is_empty() {
         return;
-    };
+    }
+    let Some(own_paths) = document["paths"].as_object() else { return };
     let below =
         |path: &str| path.strip_prefix(prefix).is_some_and(|r| r.is_empty() || r.starts_with('/'));
     paths.retain(|path, _| below(path) && !own_paths.contains_key(path));

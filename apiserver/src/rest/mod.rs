@@ -45,6 +45,7 @@ use http::{Response, StatusCode, header};
 use respond::respond;
 use rkube_api::ApiError;
 use rkube_api::registry::{Kind, Target};
+use serde_json::Value;
 use std::sync::Arc;
 
 /// Handles a resource request, over a WebSocket if the client requests one for a stream.
@@ -286,4 +287,9 @@ async fn get(api: &Arc<Core>, cx: &Cx, kind: &Arc<Kind>) -> Result<Response<Body
         .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, &cx.info.name))?;
     let object = versions::to_served_one(&api.webhooks, kind, object).await?;
     respond(cx, kind, StatusCode::OK, &object)
+}
+
+/// The items of an array that are strings.
+fn strings(array: &Value) -> Vec<String> {
+    rkube_api::object::list(array).iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }

@@ -1,5 +1,6 @@
 //! Token, access and rules reviews. They are evaluated and never stored.
 
+use super::strings;
 use crate::authz::Attributes;
 use crate::authz::rbac::Rule;
 use crate::context::Cx;
@@ -68,10 +69,6 @@ pub async fn create(
         review["metadata"] = json!({});
     }
     Ok(response::encoded(StatusCode::CREATED, &review, cx.accepted.encoding))
-}
-
-fn strings(list: &Value) -> Vec<String> {
-    list.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
 fn invalid(entry: &VirtualResource, path: &str, value: Value, detail: &str) -> ApiError {

@@ -1,5 +1,6 @@
 //! The `token` subresource, which issues ServiceAccount tokens.
 
+use super::strings;
 use crate::context::Cx;
 use crate::core::Core;
 use crate::http::body::Body;
@@ -106,10 +107,6 @@ fn lifetime(request: &mut Value) -> Result<i64, ApiError> {
         detail: detail.into(),
     };
     Err(ApiError::invalid(GROUP, KIND, "", &[error]))
-}
-
-fn strings(list: &Value) -> Vec<String> {
-    list.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
 /// Builds the token claims for the requested service account, bound to the object in `bound` if one is specified.

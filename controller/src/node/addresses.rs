@@ -1,9 +1,9 @@
 //! The node addresses that accept external traffic for load balancers and Ingresses.
 
-use super::taint::condition;
 use k8s_openapi::api::core::v1::Node;
 use rkube_api::family::Family;
 use rkube_api::ingress::EXCLUDED;
+use rkube_api::object::typed::is_node_ready;
 use std::collections::BTreeSet;
 
 /// The addresses of these nodes, preferring `ExternalIP` to `InternalIP` in each IP family. Nodes that are not ready,
@@ -17,7 +17,7 @@ pub(crate) fn external_addresses<'a>(
 fn accepts_external_traffic(node: &Node) -> bool {
     let excluded = node.metadata.labels.as_ref().is_some_and(|l| l.contains_key(EXCLUDED));
     let leaving = node.metadata.deletion_timestamp.is_some();
-    condition(node, "Ready") == "True" && !excluded && !leaving
+    is_node_ready(node) && !excluded && !leaving
 }
 
 fn addresses(node: &Node) -> Vec<String> {

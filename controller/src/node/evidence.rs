@@ -20,12 +20,13 @@
 //! - Evidence does not prove that the machine has stopped: behind a partition, its pods still run. So a replaceable pod
 //!   must tolerate running twice.
 
-use super::taint::{UNREACHABLE, condition};
+use super::taint::UNREACHABLE;
 use crate::common::{after, name};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration, Volume};
 use rkube_api::extensions::{compose, reachability};
+use rkube_api::object::typed::is_node_ready;
 use rkube_api::toleration::{DEFAULT_SECONDS, tolerates};
 use rkube_runtime::Pod;
 use std::collections::BTreeSet;
@@ -67,7 +68,7 @@ impl Evidence {
         let agreeing = nodes.iter().filter(|peer| {
             reachability::reported_by(peer).any(|reported| reported == node)
                 && probing.contains(&name(&peer.metadata))
-                && condition(peer, "Ready") == "True"
+                && is_node_ready(peer)
                 && is_current(peer)
         });
         let witnesses = BTreeSet::from_iter(agreeing.map(|peer| name(&peer.metadata).to_owned()));

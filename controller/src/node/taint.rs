@@ -4,6 +4,7 @@ use crate::common::{after, spec_seconds};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use rkube_api::object::typed::is_node_ready;
 use rkube_api::toleration::tolerates;
 use rkube_runtime::Pod;
 
@@ -30,7 +31,7 @@ pub(crate) fn condition<'a>(node: &'a Node, kind: &str) -> &'a str {
 /// machine is off; nothing else can know that its pods have stopped.
 pub(crate) fn is_out_of_service(node: &Node) -> bool {
     let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
-    taints.any(|taint| taint.key == OUT_OF_SERVICE) && condition(node, "Ready") != "True"
+    taints.any(|taint| taint.key == OUT_OF_SERVICE) && !is_node_ready(node)
 }
 
 /// The taints that the node's conditions require, with other taints preserved; `None` if nothing changes. `evict`

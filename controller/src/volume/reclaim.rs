@@ -52,10 +52,10 @@ impl Reconcile for Reconciler {
 
     fn reconcile(&self, view: &View, _now: Timestamp) -> Plan<Action> {
         let volume = &view.volume;
-        let (true, Some(node)) = (is_built_in(volume), find_annotation(&volume.metadata, NODE))
-        else {
+        if !is_built_in(volume) {
             return Plan::none();
-        };
+        }
+        let Some(node) = find_annotation(&volume.metadata, NODE) else { return Plan::none() };
         let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
         let is_held = volume.metadata.finalizers.iter().flatten().any(|f| f == VOLUME_FINALIZER);
         let is_terminating = volume.metadata.deletion_timestamp.is_some();

@@ -3,7 +3,7 @@
 use crate::client::Http;
 use crate::error::{Error, Result};
 use rkube_api::discovery::{ACCEPT_AGGREGATED, ROOTS, aggregated};
-use rkube_api::object::{list, text};
+use rkube_api::object::{list, owned_text, owned_texts};
 use serde_json::Value;
 
 pub use rkube_api::discovery::ApiResource;
@@ -32,11 +32,11 @@ pub fn defined_by(object: &Value) -> Vec<ApiResource> {
     let names = &object["spec"]["names"];
     let versions = list(&spec["versions"]).iter();
     let resource = |version: &Value| ApiResource {
-        group: string(&spec["group"]),
-        version: string(&version["name"]),
-        plural: string(&names["plural"]),
-        singular: string(&names["singular"]),
-        kind: string(&names["kind"]),
+        group: owned_text(&spec["group"]),
+        version: owned_text(&version["name"]),
+        plural: owned_text(&names["plural"]),
+        singular: owned_text(&names["singular"]),
+        kind: owned_text(&names["kind"]),
         namespaced: spec["scope"] == "Namespaced",
         ..ApiResource::default()
     };
@@ -77,25 +77,20 @@ pub async fn discover(http: &Http) -> Result<Vec<ApiResource>> {
     Ok(found)
 }
 
-fn string(value: &Value) -> String {
-    text(value).to_owned()
-}
-
-fn texts(value: &Value) -> Vec<String> {
-    list(value).iter().map(string).collect()
-}
-
 /// Group and version of an `APIVersions` or `APIGroupList`, preferred versions first.
 fn group_versions(response: &Value) -> Vec<(String, String)> {
     if response["kind"] == "APIVersions" {
-        return texts(&response["versions"]).into_iter().map(|v| (String::new(), v)).collect();
+        return owned_texts(&response["versions"])
+            .into_iter()
+            .map(|v| (String::new(), v))
+            .collect();
     }
     let mut discovered = Vec::new();
     for group in list(&response["groups"]) {
-        let name = string(&group["name"]);
-        let preferred = string(&group["preferredVersion"]["version"]);
+        let name = owned_text(&group["name"]);
+        let preferred = owned_text(&group["preferredVersion"]["version"]);
         discovered.push((name.clone(), preferred.clone()));
-        for v in list(&group["versions"]).iter().map(|v| string(&v["version"])) {
+        for v in list(&group["versions"]).iter().map(|v| owned_text(&v["version"])) {
             if v != preferred {
                 discovered.push((name.clone(), v));
             }
@@ -119,22 +114,22 @@ async fn discover_version(
         Err(other) => return Err(other),
     };
     for r in list(&response["resources"]) {
-        let name = string(&r["name"]);
+        let name = owned_text(&r["name"]);
         if name.contains('/') {
             continue;
         }
-        let singular = match string(&r["singularName"]) {
-            s if s.is_empty() => string(&r["kind"]).to_lowercase(),
+        let singular = match owned_text(&r["singularName"]) {
+            s if s.is_empty() => owned_text(&r["kind"]).to_lowercase(),
             s => s,
         };
         found.push(ApiResource {
             plural: name,
             singular,
-            kind: string(&r["kind"]),
-            short_names: texts(&r["shortNames"]),
-            categories: texts(&r["categories"]),
+            kind: owned_text(&r["kind"]),
+            short_names: owned_texts(&r["shortNames"]),
+            categories: owned_texts(&r["categories"]),
             namespaced: r["namespaced"] == true,
-            verbs: texts(&r["verbs"]),
+            verbs: owned_texts(&r["verbs"]),
             ..group_version.clone()
         });
     }

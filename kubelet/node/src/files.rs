@@ -104,10 +104,7 @@ impl NodeFiles {
     }
 
     pub fn save_address(&self, address: IpAddr) -> Result<()> {
-        if self.address()? == Some(address) {
-            return Ok(());
-        }
-        write_private(&self.dir.join("address.json"), &serde_json::to_vec(&address)?)
+        save_if_changed(&self.dir.join("address.json"), address)
     }
 
     /// The hardware's UUID at the last start.
@@ -116,10 +113,7 @@ impl NodeFiles {
     }
 
     pub fn save_hardware_uuid(&self, uuid: &str) -> Result<()> {
-        if self.hardware_uuid()?.as_deref() == Some(uuid) {
-            return Ok(());
-        }
-        write_private(&self.dir.join("hardware.json"), &serde_json::to_vec(uuid)?)
+        save_if_changed(&self.dir.join("hardware.json"), uuid.to_owned())
     }
 
     /// Saves the node's credentials and membership, the key first. Only the owner can read the files.
@@ -144,6 +138,17 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 }
 
 /// Atomically writes a file that only its owner can read.
+/// Writes a JSON file, unless it has this value. A file that cannot be parsed is an error, and is not replaced.
+fn save_if_changed<T: DeserializeOwned + PartialEq + Serialize>(
+    path: &Path,
+    value: T,
+) -> Result<()> {
+    if read_json::<T>(path)?.as_ref() == Some(&value) {
+        return Ok(());
+    }
+    write_private(path, &serde_json::to_vec(&value)?)
+}
+
 fn write_private(path: &Path, content: &[u8]) -> Result<()> {
     file::write(path, content, file::PRIVATE)
         .with_context(|| format!("failed to write {}", path.display()))

@@ -4,7 +4,9 @@
 //! pod uses them, because a node may read only what its pods need.
 
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec, TokenRequestStatus};
+use k8s_openapi::api::authentication::v1::{
+    BoundObjectReference, TokenRequest, TokenRequestSpec, TokenRequestStatus,
+};
 use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount,
@@ -177,22 +179,26 @@ impl Objects {
     /// Requests a service account token that is bound to a pod.
     pub async fn token(
         &self,
-        namespace: &str,
-        account: &str,
-        spec: TokenRequestSpec,
-    ) -> Result<String, ObjectError> {
-        let status = self.token_request(namespace, account, spec).await?;
-        Ok(status.token.unwrap_or_default())
-    }
-
-    /// Like [`Objects::token`], with the expiration time.
-    pub async fn token_request(
-        &self,
-        namespace: &str,
-        account: &str,
-        spec: TokenRequestSpec,
+        pod: &Pod,
+        audiences: Option<Vec<String>>,
+        expiration_seconds: Option<i64>,
     ) -> Result<TokenRequestStatus, ObjectError> {
-        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
+        let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
+        let account = account.unwrap_or("default");
+        let bound_object = BoundObjectReference {
+            api_version: Some("v1".into()),
+            kind: Some("Pod".into()),
+            name: pod.metadata.name.clone(),
+            uid: pod.metadata.uid.clone(),
+        };
+        let spec = TokenRequestSpec {
+            audiences,
+            expiration_seconds,
+            bound_object_ref: Some(bound_object),
+            ..TokenRequestSpec::default()
+        };
+        let namespace = pod.namespace().unwrap_or_default();
+        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), &namespace);
         let request = TokenRequest { spec: Some(spec), ..TokenRequest::default() };
         let response = api.create_token_request(account, &PostParams::default(), &request).await;
         let created =

@@ -24,6 +24,20 @@ fn until(machine: &Machine, script: &str) {
     eventually(script, 60, || (machine.shell(script).code == 0).then_some(()));
 }
 
+#[track_caller]
+fn start_detached(machine: &Machine, command: &str) {
+    machine.shell(&format!("setsid -f {command} >>log 2>&1")).ok();
+}
+
+/// Returns the command of the agent, whose node is named `n`.
+fn start_server_and_agent(machine: &Machine) -> String {
+    start_detached(machine, SERVER);
+    until(machine, "rkube token create >token");
+    let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
+    start_detached(machine, &agent);
+    agent
+}
+
 fn years() {
     let machine = Machine::start();
     // The file `clock` holds the time offset. Only the binary itself preloads libfaketime, which shares a semaphore
@@ -35,8 +49,7 @@ fn years() {
         )
     };
     machine.shell("mount -t tmpfs own /dev/shm").ok();
-    let start =
-        |command: &str| machine.shell(&format!("setsid -f {} >>log 2>&1", faked(command))).ok();
+    let start = |command: &str| start_detached(&machine, &faked(command));
     let set_clock = |ahead: &str| machine.shell(&format!("echo {ahead} >next; mv next clock")).ok();
     set_clock("+0");
     // A clock jump makes the node look unreachable briefly, and a second jump in that window would evict its pods.
@@ -71,11 +84,7 @@ fn years() {
 fn rotated() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
-    let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
-    let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
-    start(SERVER);
-    until(&machine, "rkube token create >token");
-    start(&agent);
+    let agent = start_server_and_agent(&machine);
     machine.apply_pod();
     let container = machine.container_after("");
     shell(
@@ -130,8 +139,8 @@ fn rotated() {
     shell("echo a long passphrase >words; rkube backup create --passphrase-file words backups");
     until(&machine, "! pkill -f '^rkube (agent|server)'");
     shell("rm -r data/server; rkube backup restore --passphrase-file words backups/*");
-    start(SERVER);
-    start(&agent);
+    start_detached(&machine, SERVER);
+    start_detached(&machine, &agent);
     until(&machine, reach_node);
     shell(
         "rkube rotate ca && rkube rotate ca --finish && rkubectl run later --image=rkube.local/pause:1",
@@ -144,11 +153,7 @@ fn rotated() {
 fn all_rotated() {
     let machine = Machine::start();
     let shell = |script: &str| machine.shell(script).ok();
-    let start = |command: &str| shell(&format!("setsid -f {command} >>log 2>&1"));
-    let agent = format!("{AGENT} --node-name=n --token=$(cat token)");
-    start(SERVER);
-    until(&machine, "rkube token create >token");
-    start(&agent);
+    let agent = start_server_and_agent(&machine);
     machine.apply_pod();
     let container = machine.container_after("");
     let pods_token = "$(find data/agent/pods -name token -type l -exec cat {} +)";
@@ -185,9 +190,12 @@ fn all_rotated() {
     // The attacker's server, at an address that the node knows, would accept the node's original token.
     until(&machine, "! pkill -f '^rkube agent'");
     shell("mkdir -p thief/server/pki; cp stolen/ca.* stolen/sa.key thief/server/pki");
-    start(&format!("{SERVER} --data-dir=thief --secure-port=7443 --peer-port=2381"));
+    start_detached(
+        &machine,
+        &format!("{SERVER} --data-dir=thief --secure-port=7443 --peer-port=2381"),
+    );
     until(&machine, "curl -sfk https://10.9.0.1:7443/rkube/v1/ca | cmp - stolen/ca.crt");
-    start(&agent.replace("--server", "--server=https://10.9.0.1:7443 --server"));
+    start_detached(&machine, &agent.replace("--server", "--server=https://10.9.0.1:7443 --server"));
     until(&machine, "rkubectl get --raw /api/v1/nodes/n/proxy/healthz");
     assert!(shell("rkubectl get pod p -o yaml").contains(&container));
     until(&machine, "! pkill -f '^rkube server.*thief'");
@@ -196,7 +204,7 @@ fn all_rotated() {
 
 fn moved_and_revoked() {
     let machine = Machine::start();
-    machine.shell(&format!("setsid -f {SERVER} >>log 2>&1")).ok();
+    start_detached(&machine, SERVER);
     until(&machine, "rkube token create --role node >token");
     for (host, address) in [("before", "10.9.0.2"), ("after", "10.9.0.3")] {
         until(&machine, "! pkill -f '^rkube agent'");
@@ -321,7 +329,7 @@ fn upgraded() {
     ];
     let start = |program: &str, name: &str, command: &str| {
         let command = command.replacen("rkube", program, 1);
-        machine.shell(&format!("setsid -f {command} --node-name={name} >>log 2>&1")).ok();
+        start_detached(&machine, &format!("{command} --node-name={name}"));
     };
     let at = |n: usize| format!("rkubectl --server=https://10.9.0.1:{}", 6443 + n % 3);
     for (n, (name, command)) in parts.iter().enumerate() {

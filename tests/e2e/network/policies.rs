@@ -245,9 +245,7 @@ spec:
     knocking.await_output();
     restart_agent(cluster, "node-1");
     let again = "{.status.conditions[?(@.type=='Ready')].status}";
-    eventually("the node is back", 30, || {
-        (cluster.get(&["node", "node-1"], again) == "True").then_some(())
-    });
+    cluster.await_field(30, &["node", "node-1"], again, "True");
     // Once the agent applies a change, it has rewritten its rules.
     fixture.policy(
         0,

@@ -105,10 +105,8 @@ fn liveness(cluster: &Cluster) {
     );
     wait_ready(cluster, ns);
     exec(cluster, ns, "touch /tmp/sick");
-    eventually("a restart", 60, || {
-        let path = "{.status.containerStatuses[0].restartCount}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "1").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].restartCount}";
+    cluster.await_field(60, &["-n", ns, "pod", "p"], path, "1");
     wait_ready(cluster, ns);
     let described = cluster.rkubectl(&["-n", ns, "describe", "pod", "p"]).ok();
     assert!(described.contains("Liveness probe failed"), "{described}");
@@ -124,10 +122,8 @@ fn limits(cluster: &Cluster) {
 containers:
 - {name: c, image: 'registry.rkube.local/web:1', command: [sh, -c, 'x=x; while :; do x=$x$x; done'], resources: {limits: {memory: 32Mi, cpu: 200m}}}",
     );
-    eventually("it is killed for its memory", 60, || {
-        let path = "{.status.containerStatuses[0].state.terminated.reason}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "OOMKilled").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].state.terminated.reason}";
+    cluster.await_field(60, &["-n", ns, "pod", "p"], path, "OOMKilled");
 }
 
 fn logs(cluster: &Cluster) {
@@ -139,19 +135,15 @@ fn logs(cluster: &Cluster) {
         "containers:
 - {name: c, image: 'registry.rkube.local/web:1', command: [sh, -c, 'echo life of $$; echo two; sleep 1; exit 3']}",
     );
-    eventually("a restart", 60, || {
-        let path = "{.status.containerStatuses[0].restartCount}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "1").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].restartCount}";
+    cluster.await_field(60, &["-n", ns, "pod", "p"], path, "1");
     let previous = cluster.rkubectl(&["-n", ns, "logs", "p", "--previous"]).ok();
     assert!(previous.contains("two"), "{previous}");
     assert_eq!(cluster.rkubectl(&["-n", ns, "logs", "p", "--previous", "--tail=1"]).ok(), "two\n");
     let code = "{.status.containerStatuses[0].lastState.terminated.exitCode}";
     assert_eq!(cluster.get(&["-n", ns, "pod", "p"], code), "3");
-    eventually("the back-off is reported", 60, || {
-        let path = "{.status.containerStatuses[0].state.waiting.reason}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "CrashLoopBackOff").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].state.waiting.reason}";
+    cluster.await_field(60, &["-n", ns, "pod", "p"], path, "CrashLoopBackOff");
 }
 
 fn no_command(cluster: &Cluster) {

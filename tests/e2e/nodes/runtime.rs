@@ -70,9 +70,7 @@ fn marked(cluster: &Cluster) {
     let output = format!("-o=jsonpath={READY}");
     let args = ["-n", ns, "patch", "pod", "p", "--subresource=status", "-p", mark, output.as_str()];
     assert_eq!(cluster.rkubectl(&args).ok(), "False");
-    eventually("it is ready again", 10, || {
-        (cluster.get(&["-n", ns, "pod", "p"], READY) == "True").then_some(())
-    });
+    cluster.await_field(10, &["-n", ns, "pod", "p"], READY, "True");
 }
 
 fn end_during_start(cluster: &Cluster) {
@@ -95,10 +93,8 @@ fn end_during_start(cluster: &Cluster) {
     });
     run("pkill", &["-KILL", "-f", "^sleep 86399"]).ok();
     cluster.node("start", "control-plane");
-    eventually("it runs again", 20, || {
-        let path = "{.status.containerStatuses[0].restartCount}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "1").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].restartCount}";
+    cluster.await_field(20, &["-n", ns, "pod", "p"], path, "1");
 }
 
 /// Simulates a containerd crash or a power loss while the CNI result file is written.

@@ -36,11 +36,8 @@ fn killed_process(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "run", "p", WEB]).ok();
     cluster.rkubectl(&["-n", ns, "wait", "--for=condition=Ready", "pod/p", "--timeout=60s"]).ok();
     cluster.rkubectl(&["-n", ns, "exec", "p", "--", "sh", "-c", "kill -TERM 1"]);
-    eventually("it is back", 30, || {
-        let path =
-            "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
-        (cluster.get(&["-n", ns, "pod", "p"], path) == "1 true").then_some(())
-    });
+    let path = "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
+    cluster.await_field(30, &["-n", ns, "pod", "p"], path, "1 true");
     let described = cluster.rkubectl(&["-n", ns, "describe", "pod", "p"]).ok();
     assert!(described.contains("Last State:") && described.contains("Exit Code:"), "{described}");
 }
@@ -55,10 +52,8 @@ fn killed_agent(cluster: &Cluster) {
         cluster.up_log().contains("the agent of node-2 exited").then_some(())
     });
     cluster.node("start", "node-2");
-    eventually("the node posts again", 30, || {
-        let path = "{.status.conditions[?(@.type=='Ready')].status}";
-        (cluster.get(&["node", "node-2"], path) == "True").then_some(())
-    });
+    let path = "{.status.conditions[?(@.type=='Ready')].status}";
+    cluster.await_field(30, &["node", "node-2"], path, "True");
     // The agent has adopted the running containers once it serves their logs.
     eventually("logs of every pod", 20, || {
         let ran = cluster.rkubectl(&["-n", ns, "logs", "-l", "app=d"]);
@@ -107,10 +102,8 @@ fn killed_node(cluster: &Cluster) {
     cluster.node("start", node);
     assert_eq!(hardware_addresses(cluster, node), addresses, "other nodes have cached them");
     cluster.node("kill", node);
-    eventually("NotReady", 60, || {
-        let path = "{.status.conditions[?(@.type=='Ready')].status}";
-        (cluster.get(&["node", node], path) == "Unknown").then_some(())
-    });
+    let path = "{.status.conditions[?(@.type=='Ready')].status}";
+    cluster.await_field(60, &["node", node], path, "Unknown");
     eventually("three run elsewhere", 90, || {
         let path = "{range .items[?(@.status.phase=='Running')]}{.spec.nodeName} {end}";
         let nodes = cluster.get(&["-n", ns, "pods"], path);
@@ -144,8 +137,6 @@ fn all_killed(cluster: &Cluster) {
         std::thread::sleep(std::time::Duration::from_millis(50));
     }
     cluster.up();
-    eventually("its pods run again", 90, || {
-        let path = "{.status.readyReplicas}";
-        (cluster.get(&["-n", ns, "deploy", "d"], path) == "2").then_some(())
-    });
+    let path = "{.status.readyReplicas}";
+    cluster.await_field(90, &["-n", ns, "deploy", "d"], path, "2");
 }

@@ -177,7 +177,9 @@ pub(super) fn to_v2(mut object: Value) -> Value {
         let percent = remove(status, "currentCPUUtilizationPercentage").filter(|p| !p.is_null());
         let mut all: Vec<Value> =
             list(current).iter().map(|m| to_v2_metric(m, "current")).collect();
-        if let (Some(percent), true) = (percent, all.is_empty()) {
+        if let Some(percent) = percent
+            && all.is_empty()
+        {
             all.push(json!({"type": "Resource", "resource": {"name": "cpu",
                 "current": {"averageUtilization": percent}}}));
         }

@@ -221,7 +221,7 @@ pub async fn retire_volumes(
 }
 
 /// Deletes those of the claims that no workload or pod uses, and waits until they are gone.
-/// Returns the deleted claims, which lack those that are still in use.
+/// Returns the deleted claims.
 pub async fn delete_volumes<'a>(
     session: &Session<'_>,
     tracker: &Tracker,

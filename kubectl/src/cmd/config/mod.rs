@@ -308,7 +308,9 @@ fn contexts(
     let mut contexts: Vec<&Value> =
         contexts.into_iter().filter(|c| name.is_none_or(|n| c["name"] == n)).collect();
     contexts.sort_by_key(|c| c["name"].as_str().unwrap_or(""));
-    if let (Some(name), true) = (name, contexts.is_empty()) {
+    if let Some(name) = name
+        && contexts.is_empty()
+    {
         return Err(Error::msg(format!("context {name} not found")));
     }
     if output == "name" {

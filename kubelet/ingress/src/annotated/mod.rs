@@ -222,8 +222,10 @@ impl Exchange<'_> {
 
     /// The request's URI after `rewrite-target`.
     fn rewritten(&self, uri: &Uri) -> Step<Uri> {
-        let template = self.options.rewrite_of(&self.rule.path);
-        let (Some(template), Some(_)) = (template, &self.rule.pattern) else {
+        if self.rule.pattern.is_none() {
+            return Ok(uri.clone());
+        }
+        let Some(template) = self.options.rewrite_of(&self.rule.path) else {
             return Ok(uri.clone());
         };
         let mut target = self.expand(template, uri.path());

@@ -137,10 +137,11 @@ impl Body for Download {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        let (Some(timeout), Poll::Pending) = (self.timeout, &polled) else {
+        if polled.is_ready() {
             self.timer = None;
             return polled;
-        };
+        }
+        let Some(timeout) = self.timeout else { return Poll::Pending };
         ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(timeout))).as_mut().poll(cx));
         Poll::Ready(Some(Err("the application exceeded proxy-read-timeout".into())))
     }

@@ -76,7 +76,7 @@ impl Checker<'_> {
     async fn round(&mut self) -> kube::Result<Duration> {
         let sample = self.next_sample();
         let verdicts = join_all(sample.iter().map(|path| self.lasting_verdict(path))).await;
-        let results = Vec::from_iter(sample.iter().zip(verdicts.iter().copied()));
+        let results = Vec::from_iter(sample.iter().zip(verdicts));
         let blocked = results.iter().filter_map(|(path, verdict)| match verdict {
             Verdict::Blocked(obstacle) => Some((*path, *obstacle)),
             Verdict::Open | Verdict::Unknown => None,
@@ -90,7 +90,7 @@ impl Checker<'_> {
         };
         // The mode applies to all paths, so a running node changes it only if none works.
         let is_isolated =
-            verdicts.iter().all(|verdict| *verdict == Verdict::Blocked(Obstacle::Network));
+            results.iter().all(|(_, verdict)| *verdict == Verdict::Blocked(Obstacle::Network));
         if obstacle == Obstacle::Network && self.change_mode(path, is_isolated).await? {
             return Ok(Duration::ZERO);
         }

@@ -26,7 +26,7 @@ use super::runtime_queries::retry_until_response;
 use crate::context::Context;
 use crate::host::files::{read_versioned, remove_dir_if_exists};
 use crate::pod::state::is_outdated;
-use crate::pod::volumes::source_path;
+use crate::pod::volumes::{in_background, source_path};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
 use rkube_cri as cri;
@@ -74,16 +74,12 @@ pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Re
     if read_versioned(&path, VERSION)?.is_some_and(|holder: Holder| holder.id == id) {
         return Ok(());
     }
-    let write = move || -> io::Result<()> {
+    let write = move || {
         let json = serde_json::to_vec(&Holder { version: VERSION, id })?;
         fs::create_dir_all(path.parent().unwrap_or(&path))?;
-        file::write(&path, &json, file::PUBLIC)
+        Ok(file::write(&path, &json, file::PUBLIC)?)
     };
-    run_blocking(write).await.context("failed to record the container's writable layer")
-}
-
-async fn run_blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
-    tokio::task::spawn_blocking(work).await?
+    in_background(write).await.context("failed to record the container's writable layer")
 }
 
 /// Whether a volume is an `emptyDir` in memory that no main container but the given one mounts.
@@ -135,9 +131,10 @@ impl Job {
             for path in &tmpfs_paths {
                 empty_directory(path)?;
             }
-            crate::logs::log_files::fold_earlier(log.parent().unwrap_or(&log), attempt, max_bytes)
+            let log_dir = log.parent().unwrap_or(&log);
+            Ok(crate::logs::log_files::fold_earlier(log_dir, attempt, max_bytes)?)
         };
-        if let Err(error) = run_blocking(prepare).await {
+        if let Err(error) = in_background(prepare).await {
             let message = format!("Failed to prepare the restart of {}: {error}", spec.name);
             self.warn("FailedKeepFiles", message);
         }

@@ -216,7 +216,7 @@ impl Sources<'_> {
 }
 
 /// Runs disk I/O on a blocking thread.
-async fn in_background<T: Send + 'static>(
+pub(super) async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     tokio::task::spawn_blocking(work).await?

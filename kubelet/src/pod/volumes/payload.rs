@@ -6,7 +6,6 @@ use crate::pod::spec::env::{Placement, field_value, optional, resource_value};
 use crate::pods::objects::{Key, Objects};
 use anyhow::{Result, bail};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod, Secret,
     ServiceAccountTokenProjection, Volume, VolumeProjection,
@@ -145,21 +144,10 @@ async fn token(
     source: &ServiceAccountTokenProjection,
     objects: &Objects,
 ) -> Result<String> {
-    let account = pod.spec.as_ref().and_then(|s| s.service_account_name.as_deref());
-    let spec = TokenRequestSpec {
-        audiences: source.audience.clone().map(|audience| vec![audience]),
-        expiration_seconds: Some(source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS)),
-        bound_object_ref: Some(BoundObjectReference {
-            api_version: Some("v1".into()),
-            kind: Some("Pod".into()),
-            name: pod.metadata.name.clone(),
-            uid: pod.metadata.uid.clone(),
-        }),
-        ..TokenRequestSpec::default()
-    };
-    let namespace = pod.namespace().unwrap_or_default();
-    let token = objects.token(&namespace, account.unwrap_or("default"), spec).await;
-    Ok(token?)
+    let audiences = source.audience.clone().map(|audience| vec![audience]);
+    let seconds = source.expiration_seconds.unwrap_or(DEFAULT_TOKEN_SECONDS);
+    let status = objects.token(pod, audiences, Some(seconds)).await?;
+    Ok(status.token.unwrap_or_default())
 }
 
 type Data = BTreeMap<String, Vec<u8>>;

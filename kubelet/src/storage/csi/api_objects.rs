@@ -3,10 +3,8 @@
 use super::Csi;
 use anyhow::{Result, anyhow};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
-use kube::ResourceExt;
 use kube::api::Api;
 use std::collections::BTreeMap;
 
@@ -40,25 +38,11 @@ impl Csi {
     /// it requests none.
     pub(super) async fn tokens(&self, pod: &Pod, driver_spec: &CSIDriverSpec) -> Result<StringMap> {
         let requests = driver_spec.token_requests.as_deref().unwrap_or_default();
-        let account = pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref());
         let mut tokens = BTreeMap::new();
         for request in requests {
             let audience = Some(request.audience.clone()).filter(|audience| !audience.is_empty());
-            let spec = TokenRequestSpec {
-                audiences: Some(audience.into_iter().collect()),
-                expiration_seconds: request.expiration_seconds,
-                bound_object_ref: Some(BoundObjectReference {
-                    api_version: Some("v1".into()),
-                    kind: Some("Pod".into()),
-                    name: pod.metadata.name.clone(),
-                    uid: pod.metadata.uid.clone(),
-                }),
-                ..TokenRequestSpec::default()
-            };
-            let namespace = pod.namespace().unwrap_or_default();
-            let request_token =
-                self.objects.token_request(&namespace, account.unwrap_or("default"), spec);
-            let token = request_token.await?;
+            let audiences = Some(Vec::from_iter(audience));
+            let token = self.objects.token(pod, audiences, request.expiration_seconds).await?;
             tokens.insert(&request.audience, token);
         }
         if tokens.is_empty() {

@@ -21,7 +21,9 @@ struct Link {
 impl Transport for Link {
     fn send(&mut self, to: u64, frame: Bytes) {
         let reachable = self.net.0.lock().unwrap();
-        if let (Some(inbox), true) = (reachable.get(&to), reachable.contains_key(&self.from)) {
+        if reachable.contains_key(&self.from)
+            && let Some(inbox) = reachable.get(&to)
+        {
             let _ = inbox.send((self.from, frame));
         }
     }
