@@ -61,10 +61,10 @@ pub async fn run(
         lease: OnceCell::new(),
         images_held: OnceCell::new(),
     };
-    let permit =
-        build.progress.supervise(build.progress.until_cancelled(shared.builds.acquire())).await;
+    let turn = build.progress.until_cancelled(shared.builds.acquire());
+    let permit = build.progress.supervise(&*build.node, turn).await;
     let result = match build.accept(request).await {
-        Ok(request) => build.progress.supervise(build.execute(&request)).await,
+        Ok(request) => build.progress.supervise(&*build.node, build.execute(&request)).await,
         Err(error) => Err(error),
     };
     let last = result.map_or_else(|error| build.progress.fail(None, &error), Event::Built);

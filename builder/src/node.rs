@@ -23,6 +23,8 @@ pub trait Node: Send + Sync + 'static {
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox>;
     /// Removes a sandbox with its containers.
     async fn remove_sandbox(&self, sandbox: Sandbox);
+    /// Waits until the node needs the build's resources for its pods, and returns the reason.
+    async fn preemption(&self) -> anyhow::Error;
 }
 
 /// A running sandbox.
@@ -33,4 +35,6 @@ pub struct Sandbox {
     pub container: LinuxContainerConfig,
     /// The file for `/etc/hosts`.
     pub hosts: PathBuf,
+    /// The bytes of memory that the node could spare for its commands, if it limits them.
+    pub memory_limit: Option<u64>,
 }

@@ -1,5 +1,6 @@
 //! Sends a build's events to the client, and cancels the build when the client is gone or a step has failed.
 
+use crate::node::Node;
 use crate::task::CANCELLED;
 use anyhow::{Context as _, Result};
 use rkube_dockerfile::protocol::Event;
@@ -54,8 +55,13 @@ impl Progress {
         self.cancel.run_until_cancelled(future).await.context(CANCELLED)
     }
 
-    /// Runs `work` to its end. Meanwhile sends heartbeats, and cancels the build if the client disconnects.
-    pub async fn supervise<T>(&self, work: impl Future<Output = T>) -> T {
+    /// Runs `work` to its end. Meanwhile sends heartbeats, and cancels the build if the client disconnects or the node
+    /// preempts it.
+    pub async fn supervise<T>(&self, node: &dyn Node, work: impl Future<Output = T>) -> T {
+        let preempt = async {
+            self.fail(None, &node.preemption().await);
+            std::future::pending().await
+        };
         let watch = async {
             while tokio::time::timeout(HEARTBEAT_INTERVAL, self.events.closed()).await.is_err() {
                 // A full queue needs no heartbeat.
@@ -67,6 +73,7 @@ impl Progress {
         tokio::select! {
             result = work => result,
             never = watch => never,
+            never = preempt => never,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Connects a build to the node's images and sandboxes.
 
 use crate::context::Context;
+use crate::eviction::preemption::RunningBuild;
 use crate::pod::execution::build_sandbox;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
@@ -21,6 +22,7 @@ pub struct BuildNode {
     pod: Pod,
     policy: PullPolicy,
     credentials: BTreeMap<String, Credentials>,
+    running: RunningBuild,
 }
 
 impl BuildNode {
@@ -28,6 +30,7 @@ impl BuildNode {
     /// An extra host is malformed.
     pub fn new(context: Arc<Context>, request: &BuildRequest) -> Result<Self> {
         Ok(Self {
+            running: context.builds.running.register(),
             context,
             pod: build_sandbox::template(&request.extra_hosts)?,
             policy: if request.pull { PullPolicy::Always } else { PullPolicy::Missing },
@@ -82,5 +85,9 @@ impl Node for BuildNode {
 
     async fn remove_sandbox(&self, sandbox: Sandbox) {
         build_sandbox::remove(&self.context, sandbox).await;
+    }
+
+    async fn preemption(&self) -> anyhow::Error {
+        self.running.preemption().await
     }
 }

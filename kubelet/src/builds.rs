@@ -1,12 +1,14 @@
 //! The node's builder, and the resources that belong to its running builds.
 
 use crate::config::KubeletConfig;
+use crate::eviction::preemption::RunningBuilds;
 use parking_lot::Mutex;
 use rkube_builder::{Builder, Settings};
 use std::collections::BTreeSet;
 
 pub struct Builds {
     pub builder: Builder,
+    pub running: RunningBuilds,
     /// The pod UIDs of the sandboxes.
     uids: Mutex<BTreeSet<String>>,
 }
@@ -18,7 +20,11 @@ impl Builds {
             endpoint: config.container_runtime_endpoint.clone(),
             cache_bytes: config.build_cache_mib.saturating_mul(1 << 20),
         };
-        Self { builder: Builder::new(settings), uids: Mutex::default() }
+        Self {
+            builder: Builder::new(settings),
+            running: RunningBuilds::default(),
+            uids: Mutex::default(),
+        }
     }
 
     /// The UIDs whose sandboxes, directories and cgroups are not orphans.

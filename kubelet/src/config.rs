@@ -121,6 +121,11 @@ pub struct KubeletConfig {
     #[arg(long, env = "RKUBE_NODE_MEMORY")]
     #[arg(value_name = "QUANTITY", help_heading = "Node")]
     pub node_memory: Option<String>,
+    /// Memory in MiB that pods cannot request, because rkube and the system need it; by default 256,
+    /// at most half of the machine, and 0 with --node-memory or on a node of an earlier release
+    #[arg(long, env = "RKUBE_RESERVED_MEMORY_MIB")]
+    #[arg(value_name = "MIB", help_heading = "Node")]
+    pub reserved_memory_mib: Option<u32>,
     /// Disk usage in percent above which unused images are removed, oldest first
     #[arg(long, default_value_t = 85)]
     #[arg(value_name = "PERCENT", help_heading = "Images")]
@@ -162,10 +167,10 @@ pub struct KubeletConfig {
     #[arg(value_name = "SECONDS", help_heading = "Eviction")]
     pub eviction_max_pod_grace_period: i64,
     /// Time in seconds for which the node keeps reporting a pressure condition after the pressure
-    /// has ended
-    #[arg(long, default_value_t = 300)]
+    /// has ended; by default 5, and twice as long each time that the pressure returns, up to 300
+    #[arg(long)]
     #[arg(value_name = "SECONDS", help_heading = "Eviction")]
-    pub eviction_transition_seconds: u64,
+    pub eviction_transition_seconds: Option<u64>,
     /// Free disk space in MiB that satisfies any percentage threshold, however large the disk is
     #[arg(long, default_value_t = 4096)]
     #[arg(value_name = "MIB", help_heading = "Eviction")]
@@ -238,6 +243,7 @@ impl Default for KubeletConfig {
             start_stall_timeout: START_STALL_TIMEOUT,
             node_cpu: None,
             node_memory: None,
+            reserved_memory_mib: None,
             image_gc_high_percent: 85,
             image_gc_low_percent: 80,
             build_cache_mib: DEFAULT_BUILD_CACHE_MIB,
@@ -249,7 +255,7 @@ impl Default for KubeletConfig {
             eviction_soft_grace_period: Vec::new(),
             eviction_minimum_reclaim: Vec::new(),
             eviction_max_pod_grace_period: 0,
-            eviction_transition_seconds: 300,
+            eviction_transition_seconds: None,
             eviction_disk_enough_mib: 4096,
             eviction_disk_percent: None,
             eviction_memory_mib: None,

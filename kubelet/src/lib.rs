@@ -106,6 +106,10 @@ async fn run_node(
 ) -> Result<(), KubeletError> {
     let config = config.with_defaults_of_host();
     eviction::thresholds::thresholds(&config).map_err(KubeletError::Setting)?;
+    node::reservation::mark_if_new(&config).map_err(|source| KubeletError::Io {
+        what: config.data_dir.display().to_string(),
+        source,
+    })?;
     for dir in [config.pods_dir(), config.log_root(), config.log_links_dir()] {
         std::fs::create_dir_all(&dir)
             .map_err(|source| KubeletError::Io { what: dir.display().to_string(), source })?;
@@ -117,7 +121,7 @@ async fn run_node(
         host_ips: config.node_ips().collect(),
         pod_ips: Vec::new(),
         node_cpu_milli: machine.cpu_milli,
-        node_memory: machine.memory,
+        node_memory: machine.allocatable_memory(),
         node_storage: machine.storage,
     };
     let (changed, changes) = mpsc::channel(CHANNEL_CAPACITY);

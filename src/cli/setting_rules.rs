@@ -114,6 +114,7 @@ const PER_MACHINE: &[&str] = &[
     "oci-runtime",
     "peer-port",
     "pod-max-pids",
+    "reserved-memory-mib",
     "selinux",
     "server",
     "shutdown-check",

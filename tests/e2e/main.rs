@@ -24,7 +24,8 @@ use network::{
     pod_network, policies, pool, subnets,
 };
 use nodes::{
-    containers, devices, diagnostics, hosts, node, pod_fields, runtime, usage, user_namespaces,
+    containers, devices, diagnostics, hosts, node, pod_fields, runtime, small_machine, usage,
+    user_namespaces,
 };
 use objects::{control_plane, custom, kinds, shop, workloads};
 use outages::{failover, failures, lost_nodes};
@@ -145,6 +146,7 @@ const SHARDS: &[Shard] = &[
         groups: &[
             ("runtime", Standalone(runtime::STANDALONE_TESTS)),
             ("hosts", Standalone(hosts::STANDALONE_TESTS)),
+            ("small_machine", Standalone(small_machine::TESTS)),
             ("subnets", Standalone(subnets::TESTS)),
             ("addresses", Standalone(addresses::TESTS)),
             ("families", Standalone(families::TESTS)),

@@ -50,13 +50,15 @@ impl Build {
         let sandbox = self.sandboxes.take(&self.node, run.network).await?;
         let config = container_config(run, user, &mounts, &sandbox);
         let exited = self.run_container(config, &sandbox, (snapshot, run.network), number).await;
+        let memory_limit = sandbox.memory_limit;
         self.sandboxes.give_back(sandbox, run.network);
         drop((permit, mounts));
         match exited? {
-            Container { exit_code: 0, .. } => {}
+            // A shell may succeed although one of its children was killed. Such a result must not be cached.
             Container { reason, .. } if reason == "OOMKilled" => {
-                bail!("the command ran out of memory")
+                return Err(out_of_memory(memory_limit));
             }
+            Container { exit_code: 0, .. } => {}
             Container { exit_code, .. } => bail!("the command failed with exit code {exit_code}"),
         }
         let removed = match snapshot.upper() {
@@ -133,6 +135,15 @@ impl Build {
             delay = (delay + delay / 4).min(STATUS_DELAY.1);
         }
     }
+}
+
+fn out_of_memory(limit: Option<u64>) -> anyhow::Error {
+    let Some(limit) = limit else { return anyhow::anyhow!("the command ran out of memory") };
+    anyhow::anyhow!(
+        "the command ran out of memory: the node could spare {} MiB beside its pods; add memory or swap, or build on \
+         another node",
+        limit >> 20
+    )
 }
 
 /// Reads what a container needs from its root file system.

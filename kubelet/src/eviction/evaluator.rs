@@ -1,5 +1,6 @@
 //! Evaluates eviction thresholds: whether the node is under pressure, and which signal requires an eviction. Pure.
 
+use super::condition::Condition;
 use super::signal::{Pressure, Signal};
 use super::thresholds::Threshold;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,18 +32,18 @@ pub struct Evaluator {
     since: BTreeMap<usize, Instant>,
     /// Thresholds that triggered reclaim. They stay met until the minimum reclaim is reached.
     acted: BTreeSet<usize>,
-    /// When each pressure was last observed, and its message.
-    last: BTreeMap<Pressure, (Instant, String)>,
+    /// The last occurrence of each pressure, and the threshold that was met.
+    conditions: BTreeMap<Pressure, (Condition, usize)>,
 }
 
 impl Evaluator {
-    /// Evaluates all thresholds. A pressure condition is reported for `transition` after it has ended.
+    /// Evaluates all thresholds. If `transition` is given, a pressure condition is reported that long after it has ended.
     pub fn evaluate(
         &mut self,
         thresholds: &[Threshold],
         seen: &Observations,
         now: Instant,
-        transition: Duration,
+        transition: Option<Duration>,
     ) -> Evaluation {
         let passed: BTreeSet<usize> = (0..thresholds.len())
             .filter(|at| is_met(&thresholds[*at], seen, self.acted.contains(at)))
@@ -50,12 +51,12 @@ impl Evaluator {
         self.since.retain(|at, _| passed.contains(at));
         for at in &passed {
             self.since.entry(*at).or_insert(now);
-            let threshold = &thresholds[*at];
-            // Keep the first message; otherwise the node's status would change at each evaluation.
-            let entry = self.last.entry(threshold.signal.pressure());
-            entry.or_insert_with(|| (now, describe(threshold, seen))).0 = now;
         }
-        self.last.retain(|_, (at, _)| now.duration_since(*at) <= transition);
+        let met_pressures = passed.iter().map(|at| (thresholds[*at].signal.pressure(), *at));
+        for (pressure, at) in BTreeMap::from_iter(met_pressures) {
+            let previous = self.conditions.remove(&pressure).map(|(condition, _)| condition);
+            self.conditions.insert(pressure, (Condition::met(previous, now, transition), at));
+        }
         let is_due = |at: &usize| {
             let grace = thresholds[*at].grace.unwrap_or_default();
             self.since.get(at).is_some_and(|since| now.duration_since(*since) >= grace)
@@ -63,7 +64,9 @@ impl Evaluator {
         self.acted = passed.into_iter().filter(is_due).collect();
         let starved =
             self.acted.iter().map(|at| &thresholds[*at]).min_by_key(|t| t.signal).cloned();
-        let pressures = self.last.iter().map(|(pressure, (_, text))| (*pressure, text.clone()));
+        let pressures = self.conditions.iter_mut().filter_map(|(pressure, (condition, at))| {
+            Some((*pressure, condition.report(now, &describe(&thresholds[*at], seen))?))
+        });
         Evaluation { pressures: pressures.collect(), starved }
     }
 }
@@ -76,7 +79,8 @@ pub fn is_met(threshold: &Threshold, seen: &Observations, with_min_reclaim: bool
     })
 }
 
-fn describe(threshold: &Threshold, seen: &Observations) -> String {
+/// The available and the required amount of a threshold's resource.
+pub fn describe(threshold: &Threshold, seen: &Observations) -> String {
     let Some(seen) = seen.get(&threshold.signal) else { return String::new() };
     let wanted = threshold.required(seen.capacity);
     let display = |amount: u64| match threshold.signal {
@@ -127,7 +131,7 @@ mod tests {
             };
             let seen = seen.iter().map(of).collect();
             let now = self.start + Duration::from_secs(second);
-            self.judge.evaluate(&self.thresholds, &seen, now, Duration::from_secs(300))
+            self.judge.evaluate(&self.thresholds, &seen, now, Some(Duration::from_secs(300)))
         }
     }
 

@@ -1,19 +1,24 @@
-//! Node-pressure eviction. When memory, disk or PIDs run low, images and dead containers are removed first, then pods
-//! are evicted one at a time. Pods that exceed their ephemeral storage limits are evicted regardless of node pressure.
+//! Node-pressure eviction. When memory, disk or PIDs run low, builds are cancelled first, then images and dead
+//! containers are removed, then pods are evicted one at a time. Pods that exceed their ephemeral storage limits are evicted
+//! regardless of node pressure.
 //!
-//! The decisions are in pure modules: `thresholds` parses the settings, `evaluator` finds the met thresholds, `rank`
-//! selects the pod to evict, `disk` checks storage limits, and `admission` filters new pods.
+//! The decisions are in pure modules: `thresholds` parses the settings, `evaluator` finds the met thresholds, `condition`
+//! decides how long a pressure is reported, `rank` selects the pod to evict, `disk` checks storage limits, and `admission`
+//! filters new pods.
 
 pub mod admission;
+pub mod builds;
+mod condition;
 mod disk;
 mod evaluator;
+pub mod preemption;
 mod rank;
 mod reclaim;
 pub mod signal;
 pub mod thresholds;
 
 use crate::context::Context;
-use crate::node::machine::Free;
+use crate::node::machine::{Free, meminfo};
 use crate::pod::evicted::Eviction;
 use crate::pod::spec::containers::specs;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
@@ -22,7 +27,7 @@ use crate::pod::status::already_terminal;
 use crate::pod::worker::{PodEvent, WorkerMessage};
 use crate::usage::measure;
 use disk::StorageUsage;
-use evaluator::{Evaluation, Evaluator, Observation, Observations, is_met};
+use evaluator::{Evaluation, Evaluator, Observation, Observations, describe, is_met};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rank::{Candidate, ContainerUsage};
@@ -40,6 +45,12 @@ use tokio::sync::mpsc;
 const NORMAL_INTERVAL: Duration = Duration::from_secs(10);
 /// The check interval under pressure.
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
+/// The check interval while a build runs.
+const BUILD_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for cancelled builds to stop.
+const BUILD_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait after that for the kernel and the runtime to free what the builds have used.
+const BUILD_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between checks is at least this multiple of a check's duration.
 const MIN_IDLE_FACTOR: u32 = 20;
 /// How long to wait for an evicted pod to stop and free its resources.
@@ -66,8 +77,18 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     let mut manager =
         Manager { context, orders, thresholds, evaluator, images: None, reported: None };
     loop {
-        let began = Instant::now();
+        // A shortage that ends with the builds causes no pressure condition.
+        if let Some(threshold) = manager.met_hard_threshold() {
+            manager.preempt_builds(threshold).await;
+        }
         let evaluation = manager.evaluate().await;
+        // A soft threshold cancels builds only after its grace period.
+        if let Some(threshold) = &evaluation.starved
+            && manager.preempt_builds(threshold).await
+        {
+            continue;
+        }
+        let began = Instant::now();
         let evicted = manager.act(&evaluation).await;
         let took = began.elapsed();
         if let Some(uid) = &evicted {
@@ -81,11 +102,59 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
         } else {
             PRESSURE_INTERVAL
         };
-        tokio::time::sleep(delay.max(took * MIN_IDLE_FACTOR)).await;
+        tokio::select! {
+            () = tokio::time::sleep(delay.max(took * MIN_IDLE_FACTOR)) => {}
+            () = manager.wait_for_shortage_during_builds() => {}
+        }
     }
 }
 
+fn observe_memory() -> Observation {
+    Observation { available: meminfo("MemAvailable"), capacity: meminfo("MemTotal") }
+}
+
 impl Manager {
+    fn met_hard_threshold(&self) -> Option<&Threshold> {
+        let seen = self.observe();
+        let mut hard = self.thresholds.iter().filter(|threshold| threshold.grace.is_none());
+        hard.find(|threshold| is_met(threshold, &seen, false))
+    }
+
+    async fn wait_for_shortage_during_builds(&self) {
+        loop {
+            self.context.builds.running.wait_for_any().await;
+            if self.met_hard_threshold().is_some() {
+                return;
+            }
+            tokio::time::sleep(BUILD_INTERVAL).await;
+        }
+    }
+
+    /// Cancels the running builds, and waits for their resources. Returns whether that has ended the shortage.
+    async fn preempt_builds(&self, threshold: &Threshold) -> bool {
+        let Context { builds, config, recorder, .. } = &*self.context;
+        if builds.running.count() == 0 {
+            return false;
+        }
+        let figures = describe(threshold, &self.observe());
+        let shortage = format!("ran low on {} ({figures})", threshold.signal.noun());
+        let text = format!("Cancelled the running builds, because the node {shortage}");
+        recorder.node(&config.node_name, EventType::Warning, "BuildsCancelled", text);
+        let stopped = builds.running.preempt(format!("node {} {shortage}", config.node_name));
+        if tokio::time::timeout(BUILD_STOP_TIMEOUT, stopped).await.is_err() {
+            tracing::warn!("timed out waiting for cancelled builds to stop; a pod may be evicted");
+        }
+        if threshold.signal.is_disk_signal() {
+            reclaim::build_cache(&self.context).await;
+        }
+        let released = async {
+            while is_met(threshold, &self.observe(), true) {
+                tokio::time::sleep(BUILD_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(BUILD_RELEASE_TIMEOUT, released).await.is_ok()
+    }
+
     /// Observes the node and publishes its pressure conditions.
     async fn evaluate(&mut self) -> Evaluation {
         if self.images.is_none() {
@@ -93,11 +162,11 @@ impl Manager {
             self.images = image_fs.map(|fs| fs.mountpoint.into());
         }
         let seen = self.observe();
-        let transition = Duration::from_secs(self.context.config.eviction_transition_seconds);
+        let transition = self.context.config.eviction_transition_seconds.map(Duration::from_secs);
         let evaluation =
             self.evaluator.evaluate(&self.thresholds, &seen, Instant::now(), transition);
         self.context.pressures.send_if_modified(|published| {
-            let is_new = published.keys().ne(evaluation.pressures.keys());
+            let is_new = *published != evaluation.pressures;
             published.clone_from(&evaluation.pressures);
             is_new
         });
@@ -107,9 +176,8 @@ impl Manager {
     fn observe(&self) -> Observations {
         let config = &self.context.config;
         let free = Free::measure(&config.data_dir);
-        let memory = crate::node::machine::meminfo("MemTotal");
         let mut seen = Observations::from([
-            (Signal::Memory, Observation { available: free.memory, capacity: memory }),
+            (Signal::Memory, observe_memory()),
             (Signal::NodeFs, Observation { available: free.disk, capacity: free.disk_size }),
             (Signal::Pids, Observation { available: free.pids, capacity: free.max_pids }),
         ]);

@@ -21,11 +21,16 @@ pub async fn deleted_logs(context: &Context) -> bool {
     tokio::task::spawn_blocking(move || logs.clear()).await.unwrap_or(false)
 }
 
-/// Reclaims disk space. A failed removal is retried at the next call.
-pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
+/// Removes the entries of the build cache that no build uses.
+pub async fn build_cache(context: &Context) {
     if let Err(error) = context.builds.builder.prune(0).await {
         tracing::warn!(error = format!("{error:#}"), "failed to prune the build cache");
     }
+}
+
+/// Reclaims disk space. A failed removal is retried at the next call.
+pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
+    build_cache(context).await;
     let Ok(mut containers) = context.runtime.list_containers().await else { return };
     let ended = ended(&containers, pods);
     let is_dead = |container: &Container| {

@@ -52,6 +52,15 @@ impl Signal {
         }
     }
 
+    /// The resource in a message for users.
+    pub fn noun(self) -> &'static str {
+        match self {
+            Self::Memory | Self::NodeFsInodes | Self::ImageFsInodes => self.resource(),
+            Self::NodeFs | Self::ImageFs => "disk space",
+            Self::Pids => "process IDs",
+        }
+    }
+
     /// The node condition that the signal maps to.
     pub fn pressure(self) -> Pressure {
         match self {

@@ -107,9 +107,13 @@ fn hard(config: &KubeletConfig) -> Vec<(String, String)> {
 
 /// The bytes that must stay free on a node filesystem of this size.
 pub fn disk_reserve(config: &KubeletConfig, size: u64) -> u64 {
-    let all = thresholds(config).unwrap_or_default();
-    let of_disk = all.iter().filter(|threshold| threshold.signal == Signal::NodeFs);
-    of_disk.map(|threshold| threshold.required(size)).max().unwrap_or(0)
+    required(&thresholds(config).unwrap_or_default(), Signal::NodeFs, size)
+}
+
+/// The amount of a resource that must be available for no threshold to be met.
+pub fn required(thresholds: &[Threshold], signal: Signal, capacity: u64) -> u64 {
+    let of_signal = thresholds.iter().filter(|threshold| threshold.signal == signal);
+    of_signal.map(|threshold| threshold.required(capacity)).max().unwrap_or(0)
 }
 
 /// Parses a duration such as `1m30s`.

@@ -175,6 +175,27 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Lets other pods preempt a pod's processes, and gives their disk requests more weight, as far as the kernel and its
+    /// I/O scheduler support that. Call it after [`Cgroups::share`], because the shares of an idle cgroup cannot be set.
+    pub fn lower_priority(&self, cgroup: &str) {
+        let report = |setting: &str, result: io::Result<()>| {
+            if let Err(error) = result {
+                tracing::debug!(%error, cgroup, setting, "failed to lower the priority of a cgroup");
+            }
+        };
+        if let Some(slice) = names::slice(cgroup) {
+            // For systemd, the weight 0 means idle.
+            for (property, weight) in [("CPUWeight", 0), ("IOWeight", 1)] {
+                report(property, systemd::set(slice, &[(property, Some(weight))]));
+            }
+            return;
+        }
+        for file in ["cpu.idle", "io.weight", "io.bfq.weight", "blkio.bfq.weight"] {
+            let paths = self.roots().map(|root| below(root, cgroup).join(file));
+            paths.filter(|path| path.exists()).for_each(|path| report(file, fs::write(path, "1")));
+        }
+    }
+
     /// Removes a cgroup from every hierarchy and kills any processes left in it.
     ///
     /// # Errors

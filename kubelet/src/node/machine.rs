@@ -1,5 +1,6 @@
 //! The host's capacity, identity and free resources.
 
+use super::reservation::reserved_memory;
 use crate::config::KubeletConfig;
 use crate::pod::spec::resources::{milli, whole};
 use std::fs;
@@ -13,6 +14,8 @@ pub struct Machine {
     pub cpu_milli: i64,
     /// Total memory in bytes.
     pub memory: i64,
+    /// The part of it that pods cannot request.
+    pub reserved_memory: i64,
     /// The size of the filesystem that pods write to, in bytes.
     pub storage: i64,
     /// The OCI architecture name, such as `amd64`.
@@ -48,9 +51,11 @@ impl Machine {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cpu = config.node_cpu.as_deref().and_then(milli);
         let memory = config.node_memory.as_deref().and_then(whole);
+        let memory = memory.unwrap_or_else(|| i64::try_from(meminfo("MemTotal")).unwrap_or(0));
         Self {
             cpu_milli: cpu.unwrap_or(i64::try_from(cpus).unwrap_or(1) * 1000),
-            memory: memory.unwrap_or_else(|| i64::try_from(meminfo("MemTotal")).unwrap_or(0)),
+            memory,
+            reserved_memory: reserved_memory(config, memory),
             storage: storage(&config.data_dir)
                 .map_or(0, |(total, _)| i64::try_from(total).unwrap_or(0)),
             architecture: architecture(std::env::consts::ARCH).to_owned(),
@@ -59,6 +64,11 @@ impl Machine {
             machine_id: first_line("/etc/machine-id"),
             boot_id: boot_id(),
         }
+    }
+
+    /// The bytes of memory that pods can request.
+    pub fn allocatable_memory(&self) -> i64 {
+        self.memory - self.reserved_memory
     }
 }
 

@@ -4,4 +4,5 @@ pub mod images;
 pub mod lease;
 pub mod machine;
 pub mod register;
+pub mod reservation;
 pub mod status;

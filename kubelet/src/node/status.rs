@@ -81,15 +81,15 @@ pub fn node_status(
     before: Option<&NodeStatus>,
     now: Timestamp,
 ) -> NodeStatus {
-    let with_devices = |part: fn(&Count) -> usize| {
+    let with_devices = |memory: i64, part: fn(&Count) -> usize| {
         let amount = |count| Quantity(part(count).to_string());
         let devices = view.devices.iter().map(|(name, count)| (name.clone(), amount(count)));
-        capacity(config, &view.machine).into_iter().chain(devices).collect()
+        resources(config, &view.machine, memory).into_iter().chain(devices).collect()
     };
     NodeStatus {
         addresses: Some(addresses(config)),
-        allocatable: Some(with_devices(|count| count.healthy)),
-        capacity: Some(with_devices(|count| count.all)),
+        allocatable: Some(with_devices(view.machine.allocatable_memory(), |count| count.healthy)),
+        capacity: Some(with_devices(view.machine.memory, |count| count.all)),
         conditions: Some(conditions(view, before, now)),
         daemon_endpoints: Some(NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(config.kubelet_port) }),
@@ -132,14 +132,14 @@ pub fn is_equivalent(one: &NodeStatus, other: &NodeStatus) -> bool {
     timeless(one) == timeless(other)
 }
 
-fn capacity(config: &KubeletConfig, machine: &Machine) -> BTreeMap<String, Quantity> {
+fn resources(config: &KubeletConfig, machine: &Machine, memory: i64) -> BTreeMap<String, Quantity> {
     let cpu = match machine.cpu_milli % 1000 {
         0 => (machine.cpu_milli / 1000).to_string(),
         _ => format!("{}m", machine.cpu_milli),
     };
     let entries = [
         ("cpu", cpu),
-        ("memory", format!("{}Ki", machine.memory / 1024)),
+        ("memory", format!("{}Ki", memory / 1024)),
         ("ephemeral-storage", format!("{}Ki", machine.storage / 1024)),
         ("pods", config.max_pods.to_string()),
     ];

@@ -7,5 +7,6 @@ pub mod hosts;
 pub mod node;
 pub mod pod_fields;
 pub mod runtime;
+pub mod small_machine;
 pub mod usage;
 pub mod user_namespaces;

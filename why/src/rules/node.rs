@@ -1,17 +1,22 @@
 //! The conditions of nodes, and pods whose node is lost.
 
 use crate::cluster::{Cluster, Read};
-use crate::object::{condition_text, joined, time};
+use crate::object::{condition_text, event_text, joined, last_seen, time};
 use crate::remedy::Workload;
 use crate::{Diagnosis, Finding, Remedy, Severity};
+use jiff::SignedDuration;
 use rkube_api::extensions::reachability::UNREACHABLE_NODES;
 use rkube_api::kinds;
 use rkube_api::object::{condition, is_finished, is_node_ready, list, name, text};
 use rkube_wire::node_conditions;
 use serde_json::{Value, json};
 
+/// How long a cancellation of builds is reported.
+const CANCELLED_BUILDS_PERIOD: SignedDuration = SignedDuration::from_mins(10);
+
 pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
     let mut findings = condition_faults(node);
+    findings.extend(cancelled_builds(cluster, node));
     if cluster.is_survey() {
         // Starting from the reports, a healthy cluster needs no search among all nodes for each one.
         let reported =
@@ -40,6 +45,20 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, node: &'a Value) -> Diagnosis {
         );
     }
     Diagnosis { findings, ..Diagnosis::new(summary) }
+}
+
+/// Reports that a node has recently cancelled its builds.
+fn cancelled_builds(cluster: &Cluster<'_>, node: &Value) -> Option<Finding> {
+    let events = cluster.quietly(|| cluster.events_with_reason("default", "BuildsCancelled"));
+    let of_node = events.into_iter().filter(|event| event["involvedObject"]["name"] == name(node));
+    let event = of_node.max_by_key(|event| last_seen(event))?;
+    if cluster.now().duration_since(last_seen(event)?) > CANCELLED_BUILDS_PERIOD {
+        return None;
+    }
+    let cause = "it ran short of a resource during a build, and cancelled the build before evicting any pod";
+    let remedy = "repeat the build when the node is less busy, build one image at a time, or choose another node with --node";
+    let finding = Finding::warning("BuildsCancelled", node, cause).evidence(event_text(event));
+    Some(finding.since(last_seen(event)).remedy(Remedy::new(remedy)))
 }
 
 /// The nodes that do not respond to a node's probes.
@@ -117,7 +136,11 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
     let (state, advice) =
         message.split_once("; ").unwrap_or((message, "correct on the node what the message names"));
     let pressure = |resource: &str, action: &str| {
-        let cause = format!("it is low on {resource}, so it evicts pods and accepts few new ones");
+        let cause = if message.contains("so the condition ends") {
+            format!("it was low on {resource}, and accepts few new pods until its condition ends")
+        } else {
+            format!("it is low on {resource}, so it evicts pods and accepts few new ones")
+        };
         Finding::error("NodePressure", node, cause)
             .evidence(condition_text(condition))
             .remedy(Remedy::new(action))

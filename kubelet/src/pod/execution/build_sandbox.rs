@@ -4,6 +4,7 @@
 
 use super::actions::Job;
 use crate::context::Context;
+use crate::eviction;
 use crate::pod::clean;
 use crate::pod::spec::resources::linux_resources;
 use crate::pod::spec::sandbox::sandbox_config;
@@ -84,6 +85,7 @@ async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
         context.runtime.sandbox_status(&id).await.map_err(|error| anyhow!(error.message))?;
     job.write_hosts(&status).context("failed to write hosts file")?;
     job.share().await?;
+    let memory_limit = eviction::builds::confine(context, uid).await?;
     let seccomp = Seccomp { root: &context.config.data_dir, by_default: true };
     Ok(Sandbox {
         id,
@@ -93,6 +95,7 @@ async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
             security_context: Some(of_container(pod, &container, seccomp)),
         },
         hosts: context.config.pod_dir(uid).join("etc-hosts"),
+        memory_limit,
     })
 }
 

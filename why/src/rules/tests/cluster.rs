@@ -1,9 +1,10 @@
 //! Tests of the rules for capacity, storage, autoscalers and nodes, for faults that tests/e2e/tools/why.yaml cannot inject
 //! quickly.
 
-use super::assert_finds;
+use super::{assert_finds, assert_state, event, with};
 use crate::Report;
 use crate::fake::{Fake, ago};
+use crate::report::State;
 use rkube_wire::diagnostics::Verdict;
 use serde_json::{Value, json};
 
@@ -89,6 +90,19 @@ fn volume_that_keeps_a_pod_on_a_lost_node_is_named() {
 }
 
 #[test]
+fn cancelled_builds_are_reported_for_their_node_and_for_a_while() {
+    let explain = |of: &str, seconds| {
+        let cancelled = event("Node", of, "BuildsCancelled", "the node ran low on memory");
+        let patch = json!({"metadata": {"namespace": "default"}, "lastTimestamp": ago(seconds)});
+        let ready = node("n", json!([{"type": "Ready", "status": "True"}]));
+        Fake::new([ready, with(cancelled, patch)]).explain("Node", "n")
+    };
+    assert_finds(&explain("n", 5), "BuildsCancelled", &["the node ran low on memory"]);
+    assert_state(&explain("n", 700), State::Healthy);
+    assert_state(&explain("other", 5), State::Healthy);
+}
+
+#[test]
 fn node_conditions_are_reported_with_their_remedy() {
     let explain = |condition: Value| {
         let conditions = json!([condition, {"type": "Ready", "status": "True"}, {"type": "EtcdIsVoter", "status": "True"}]);
@@ -98,6 +112,12 @@ fn node_conditions_are_reported_with_their_remedy() {
         &explain(json!({"type": "DiskPressure", "status": "True"})),
         "NodePressure",
         &["disk space"],
+    );
+    let message = "900 MiB available, 100 MiB required, so the condition ends in about 4 s";
+    assert_finds(
+        &explain(json!({"type": "MemoryPressure", "status": "True", "message": message})),
+        "NodePressure",
+        &["it was low on memory", message],
     );
     let blocked = json!({"type": "PodNetworkBlocked", "status": "True", "message": "a port is closed; open it"});
     assert_finds(
