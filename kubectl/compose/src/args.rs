@@ -483,6 +483,9 @@ pub struct LogsArgs {
     /// Number of the replica, from 1
     #[arg(long)]
     pub index: Option<u32>,
+    /// Include the containers that were replaced within a day or since --since, and merge all logs by time
+    #[arg(long, conflicts_with = "index")]
+    pub replaced: bool,
     #[command(flatten)]
     pub prefix: PrefixFlags,
 }

@@ -1,5 +1,7 @@
 //! Reads a container's log line by line, and recognizes the lines that a repeated request returns again.
 
+pub mod replaced;
+
 use crate::client::{Http, query};
 use crate::error::Result;
 use bytes::Bytes;
@@ -7,6 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use jiff::Timestamp;
 use rkube_api::kinds::POD;
+use rkube_wire::diagnostics::DELETED_POD_PARAMETER;
 
 /// The length of a timestamp in RFC 3339 format with nanoseconds and an offset, and of the space after it.
 const MAX_TIMESTAMP_BYTES: usize = 36;
@@ -53,11 +56,17 @@ pub struct Lines {
 
 impl Request<'_> {
     pub async fn send(&self, http: &Http) -> Result<Lines> {
+        self.send_for(http, false).await
+    }
+
+    /// With `is_deleted`, requests the log of the most recently deleted pod of the name.
+    async fn send_for(&self, http: &Http, is_deleted: bool) -> Result<Lines> {
         let mut pairs = vec![
             ("container", self.container.to_owned()),
             ("timestamps", "true".into()),
             (self.instance.0, self.instance.1.to_string()),
         ];
+        pairs.extend(is_deleted.then(|| (DELETED_POD_PARAMETER, "true".into())));
         let since = self.position.map(|position| position.last).or(self.since);
         pairs.extend(since.map(|time| ("sinceTime", time.strftime("%FT%TZ").to_string())));
         pairs.extend(self.tail.map(|lines| ("tailLines", lines.to_string())));

@@ -123,18 +123,22 @@ pub fn container(ctx: &Context, pod: &Info, wanted: Option<&str>, quiet: bool) -
         }
         return Err(Error::msg(format!("container {wanted} not found in pod {}", pod.name)));
     }
-    let named = text(&pod.object["metadata"]["annotations"][DEFAULT_CONTAINER]);
-    if names.iter().any(|c| c == named) {
-        return Ok(named.to_owned());
-    }
-    let first = containers(&pod.object, false).into_iter().next().unwrap_or_default();
-    if names.len() > 1 && !quiet {
+    let default = default_container(&pod.object);
+    let is_annotated = pod.object["metadata"]["annotations"][DEFAULT_CONTAINER] == default;
+    if names.len() > 1 && !is_annotated && !quiet {
         let init = containers(&pod.object, false).len();
         let shown: Vec<String> = containers(&pod.object, false)
             .into_iter()
             .chain(names.iter().take(names.len() - init).map(|c| format!("{c} (init)")))
             .collect();
-        ctx.io.note(format!("Defaulted container {first:?} out of: {}", shown.join(", ")));
+        ctx.io.note(format!("Defaulted container {default:?} out of: {}", shown.join(", ")));
     }
-    Ok(first)
+    Ok(default)
+}
+
+/// The container that a pod's annotation names, or else its first.
+pub fn default_container(pod: &Value) -> String {
+    let named = text(&pod["metadata"]["annotations"][DEFAULT_CONTAINER]);
+    let annotated = containers(pod, true).into_iter().find(|name| name == named);
+    annotated.or_else(|| containers(pod, false).into_iter().next()).unwrap_or_default()
 }

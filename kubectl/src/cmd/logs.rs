@@ -1,5 +1,7 @@
 //! `logs`: prints and follows container logs.
 
+mod replaced;
+
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
 use rkube_kubectl_core::client::query;
@@ -24,6 +26,10 @@ pub struct LogsArgs {
     /// Print the log of the most recently deleted pod of this name, even if a new pod has the name
     #[arg(long, conflicts_with = "selector")]
     deleted: bool,
+    /// Print the logs of all pods of a workload or a selector, also of those deleted within a day or
+    /// since --since, merged by time
+    #[arg(long, conflicts_with_all = ["previous", "deleted", "limit_bytes", "insecure_skip_tls_verify_backend"])]
+    replaced: bool,
     /// Name of the container
     #[arg(long, short = 'c')]
     container: Option<String>,
@@ -68,6 +74,31 @@ pub struct LogsArgs {
     pod_running_timeout: std::time::Duration,
 }
 
+impl LogsArgs {
+    fn check_concurrency(&self, logs: usize) -> Result<()> {
+        if self.follow && logs > self.max_log_requests {
+            return Err(Error::msg(format!(
+                "you are attempting to follow {logs} log streams, but maximum allowed concurrency is {}, use --max-log-requests to increase the limit",
+                self.max_log_requests
+            )));
+        }
+        Ok(())
+    }
+
+    fn named_container(&self) -> Option<&str> {
+        self.container.as_deref().or(self.args.get(1).map(String::as_str))
+    }
+
+    /// With a selector, the default is the last 10 lines of each pod.
+    fn tail_lines(&self) -> Option<u64> {
+        self.tail.or(self.selector.as_ref().map(|_| 10)).and_then(|lines| lines.try_into().ok())
+    }
+
+    fn prefix_of(&self, pod: &str, container: &str) -> String {
+        if self.prefix { format!("[pod/{pod}/{container}] ") } else { String::new() }
+    }
+}
+
 /// One container's log.
 struct Source {
     path: String,
@@ -75,6 +106,9 @@ struct Source {
 }
 
 pub async fn run(ctx: &Context, args: &LogsArgs) -> Result<()> {
+    if args.replaced {
+        return replaced::run(ctx, args).await;
+    }
     let (pods, is_deleted) = chosen_pods(ctx, args).await?;
     let mut sources = Vec::new();
     for pod in &pods {
@@ -82,13 +116,7 @@ pub async fn run(ctx: &Context, args: &LogsArgs) -> Result<()> {
             sources.push(source(args, pod, &container, is_deleted));
         }
     }
-    if args.follow && sources.len() > args.max_log_requests {
-        return Err(Error::msg(format!(
-            "you are attempting to follow {} log streams, but maximum allowed concurrency is {}, use --max-log-requests to increase the limit",
-            sources.len(),
-            args.max_log_requests
-        )));
-    }
+    args.check_concurrency(sources.len())?;
     if args.follow && sources.len() > 1 {
         try_join_all(sources.iter().map(|s| show(ctx, args, s))).await?;
         return Ok(());
@@ -168,7 +196,7 @@ fn chosen_containers(ctx: &Context, args: &LogsArgs, pod: &Info) -> Result<Vec<S
     if args.all_containers {
         return Ok(pods::containers(&pod.object, true));
     }
-    let named = args.container.as_deref().or(args.args.get(1).map(String::as_str));
+    let named = args.named_container();
     let name = pods::container(ctx, pod, named, false).map_err(|_| {
         Error::msg(format!("container {} is not valid for pod {}", named.unwrap_or(""), pod.name))
     })?;
@@ -187,15 +215,12 @@ fn source(args: &LogsArgs, pod: &Info, container: &str, is_deleted: bool) -> Sou
     switch("previous", args.previous);
     switch("timestamps", args.timestamps);
     switch("insecureSkipTLSVerifyBackend", args.insecure_skip_tls_verify_backend);
-    // With a selector, default to the last 10 lines of each pod.
-    let tail = args.tail.or(args.selector.as_ref().map(|_| 10)).filter(|n| *n >= 0);
-    pairs.extend(tail.map(|n| ("tailLines", n.to_string())));
+    pairs.extend(args.tail_lines().map(|n| ("tailLines", n.to_string())));
     let since = args.since.map(|d| d.as_secs_f64().ceil() as i64).filter(|s| *s > 0);
     pairs.extend(since.map(|s| ("sinceSeconds", s.to_string())));
     pairs.extend(args.since_time.clone().map(|t| ("sinceTime", t)));
     pairs.extend(args.limit_bytes.map(|n| ("limitBytes", n.to_string())));
-    let prefix =
-        if args.prefix { format!("[pod/{}/{container}] ", pod.name) } else { String::new() };
+    let prefix = args.prefix_of(&pod.name, container);
     Source { path: format!("{}/log{}", pod.path(), query(&pairs)), prefix }
 }
 

@@ -6,6 +6,7 @@ use crate::docker::compose_project::{Project, RKUBECTL, assert_has};
 use crate::run::{eventually, finish, run};
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[
     ("up orders services, replaces only what changed, and down keeps data", up_and_down),
@@ -13,6 +14,7 @@ pub const TESTS: &[Test] = &[
     ("a failed dependency is explained, and foreign objects are left alone", failures),
     ("attached up returns an exit code and stops on an interrupt", attached),
     ("run passes streams and the exit code", one_off),
+    ("logs can include the replaced containers, merged by time", replaced_logs),
 ];
 
 fn fetch(address: &str, path: &str) -> Option<String> {
@@ -238,4 +240,72 @@ services:
     );
     project.progress("down");
     assert_eq!(project.names("pods"), "");
+}
+
+fn replaced_logs(cluster: &Cluster) {
+    let file = |greeting: &str| {
+        format!(
+            "services:
+  web: {{<<: *server, restart: always, environment: {{GREETING: {greeting}}}}}
+  web-other: {{<<: *server, restart: always, environment: {{GREETING: other}}}}"
+        )
+    };
+    let project = Project::new(cluster, "replaced", &file("one"));
+    let await_greeting = |service: &str, greeting: &str| {
+        eventually("the greeting", 30, || {
+            project.compose(&format!("logs {service}")).ok().contains(greeting).then_some(())
+        });
+    };
+    let say =
+        |service: &str, word: &str| project.sh(service, &format!("echo {word} >/proc/1/fd/1"));
+    project.progress("up --wait");
+    await_greeting("web", "one");
+    await_greeting("web-other", "other");
+    say("web-other", "between");
+    project.write(&file("two"));
+    project.progress("up --wait");
+    await_greeting("web", "two");
+
+    assert_eq!(project.compose("logs web").ok(), "web-1  | two\n");
+    let of_web = "one\nbye\ntwo\n";
+    assert_eq!(project.compose("logs --replaced --no-log-prefix web").ok(), of_web);
+    let merged = project.compose("logs --replaced --no-log-prefix").ok();
+    assert!(merged.ends_with("\nbetween\nbye\ntwo\n") && merged.lines().count() == 5, "{merged}");
+    let last = project.compose("logs --replaced --tail=1 web").ok();
+    let fields = Vec::from_iter(last.split_whitespace());
+    assert_eq!(fields[1..], ["|", "bye", "web-1", "|", "two"]);
+
+    let logs = |flags: &[&str]| cluster.rkubectl(&[&["-n", "replaced", "logs"], flags].concat());
+    assert_eq!(logs(&[fields[0]]).ok(), "one\nbye\n", "the label names the pod");
+    assert_eq!(logs(&["deploy/web"]).ok(), "two\n");
+    assert_eq!(logs(&["deploy/web", "--replaced"]).ok(), of_web);
+    assert_eq!(logs(&["-l", "compose.rkube.dev/service=web", "--replaced"]).ok(), of_web);
+    assert_has(&logs(&["deploy/web", "--replaced", "-c", "typo"]).fails(), &["such a container"]);
+
+    let mut followers = [
+        project.command(&["logs", "--replaced", "--follow", "--no-log-prefix", "web"]),
+        project.prepare(Command::new("timeout")),
+    ];
+    followers[1].args([
+        "120",
+        RKUBECTL,
+        "-n",
+        "replaced",
+        "logs",
+        "deploy/web",
+        "--replaced",
+        "-f",
+    ]);
+    let followers = followers.map(|mut command| {
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        let mut past = vec![0; of_web.len()];
+        child.stdout.as_mut().unwrap().read_exact(&mut past).unwrap();
+        assert_eq!(past, of_web.as_bytes());
+        child
+    });
+    project.progress("stop web");
+    for child in followers {
+        let rest = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+        assert_eq!(rest.replace("web-1 exited with code 7\n", ""), "bye\n");
+    }
 }

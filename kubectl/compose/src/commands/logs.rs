@@ -1,5 +1,7 @@
 //! `compose logs`, and the merged logs of an attached `up`.
 
+mod replaced;
+
 use super::control::services_of;
 use crate::args::{LogsArgs, PrefixFlags, ProjectFlags};
 use crate::project::Deployed;
@@ -15,7 +17,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::logs::{self, LongLines, Novelty, Position};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -55,7 +57,13 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     let start_of = |container: &Container<'_>| is_selected(container).then_some(start);
     let sources =
         tracker.read(|snapshot| printer.sources(snapshot, &start_of, &BTreeSet::new()))?;
-    if !args.follow || until.is_some_and(|until| until <= ctx.now()) {
+    let follows = args.follow && until.is_none_or(|until| until > ctx.now());
+    if args.replaced {
+        printer.print_merged(tracker, &services, &sources, start).await?;
+        if !follows {
+            return Ok(());
+        }
+    } else if !follows {
         let mut errors = Vec::new();
         for mut source in sources {
             errors.extend(printer.print_attempts(&mut source, false).await.err());
@@ -156,13 +164,16 @@ pub struct Printer<'a> {
     width: Cell<usize>,
     /// The labels in the order of their first use, which determines their colors.
     labels: RefCell<Vec<String>>,
+    /// Where the logs that were merged have ended, by [`Source::key`].
+    printed: BTreeMap<(String, String), Position>,
 }
 
 impl<'a> Printer<'a> {
     pub fn new(session: &'a Session<'a>, flags: PrefixFlags, timestamps: bool) -> Self {
         let width = Cell::default();
         let labels = RefCell::default();
-        Printer { session, flags, timestamps, since: None, until: None, width, labels }
+        let printed = BTreeMap::new();
+        Printer { session, flags, timestamps, since: None, until: None, width, labels, printed }
     }
 
     /// Widens the prefixes to fit the containers of some services.
@@ -213,7 +224,8 @@ impl<'a> Printer<'a> {
             let (label, color) = self.label(&container.name(&self.session.project));
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
-            Some(Source { key, pod, label, color, start, restarts, position: None })
+            let position = self.printed.get(&key).copied();
+            Some(Source { key, pod, label, color, start, restarts, position })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
     }
@@ -280,7 +292,7 @@ impl<'a> Printer<'a> {
                 && reported.as_ref() != Some(&exit)
             {
                 let text = format!("{} exited with code {}", source.label, exit["exitCode"]);
-                self.session.ctx.io.print_raw(self.colored(&source, printable(&text)) + "\n");
+                self.session.ctx.io.print_raw(self.colored(source.color, printable(&text)) + "\n");
                 reported = Some(exit);
             }
             let restarted = tracker.until(|snapshot| {
@@ -369,7 +381,12 @@ impl<'a> Printer<'a> {
                 }
                 if is_shown {
                     output.extend(
-                        [self.prefix(source, line.time).as_bytes(), &line.text, b"\n"].concat(),
+                        [
+                            self.prefix(&source.label, source.color, line.time).as_bytes(),
+                            &line.text,
+                            b"\n",
+                        ]
+                        .concat(),
                     );
                 }
             }
@@ -378,7 +395,7 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    fn prefix(&self, source: &Source, time: Option<Timestamp>) -> String {
+    fn prefix(&self, label: &str, color: u8, time: Option<Timestamp>) -> String {
         let time = match time {
             Some(time) if self.timestamps => format!("{time:.9} "),
             _ => String::new(),
@@ -386,13 +403,13 @@ impl<'a> Printer<'a> {
         if self.flags.no_log_prefix {
             time
         } else {
-            self.colored(source, format!("{:1$}  | ", source.label, self.width.get())) + &time
+            self.colored(color, format!("{:1$}  | ", label, self.width.get())) + &time
         }
     }
 
-    fn colored(&self, source: &Source, text: String) -> String {
+    fn colored(&self, color: u8, text: String) -> String {
         if self.session.uses_color() && !self.flags.no_color {
-            format!("\x1b[{}m{text}\x1b[0m", source.color)
+            format!("\x1b[{color}m{text}\x1b[0m")
         } else {
             text
         }
