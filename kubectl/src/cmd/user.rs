@@ -1,5 +1,7 @@
 //! `user`: kubeconfigs for people and CI jobs. [`rkube_wire::users`] describes what is stored.
 
+mod escalation;
+
 use crate::listing::Output;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -136,6 +138,14 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         "clusters": [{"name": label, "cluster": cluster}], "users": [{"name": context, "user": {"token": token}}],
         "contexts": [{"name": context, "context": selection}]})));
     ctx.io.note(format!("user {name} created: {} until {expires}", grant_text(role, &namespace)));
+    match escalation::warning(http, name, &namespace).await {
+        Ok(None) => {}
+        Ok(Some(warning)) => ctx.io.note(warning),
+        Err(error) => ctx.io.note(format!(
+            "Failed to check whether {name} can become root on a node: {}",
+            error.unprefixed()
+        )),
+    }
     Ok(())
 }
 
