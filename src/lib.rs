@@ -20,7 +20,7 @@ mod storage;
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches};
-use cli::{Cli, Command, LogFormat, NodeCommand, service_config, user_defaults};
+use cli::{Cli, Command, LogFormat, NodeCommand, service_config, usage, user_defaults};
 use repeats::Repeats;
 use rkube_admin::{backup, config_file, image, kubeconfig, member, rotate, snapshot, token};
 use rkube_install::cleanup;
@@ -30,6 +30,9 @@ use std::process::ExitCode;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt};
+
+/// The exit code with which clap reports other usage errors.
+const USAGE_ERROR: u8 = 2;
 
 /// Runs the command line and prints any error to standard error.
 pub fn main() -> ExitCode {
@@ -42,11 +45,18 @@ pub fn main() -> ExitCode {
 fn try_main() -> Result<ExitCode> {
     let command =
         user_defaults::apply(Cli::command().version(rkube_process::version::for_people()));
+    let mut command = usage::group_commands(command);
     let args = config_file::expand(std::env::args_os().collect(), &command)?;
-    let cli = match command.try_get_matches_from(args) {
+    let cli = match command.try_get_matches_from_mut(&args) {
         Ok(matches) => Cli::from_arg_matches(&matches)?,
-        Err(error) => error.exit(),
+        Err(error) => {
+            let Some(text) = usage::explain(&error, &command, &args) else { error.exit() };
+            eprintln!("{text}");
+            return Ok(ExitCode::from(USAGE_ERROR));
+        }
     };
+    // A server must not keep the definition of its command line in memory.
+    drop(command);
     // These steps need a process with one thread, and logging starts a second one.
     let success = |()| ExitCode::SUCCESS;
     let launch = match &cli.command {

@@ -1,7 +1,8 @@
 //! The command line: global flags, and each command's flags from its module.
 
+pub mod equivalents;
 mod examples;
-mod groups;
+pub mod groups;
 
 use crate::cmd;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -16,7 +17,8 @@ use rkube_kubectl_core::flags::GlobalFlags;
     disable_help_subcommand = true,
     infer_long_args = false,
     args_override_self = true,
-    max_term_width = 100
+    max_term_width = 100,
+    after_help = examples::ROOT
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -213,7 +215,28 @@ pub fn command() -> Command {
             })
             .mut_subcommands(switches_take_values)
     }
-    groups::apply(rkube_compose_cli::shadow_global_flags(switches_take_values(Cli::command())))
+    complete(switches_take_values(Cli::command()))
+}
+
+fn complete(root: Command) -> Command {
+    groups::apply(rkube_compose_cli::shadow_global_flags(root), &groups::OF_RKUBECTL)
+}
+
+/// The help that `request` stands for. It shows boolean flags without their optional values, and the global flags only
+/// for the program itself.
+pub fn help(request: &clap::Error, args: &[String]) -> String {
+    let is_root = verb_path(args) == "rkubectl";
+    let root = Cli::command().mut_args(|arg| if is_root { arg } else { arg.hide(true) });
+    match complete(root).try_get_matches_from(args) {
+        Err(help) if help.kind() == request.kind() && is_root => help.to_string(),
+        Err(help) if help.kind() == request.kind() => {
+            format!(
+                "{help}\nUse \"rkubectl options\" for the flags of all commands, such as --namespace.\n"
+            )
+        }
+        // The line also gives a value to a boolean flag.
+        _ => request.to_string(),
+    }
 }
 
 /// Parses a command line.
@@ -233,8 +256,44 @@ pub fn unknown_verb(args: &[std::ffi::OsString]) -> bool {
     !first.starts_with('-') && command().find_subcommand(first.as_ref()).is_none()
 }
 
-/// Formats a usage error as kubectl does. `None` for output that is left to clap, such as help.
+/// Formats a usage error, and names the command that Docker's words or those of `rkube` stand for. `None` for output that
+/// is left to clap, such as help.
 pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<String> {
+    let text = kubectl_usage_error(error, args)?;
+    let words = from_command(&command(), args);
+    let Some(verb) = words.first() else { return Some(text) };
+    Some(if command().find_subcommand(verb).is_some() {
+        match equivalents::of_misused_command(words) {
+            Some(hint) => format!("{}\n\n{hint}", text.split("\n\n").next().unwrap_or_default()),
+            None => text,
+        }
+    } else {
+        match equivalents::of_unknown_command(words) {
+            Some(hint) => format!("error: unknown command {verb:?} for \"rkubectl\"\n\n{hint}"),
+            None => text,
+        }
+    })
+}
+
+/// A command line without the program's name and the flags before the command.
+pub fn from_command<'a>(root: &Command, args: &'a [String]) -> &'a [String] {
+    let is_followed_by_value = |flag: &str| {
+        let is_named = |arg: &&Arg| {
+            arg.get_long().is_some_and(|long| flag == format!("--{long}"))
+                || arg.get_short().is_some_and(|short| flag == format!("-{short}"))
+        };
+        let arg = root.get_arguments().find(is_named);
+        arg.is_some_and(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
+    };
+    let mut rest = args.get(1..).unwrap_or_default();
+    while let Some(flag) = rest.first().filter(|word| word.starts_with('-')) {
+        rest = rest.get(1 + usize::from(is_followed_by_value(flag))..).unwrap_or_default();
+    }
+    rest
+}
+
+/// Formats a usage error as kubectl does.
+fn kubectl_usage_error(error: &clap::Error, args: &[String]) -> Option<String> {
     use clap::error::{ContextKind, ContextValue, ErrorKind};
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(s)) => Some(s.clone()),
@@ -255,7 +314,7 @@ pub fn explain_usage_error(error: &clap::Error, args: &[String]) -> Option<Strin
             let hint = if near.is_empty() {
                 String::new()
             } else {
-                format!("\n\nDid you mean this?\n\t{}", near.join("\n\t"))
+                format!("\n\n{}", equivalents::did_you_mean(&near))
             };
             Some(format!("error: unknown command {name:?} for {path:?}{hint}"))
         }
@@ -406,6 +465,42 @@ mod tests {
             "error: unknown flag: --nope\nSee 'rkubectl get --help' for usage."
         );
         assert_eq!(usage_error("rkubectl run x"), "error: required flag(s) \"image\" not set");
+    }
+
+    #[test]
+    fn words_of_docker_and_rkube_name_their_equivalents() {
+        for (line, meant) in [
+            ("ps -a", "rkubectl docker ps\n\trkubectl compose ps\n\trkubectl get pods"),
+            ("-n shop rm web", "rkubectl docker rm web"),
+            ("login -p secret", "rkubectl docker login"),
+            ("network create n", "rkubectl docker network create"),
+            ("volume rm data", "rkubectl docker volume rm"),
+            ("run -p 80:80 nginx", "rkubectl docker run"),
+            ("run -v data:/data nginx", "rkubectl docker run"),
+            ("run -it --rm alpine", "rkubectl docker run"),
+            ("up -d", "rkubectl compose up\n\trkube up (starts a cluster on this machine)"),
+            ("doctor", "rkube doctor"),
+        ] {
+            let error = usage_error(&format!("rkubectl {line}"));
+            assert!(error.ends_with(&format!("\n\nDid you mean this?\n\t{meant}")), "{error}");
+        }
+        assert!(usage_error("rkubectl commit web").contains("docs/migration.md"));
+        assert!(!usage_error("rkubectl run web --image=nginx -d").contains("docker"));
+    }
+
+    #[test]
+    fn help_of_a_command_omits_global_flags_and_values_of_switches() {
+        let help_of = |line: &str| {
+            let args: Vec<String> = line.split(' ').map(Into::into).collect();
+            help(&parse(args.iter().map(Into::into)).unwrap_err(), &args)
+        };
+        let restore = help_of("rkubectl volume restore --help");
+        assert!(restore.contains("--yes ") && restore.contains("rkubectl options"), "{restore}");
+        assert!(!restore.contains("--kubeconfig") && !restore.contains("[=<"), "{restore}");
+        assert!(!help_of("rkubectl compose logs -h").contains("--kubeconfig"));
+        assert!(help_of("rkubectl delete --wait=false --help").contains("--wait"));
+        let root = help_of("rkubectl --help");
+        assert!(root.contains("--kubeconfig") && root.contains("Examples:"), "{root}");
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
             }
             // Help goes to stdout. A command group without a subcommand also exits with an error.
             None => {
-                io.print(e.to_string());
+                io.print(cli::help(&e, &texts));
                 u8::from(e.use_stderr() && args.len() > 1)
             }
         }

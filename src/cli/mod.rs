@@ -9,6 +9,7 @@ mod access;
 mod examples;
 pub mod service_config;
 pub mod setting_rules;
+pub mod usage;
 pub mod user_defaults;
 
 use access::AccessArgs;
@@ -30,7 +31,7 @@ use std::time::Duration;
 /// context.
 const DEFAULT_LOG: &str = "info,kube_client=off";
 
-/// Run and administer rkube, a Kubernetes-compatible orchestrator in one binary.
+/// Run and administer rkube, a Kubernetes-compatible orchestrator. Its client rkubectl deploys applications.
 #[derive(Debug, Parser)]
 #[command(name = "rkube", version, propagate_version = true, args_override_self = true)]
 #[command(after_help = examples::ROOT)]

@@ -1,6 +1,16 @@
 //! The examples in the help of the top-level commands. A test in the root crate (`src/reference`)
 //! parses every command line.
 
+pub const ROOT: &str = "Examples:
+  # Run the Compose project of the current directory
+  rkubectl compose up --wait
+
+  # Deploy a manifest, and list its pods
+  rkubectl apply -f app.yaml && rkubectl get pods
+
+  # Find out what is wrong, and how to fix it
+  rkubectl why -A";
+
 pub const GET: &str = "Examples:
   # List the pods of all namespaces with their nodes and IPs
   rkubectl get pods -A -o wide
@@ -115,6 +125,9 @@ pub const LOGS: &str = "Examples:
 
   # Read the log of a container from before its last restart
   rkubectl logs db-0 -c postgres --previous
+
+  # Read the last hour of a deployment across its updates
+  rkubectl logs deploy/web --replaced --since=1h --prefix
 
   # Read the log of the pod that a StatefulSet has replaced
   rkubectl logs db-0 --deleted

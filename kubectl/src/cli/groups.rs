@@ -1,9 +1,9 @@
-//! The groups in which `rkubectl --help` lists the commands.
+//! The groups in which `--help` lists the commands.
 
 use clap::Command;
 use std::fmt::Write;
 
-const GROUPS: [(&str, &str); 9] = [
+pub(super) const OF_RKUBECTL: [(&str, &str); 9] = [
     ("Commands that kubectl lacks", "compose build builder why plan history undo volume console"),
     ("Operate a cluster", "cluster user notify"),
     ("View objects", "get describe events top wait explain"),
@@ -15,17 +15,17 @@ const GROUPS: [(&str, &str); 9] = [
     ("Other commands", "version completion plugin options"),
 ];
 
-/// Replaces clap's single list of commands.
-pub fn apply(root: Command) -> Command {
+/// Replaces clap's single list of commands. A group has a heading, and names that spaces separate.
+pub fn apply(root: Command, groups: &[(&str, &str)]) -> Command {
     let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
-    for (heading, names) in GROUPS {
+    for (heading, names) in groups {
         _ = writeln!(template, "\n{heading}:");
         for name in names.split(' ') {
             let about = root.find_subcommand(name).and_then(Command::get_about);
             _ = writeln!(template, "  {name:15}{}", about.cloned().unwrap_or_default());
         }
     }
-    root.help_template(template + "\nGlobal options:\n{options}")
+    root.help_template(template + "\nGlobal options:\n{options}{after-help}")
 }
 
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod tests {
     #[test]
     fn each_command_is_in_one_group() {
         let mut root = crate::cli::command();
-        let mut listed = Vec::from_iter(GROUPS.iter().flat_map(|(_, names)| names.split(' ')));
+        let mut listed = Vec::from_iter(OF_RKUBECTL.iter().flat_map(|(_, names)| names.split(' ')));
         let mut defined = Vec::from_iter(root.get_subcommands().map(Command::get_name));
         listed.sort_unstable();
         defined.sort_unstable();

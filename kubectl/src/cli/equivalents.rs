@@ -1,0 +1,91 @@
+//! What a user means who types a command of Docker, or one of the other program.
+
+/// The commands that `rkubectl docker` has under Docker's names.
+const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull push tag images rmi cp inspect login logout \
+    network volume";
+/// The commands of `rkube`. A test there compares them.
+pub const OF_RKUBE: &str = "up server agent doctor install upgrade stop uninstall token member snapshot backup rotate image \
+    kubeconfig node cleanup hollow";
+/// Further meanings of Docker's words.
+const OTHERS: [(&str, &[&str]); 14] = [
+    ("buildx", &["rkubectl build"]),
+    ("container", &["rkubectl docker ps"]),
+    ("context", &["rkubectl config get-contexts"]),
+    ("down", &["rkubectl compose down"]),
+    ("image", &["rkubectl docker images"]),
+    ("images", &["rkube image list"]),
+    ("info", &["rkubectl cluster-info"]),
+    ("load", &["rkube image load"]),
+    ("ps", &["rkubectl compose ps", "rkubectl get pods"]),
+    ("stack", &["rkubectl compose up"]),
+    ("stats", &["rkubectl top pods"]),
+    ("swarm", &["rkubectl cluster create"]),
+    ("system", &["rkubectl builder du", "rkubectl builder prune"]),
+    ("up", &["rkubectl compose up"]),
+];
+const WITHOUT_EQUIVALENT: &str =
+    "commit export import pause port rename save search service unpause update";
+/// The flags of `docker run` that `rkubectl run` lacks, or that mean something else to it.
+const RUN_FLAGS: &str = "-d -e -p -P -u -v -w --detach --entrypoint --env-file --mount --name --net --network --publish \
+    --volume --workdir";
+
+fn has(words: &str, word: &str) -> bool {
+    words.split(' ').any(|known| known == word)
+}
+
+/// The text after the error about the unknown command `words[0]` of either program, if the word is known elsewhere.
+pub fn of_unknown_command(words: &[String]) -> Option<String> {
+    let word = words.first()?.as_str();
+    // The next word may be a subcommand or a type. Later ones are not repeated, because they may be secret.
+    let is_plain = |next: &&String| next.bytes().all(|byte| byte.is_ascii_lowercase());
+    let typed = match words.get(1).filter(is_plain) {
+        Some(next) => format!("{word} {next}"),
+        None => word.to_owned(),
+    };
+    let mut commands = Vec::new();
+    if super::command().find_subcommand(word).is_some() {
+        commands.push(format!("rkubectl {typed}"));
+    }
+    if has(OF_DOCKER, word) {
+        commands.push(format!("rkubectl docker {typed}"));
+    }
+    let others = OTHERS.iter().filter(|(known, _)| *known == word);
+    commands.extend(others.flat_map(|(_, meanings)| *meanings).map(ToString::to_string));
+    if has(OF_RKUBE, word) {
+        // `rkube stop` stops the node, which the user of Docker does not want.
+        commands.push(match word {
+            "stop" => "rkube stop (stops rkube on this machine)".to_owned(),
+            "up" => "rkube up (starts a cluster on this machine)".to_owned(),
+            _ => format!("rkube {word}"),
+        });
+    }
+    if has(WITHOUT_EQUIVALENT, word) {
+        return Some(format!(
+            "rkube has no `docker {word}`; docs/migration.md lists what it has instead."
+        ));
+    }
+    (!commands.is_empty()).then(|| did_you_mean(&commands))
+}
+
+/// The text after the error about a command that exists, if the `words` from its name on are meant for Docker.
+pub fn of_misused_command(words: &[String]) -> Option<String> {
+    let words = Vec::from_iter(words.iter().map(String::as_str).take_while(|word| *word != "--"));
+    let has_flag = |flags: &str| {
+        words.iter().any(|word| has(flags, word.split_once('=').map_or(*word, |(flag, _)| flag)))
+    };
+    let has_image = words.iter().any(|word| word.starts_with("--image"));
+    let meant = match words[..] {
+        ["run", ..] if !has_image && (has_flag(RUN_FLAGS) || has_flag("--rm")) => {
+            "docker run".to_owned()
+        }
+        ["volume", verb @ ("create" | "rm" | "inspect"), ..] => format!("docker volume {verb}"),
+        ["up", ..] if has_flag("-d --detach --build --wait -f --file") => "compose up".to_owned(),
+        ["stop", name, ..] if !name.starts_with('-') => "docker stop".to_owned(),
+        _ => return None,
+    };
+    Some(did_you_mean(&[format!("rkubectl {meant}")]))
+}
+
+pub(super) fn did_you_mean(commands: &[String]) -> String {
+    format!("Did you mean this?\n\t{}", commands.join("\n\t"))
+}
