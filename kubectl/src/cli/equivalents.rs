@@ -7,7 +7,7 @@ const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull 
 pub const OF_RKUBE: &str = "up server agent doctor install upgrade stop uninstall token member snapshot backup rotate image \
     kubeconfig node cleanup hollow";
 /// Further meanings of Docker's words.
-const OTHERS: [(&str, &[&str]); 14] = [
+const OTHERS: [(&str, &[&str]); 15] = [
     ("buildx", &["rkubectl build"]),
     ("container", &["rkubectl docker ps"]),
     ("context", &["rkubectl config get-contexts"]),
@@ -22,6 +22,7 @@ const OTHERS: [(&str, &[&str]); 14] = [
     ("swarm", &["rkubectl cluster create"]),
     ("system", &["rkubectl builder du", "rkubectl builder prune"]),
     ("up", &["rkubectl compose up"]),
+    ("version", &["rkube --version"]),
 ];
 const WITHOUT_EQUIVALENT: &str =
     "commit export import pause port rename save search service unpause update";
