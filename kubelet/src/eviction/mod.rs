@@ -77,10 +77,6 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     let mut manager =
         Manager { context, orders, thresholds, evaluator, images: None, reported: None };
     loop {
-        // A shortage that ends with the builds causes no pressure condition.
-        if let Some(threshold) = manager.met_hard_threshold() {
-            manager.preempt_builds(threshold).await;
-        }
         let evaluation = manager.evaluate().await;
         // A soft threshold cancels builds only after its grace period.
         if let Some(threshold) = &evaluation.starved
@@ -114,16 +110,15 @@ fn observe_memory() -> Observation {
 }
 
 impl Manager {
-    fn met_hard_threshold(&self) -> Option<&Threshold> {
-        let seen = self.observe();
+    fn met_hard_threshold(&self, seen: &Observations) -> Option<&Threshold> {
         let mut hard = self.thresholds.iter().filter(|threshold| threshold.grace.is_none());
-        hard.find(|threshold| is_met(threshold, &seen, false))
+        hard.find(|threshold| is_met(threshold, seen, false))
     }
 
     async fn wait_for_shortage_during_builds(&self) {
         loop {
             self.context.builds.running.wait_for_any().await;
-            if self.met_hard_threshold().is_some() {
+            if self.met_hard_threshold(&self.observe()).is_some() {
                 return;
             }
             tokio::time::sleep(BUILD_INTERVAL).await;
@@ -161,7 +156,12 @@ impl Manager {
             let image_fs = self.context.runtime.image_fs().await.ok().flatten();
             self.images = image_fs.map(|fs| fs.mountpoint.into());
         }
-        let seen = self.observe();
+        let mut seen = self.observe();
+        // A shortage that ends with the builds causes no pressure condition.
+        if let Some(threshold) = self.met_hard_threshold(&seen) {
+            self.preempt_builds(threshold).await;
+            seen = self.observe();
+        }
         let transition = self.context.config.eviction_transition_seconds.map(Duration::from_secs);
         let evaluation =
             self.evaluator.evaluate(&self.thresholds, &seen, Instant::now(), transition);
