@@ -78,9 +78,6 @@ pub async fn run(
         shared.delete_lease(lease).await;
     }
     drop(permit);
-    if let Err(error) = shared.cache.trim(shared.cache.limit).await {
-        tracing::warn!(error = format!("{error:#}"), "failed to trim the build cache");
-    }
 }
 
 impl Build {

@@ -1,6 +1,7 @@
-//! Downloads the URLs of `ADD`, with the node's trusted certificates and proxy variables.
+//! Downloads the URLs of `ADD`.
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use crate::node::Node;
+use anyhow::{Context as _, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -10,10 +11,8 @@ use http::{Request, Response, Uri};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
-use rkube_transport::http::{connect, handshake, resolve_location};
-use rkube_transport::tls::{self, Verifier};
+use rkube_transport::http::{handshake, resolve_location};
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The timeout for the response, and for each part of its body.
@@ -21,11 +20,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_REDIRECTS: usize = 10;
 
 /// Requests a URL. Returns the file's modification time in Unix seconds, or 0, and its content.
-pub async fn get(url: &str) -> Result<(i64, impl Stream<Item = io::Result<Bytes>> + use<>)> {
+pub async fn get(
+    node: &dyn Node,
+    url: &str,
+) -> Result<(i64, impl Stream<Item = io::Result<Bytes>> + use<>)> {
     let mut url: Uri = url.parse()?;
     for _ in 0..=MAX_REDIRECTS {
-        let response =
-            tokio::time::timeout(READ_TIMEOUT, request(&url)).await.context("no response")??;
+        let response = tokio::time::timeout(READ_TIMEOUT, request(node, &url))
+            .await
+            .context("no response")??;
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
         if let Some(location) = header(LOCATION)
             && response.status().is_redirection()
@@ -57,7 +60,7 @@ fn authority(url: &Uri) -> (Option<&str>, &str) {
     authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host))
 }
 
-async fn request(url: &Uri) -> Result<Response<Incoming>> {
+async fn request(node: &dyn Node, url: &Uri) -> Result<Response<Incoming>> {
     let (user, host) = authority(url);
     let scheme = url.scheme_str().unwrap_or_default();
     if !["http", "https"].contains(&scheme) {
@@ -71,8 +74,7 @@ async fn request(url: &Uri) -> Result<Response<Incoming>> {
         request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
     }
     let mut request = request.body(Empty::<Bytes>::new())?;
-    let tls = || Arc::new(tls::client(Verifier::system()).with_no_client_auth());
-    let stream = connect(&mut request, tls).await.map_err(|error| anyhow!(error))?;
+    let stream = node.connect(&mut request).await?;
     Ok(handshake(stream).await?.0.send_request(request).await?)
 }
 

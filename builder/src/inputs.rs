@@ -186,7 +186,8 @@ impl Build {
                 return Ok((digest, 0));
             }
         }
-        let (mtime, content) = self.progress.until_cancelled(download::get(url)).await??;
+        let (mtime, content) =
+            self.progress.until_cancelled(download::get(&*self.node, url)).await??;
         let cancel = self.progress.cancel.clone();
         let cancelled = futures::stream::iter([cancel.clone()]).filter_map(async |cancel| {
             cancel.is_cancelled().then(|| Err(std::io::Error::other(CANCELLED)))

@@ -2,10 +2,15 @@
 
 use anyhow::Result;
 use async_trait::async_trait;
+use bytes::Bytes;
+use http::Request;
+use http_body_util::Empty;
 use rkube_cri::Store;
 use rkube_cri::config::{LinuxContainerConfig, PodSandboxConfig};
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::PlatformImage;
+use rkube_dockerfile::Network;
+use rkube_transport::proxy::Stream;
 use std::path::PathBuf;
 
 /// The agent's services for one build. An error is a message for the user.
@@ -19,6 +24,10 @@ pub trait Node: Send + Sync + 'static {
     async fn is_registered(&self, manifest: &Descriptor) -> bool;
     /// Turns a stored manifest into an image, or renews the time for which the node keeps it unpublished.
     async fn register(&self, manifest: &Descriptor) -> Result<()>;
+    /// Connects to the server of a download, and adapts the request to that connection.
+    async fn connect(&self, request: &mut Request<Empty<Bytes>>) -> Result<Stream>;
+    /// Rejects a command that the build may not run in this network or as this user.
+    fn check_command(&self, network: Network, uid: u32) -> Result<()>;
     /// Starts a sandbox in the pod network or in the node's.
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox>;
     /// Removes a sandbox with its containers.

@@ -1,4 +1,4 @@
-//! The state that all builds of a node share.
+//! The state that the builds of one [owner](crate::owners) share on a node.
 
 use crate::cache::{Cache, LEASE_PREFIX};
 use crate::digest;
@@ -6,12 +6,13 @@ use crate::task::blocking;
 use crate::workspace::Workspace;
 use anyhow::Result;
 use rkube_cri::{Containerd, Store};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 /// The version of the directory layout, the records and the cache keys.
-const CACHE_VERSION: &str = "1";
+pub const CACHE_VERSION: &str = "1";
 /// Further builds wait.
 const MAX_BUILDS: usize = 32;
 /// How many steps of all builds execute at once, for each CPU. Steps often wait for the network.
@@ -27,19 +28,22 @@ pub struct Settings {
     pub cache_bytes: u64,
 }
 
+#[derive(Clone)]
 pub struct Shared {
     pub runtime: Containerd,
     pub store: Store,
     pub snapshotter: String,
     pub workspace: Workspace,
     pub cache: Arc<Cache>,
-    pub builds: Semaphore,
-    pub steps: Semaphore,
+    pub builds: Arc<Semaphore>,
+    pub steps: Arc<Semaphore>,
 }
 
 impl Shared {
+    /// See [`Cache::open`] for `leases`.
     pub async fn open(
         Settings { directory, endpoint, cache_bytes }: &Settings,
+        leases: &mut BTreeSet<String>,
     ) -> Result<Arc<Self>> {
         rkube_process::dir::make_private(directory)?;
         let work = directory.join("work");
@@ -48,11 +52,24 @@ impl Shared {
         let store = Store::new(endpoint);
         let snapshotter = runtime.snapshotter().await?;
         let directory = directory.join(format!("cache-{CACHE_VERSION}"));
-        let cache = Cache::open(directory, *cache_bytes, workspace.clone(), store.clone()).await?;
+        let cache =
+            Cache::open(directory, *cache_bytes, workspace.clone(), store.clone(), leases).await?;
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let builds = Semaphore::new(MAX_BUILDS);
-        let steps = Semaphore::new(cpus * MAX_STEPS_PER_CPU);
+        let builds = Arc::new(Semaphore::new(MAX_BUILDS));
+        let steps = Arc::new(Semaphore::new(cpus * MAX_STEPS_PER_CPU));
         Ok(Arc::new(Self { runtime, store, snapshotter, workspace, cache, builds, steps }))
+    }
+
+    /// The state for another owner, which differs only in its cache.
+    pub async fn with_cache(
+        &self,
+        directory: PathBuf,
+        leases: &mut BTreeSet<String>,
+    ) -> Result<Arc<Self>> {
+        let workspace = self.workspace.clone();
+        let cache =
+            Cache::open(directory, self.cache.limit, workspace, self.store.clone(), leases).await?;
+        Ok(Arc::new(Self { cache, ..self.clone() }))
     }
 
     /// Creates a lease, which the next process deletes unless a cache entry names it.

@@ -1,5 +1,7 @@
 //! The shared image controller: keeps two copies of each built or loaded image, and drops an image from the catalog
 //! once it has had neither a name nor a workload for an hour. The agents then delete their copies.
+//!
+//! It also removes the names of expired builds, and the catalog of a namespace that is deleted.
 
 use crate::context::Context;
 use async_trait::async_trait;
@@ -9,24 +11,24 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Node, PodSpec, PodTemplateSpec, ReplicationController,
+    ConfigMap, Namespace, Node, PodSpec, PodTemplateSpec, ReplicationController,
 };
-use kube::api::Patch;
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, copy_path, digest_of};
+use kube::api::{ObjectMeta, Patch};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Catalogs, Entry, UsedImages, copy_path};
 use rkube_api::object::typed::is_node_ready;
 use rkube_runtime::{
     ActError, Cached, Caches, Change, Controller, ObjectKey, Plan, Pod, Reconcile, Store, WorkQueue,
 };
 use serde::Deserialize;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 const NAME: &str = "shared-image-controller";
 /// How long an image without a name or a workload is kept.
 const UNUSED_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
-/// How often workloads are searched while an image has no name. Their events are too frequent to be triggers.
+/// How often workloads are searched while an image can expire. Their events are too frequent to be triggers.
 const USAGE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a node may take to copy an image.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -35,16 +37,28 @@ const WORKERS: usize = 3;
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 enum Key {
     Usage,
-    /// The copies of the image with this digest.
-    Copies(String),
+    /// The copies of an image in the catalog of a namespace, or else in that of the cluster.
+    Copies {
+        namespace: Option<String>,
+        digest: String,
+    },
+}
+
+/// The images that workloads name.
+#[derive(Default)]
+struct Usage {
+    everywhere: UsedImages,
+    by_namespace: BTreeMap<String, UsedImages>,
 }
 
 enum View {
-    /// The catalog, its ConfigMap, and the digests that workloads name; `None` until all are listed.
     Usage {
         map: Arc<ConfigMap>,
-        catalog: Catalog,
-        used: Option<BTreeSet<String>>,
+        catalogs: Catalogs,
+        /// The namespaces that have a catalog, and are terminating or gone.
+        deleted: Vec<String>,
+        /// `None` until all workloads are listed.
+        used: Option<Usage>,
     },
     Copies {
         entry: Entry,
@@ -54,8 +68,8 @@ enum View {
 
 #[derive(Debug, PartialEq)]
 enum Action {
-    /// Replace the catalog of the view.
-    Write(Catalog),
+    /// Replace the catalogs of the view.
+    Write(Catalogs),
     /// Copy the image to the first of these nodes that accepts it, and record that node.
     Copy(Vec<String>),
 }
@@ -69,10 +83,21 @@ impl Reconcile for Reconciler {
     fn reconcile(&self, view: &View, now: Timestamp) -> Plan<Action> {
         let mut plan = Plan::none();
         match view {
-            View::Usage { catalog, used, .. } => {
-                let pruned = used.as_ref().map(|used| prune(catalog, used, now));
-                plan.actions.extend(pruned.filter(|new| new != catalog).map(Action::Write));
-                plan.recheck_after = has_unnamed(catalog).then_some(USAGE_INTERVAL);
+            View::Usage { catalogs, deleted, used, .. } => {
+                let mut pruned = catalogs.clone();
+                pruned.namespaces.retain(|name, _| !deleted.contains(name));
+                if let Some(used) = used {
+                    pruned.cluster = prune(&pruned.cluster, &used.everywhere, now);
+                    for (name, catalog) in &mut pruned.namespaces {
+                        let none = UsedImages::default();
+                        *catalog =
+                            prune(catalog, used.by_namespace.get(name).unwrap_or(&none), now);
+                    }
+                }
+                if pruned != *catalogs {
+                    plan.push(Action::Write(pruned));
+                }
+                plan.recheck_after = can_expire(catalogs).then_some(USAGE_INTERVAL);
             }
             View::Copies { entry, .. } if entry.unused_since.is_some() => {}
             View::Copies { entry, nodes } => {
@@ -86,14 +111,20 @@ impl Reconcile for Reconciler {
     }
 }
 
-fn has_unnamed(catalog: &Catalog) -> bool {
-    BTreeSet::from_iter(catalog.names.values()).len() < catalog.images.len()
+/// Whether an image has no name, or may lose it.
+fn can_expire(catalogs: &Catalogs) -> bool {
+    catalogs.iter().any(|(_, catalog)| {
+        let has_unnamed = BTreeSet::from_iter(catalog.names.values()).len() < catalog.images.len();
+        has_unnamed || !catalog.superseded_names().is_empty()
+    })
 }
 
-/// Records since when each image is unused, and drops those that have expired.
-fn prune(catalog: &Catalog, used: &BTreeSet<String>, now: Timestamp) -> Catalog {
-    let named = BTreeSet::from_iter(catalog.names.values());
+/// Removes expired names, records since when each image is unused, and drops those that have expired.
+fn prune(catalog: &Catalog, used: &UsedImages, now: Timestamp) -> Catalog {
+    let expired = catalog.expired_names(used, now);
     let mut pruned = catalog.clone();
+    pruned.names.retain(|name, _| !expired.contains(name));
+    let named = BTreeSet::from_iter(pruned.names.values());
     pruned.images.retain(|digest, entry| {
         let is_unused = !named.contains(digest) && !used.contains(digest);
         entry.unused_since = is_unused.then(|| entry.unused_since.unwrap_or(now));
@@ -102,51 +133,59 @@ fn prune(catalog: &Catalog, used: &BTreeSet<String>, now: Timestamp) -> Catalog 
     pruned
 }
 
-/// The digests in a pod's image names.
-fn digests(spec: &PodSpec) -> impl Iterator<Item = String> {
-    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    let volumes = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref());
-    let images = containers.map(|c| &c.image).chain(volumes.map(|volume| &volume.reference));
-    images.flatten().filter_map(|image| digest_of(image)).map(str::to_owned)
+impl Usage {
+    /// Adds the images of an object's pod spec.
+    fn add(&mut self, object: &ObjectMeta, spec: Option<&PodSpec>) {
+        let Some(spec) = spec else { return };
+        let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+        let volumes = spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref());
+        let images = containers.map(|c| &c.image).chain(volumes.map(|volume| &volume.reference));
+        let namespace = object.namespace.clone().unwrap_or_default();
+        let in_namespace = self.by_namespace.entry(namespace).or_default();
+        for image in images.flatten() {
+            in_namespace.add(image);
+            self.everywhere.add(image);
+        }
+    }
 }
 
-/// The digests that pods and templates name, including the revisions for a rollback. `None` until all are listed.
-fn used_digests(caches: &Caches) -> Option<BTreeSet<String>> {
+/// The images that pods and templates name, including the revisions for a rollback. `None` until all are listed.
+fn usage(caches: &Caches) -> Option<Usage> {
     fn listed<K: Cached>(caches: &Caches) -> Option<Vec<Arc<K>>> {
         let store = caches.store::<K>();
         store.is_synced().then(|| store.list())
     }
-    let mut used = BTreeSet::new();
+    let mut used = Usage::default();
     for pod in listed::<Pod>(caches)? {
-        used.extend(pod.spec.iter().flat_map(|spec| digests(spec)));
+        used.add(&pod.metadata, pod.spec.as_deref());
     }
-    let mut add = |template: Option<&PodTemplateSpec>| {
-        used.extend(template.iter().flat_map(|template| &template.spec).flat_map(digests));
+    let mut add = |object: &ObjectMeta, template: Option<&PodTemplateSpec>| {
+        used.add(object, template.and_then(|template| template.spec.as_ref()));
     };
     for one in listed::<Deployment>(caches)? {
-        add(Some(&one.spec.template));
+        add(&one.metadata, Some(&one.spec.template));
     }
     for one in listed::<ReplicaSet>(caches)? {
-        add(one.spec.template.as_ref());
+        add(&one.metadata, one.spec.template.as_ref());
     }
     for one in listed::<ReplicationController>(caches)? {
-        add(one.spec.as_ref().and_then(|spec| spec.template.as_ref()));
+        add(&one.metadata, one.spec.as_ref().and_then(|spec| spec.template.as_ref()));
     }
     for one in listed::<StatefulSet>(caches)? {
-        add(Some(&one.spec.template));
+        add(&one.metadata, Some(&one.spec.template));
     }
     for one in listed::<DaemonSet>(caches)? {
-        add(Some(&one.spec.template));
+        add(&one.metadata, Some(&one.spec.template));
     }
     for one in listed::<Job>(caches)? {
-        add(one.spec.as_ref().map(|spec| &spec.template));
+        add(&one.metadata, one.spec.as_ref().map(|spec| &spec.template));
     }
     for one in listed::<CronJob>(caches)? {
-        add(one.spec.job_template.spec.as_ref().map(|spec| &spec.template));
+        add(&one.metadata, one.spec.job_template.spec.as_ref().map(|spec| &spec.template));
     }
     for one in listed::<ControllerRevision>(caches)? {
         let template = &one.data.0["spec"]["template"];
-        add(PodTemplateSpec::deserialize(template).ok().as_ref());
+        add(&one.metadata, PodTemplateSpec::deserialize(template).ok().as_ref());
     }
     Some(used)
 }
@@ -155,6 +194,7 @@ struct SharedImages {
     ctx: Context,
     maps: Store<ConfigMap>,
     nodes: Store<Node>,
+    namespaces: Store<Namespace>,
 }
 
 /// Runs the controller until the future is dropped.
@@ -162,12 +202,19 @@ pub(crate) async fn start(ctx: Context) {
     let queue = WorkQueue::new(NAME, &ctx.metrics);
     let maps = ctx.caches.selected::<ConfigMap>(&format!("metadata.name={}", CONFIG_MAP.1));
     let nodes = ctx.caches.store::<Node>();
+    let namespaces = ctx.caches.store::<Namespace>();
     maps.wait_synced().await;
+    namespaces.wait_synced().await;
     nodes.wait_synced().await;
     let stored = maps.clone();
     let all_keys = move || {
-        let images = read(&stored).into_iter().flat_map(|(_, catalog)| catalog.images.into_keys());
-        Vec::from_iter(images.map(Key::Copies).chain([Key::Usage]))
+        let mut keys = vec![Key::Usage];
+        let catalogs = read(&stored).map(|(_, catalogs)| catalogs).unwrap_or_default();
+        for (namespace, catalog) in catalogs.iter() {
+            let key = |digest| Key::Copies { namespace: namespace.map(str::to_owned), digest };
+            keys.extend(catalog.images.keys().cloned().map(key));
+        }
+        keys
     };
     let on_change = all_keys.clone();
     queue.feed(&maps, move |_: &Change<ConfigMap>| on_change());
@@ -175,23 +222,24 @@ pub(crate) async fn start(ctx: Context) {
         let [was, is] = [&change.old, &change.new].map(|n| n.as_deref().is_some_and(is_node_ready));
         if was == is { Vec::new() } else { all_keys() }
     });
-    ctx.run(SharedImages { ctx: ctx.clone(), maps, nodes }, queue, WORKERS).await;
+    queue.feed(&namespaces, |_: &Change<Namespace>| vec![Key::Usage]);
+    ctx.run(SharedImages { ctx: ctx.clone(), maps, nodes, namespaces }, queue, WORKERS).await;
 }
 
-fn read(maps: &Store<ConfigMap>) -> Option<(Arc<ConfigMap>, Catalog)> {
+fn read(maps: &Store<ConfigMap>) -> Option<(Arc<ConfigMap>, Catalogs)> {
     let map = maps.named(CONFIG_MAP.0, CONFIG_MAP.1)?;
-    let catalog = Catalog::read(&map).ok()?;
-    Some((map, catalog))
+    let catalogs = Catalogs::read(&map).ok()?;
+    Some((map, catalogs))
 }
 
 impl SharedImages {
-    /// Changes the catalog, provided that `map` is its latest version.
+    /// Changes the catalogs, provided that `map` is their latest version.
     async fn edit(
         &self,
         map: &ConfigMap,
-        change: impl FnOnce(&mut Catalog),
+        change: impl FnOnce(&mut Catalogs),
     ) -> Result<(), ActError> {
-        let Some(new) = Catalog::edit(Some(map), change)? else { return Ok(()) };
+        let Some(new) = Catalogs::edit(Some(map), change)? else { return Ok(()) };
         let version = &map.metadata.resource_version;
         let patch = json!({"metadata": {"resourceVersion": version}, "data": new.data});
         let key = ObjectKey::new(CONFIG_MAP.0, CONFIG_MAP.1);
@@ -207,11 +255,17 @@ impl SharedImages {
     }
 
     /// Records a new copy, and forgets those of deleted nodes.
-    async fn record(&self, digest: &str, node: String) -> Result<(), ActError> {
+    async fn record(
+        &self,
+        namespace: Option<&str>,
+        digest: &str,
+        node: String,
+    ) -> Result<(), ActError> {
         let key = ObjectKey::new(CONFIG_MAP.0, CONFIG_MAP.1);
         let Some(map) = self.ctx.client.get_live::<ConfigMap>(&key).await? else { return Ok(()) };
-        self.edit(&map, |catalog| {
-            if let Some(entry) = catalog.images.get_mut(digest) {
+        self.edit(&map, |catalogs| {
+            let catalog = catalogs.get_mut(namespace);
+            if let Some(entry) = catalog.and_then(|catalog| catalog.images.get_mut(digest)) {
                 entry.nodes.retain(|name| self.nodes.named("", name).is_some());
                 entry.nodes.insert(node);
             }
@@ -234,13 +288,19 @@ impl Controller for SharedImages {
     }
 
     fn view(&self, key: &Key) -> Option<View> {
-        let (map, mut catalog) = read(&self.maps)?;
+        let (map, mut catalogs) = read(&self.maps)?;
         Some(match key {
             Key::Usage => {
-                let used = has_unnamed(&catalog).then(|| used_digests(&self.ctx.caches)).flatten();
-                View::Usage { map, catalog, used }
+                let used = can_expire(&catalogs).then(|| usage(&self.ctx.caches)).flatten();
+                let is_deleted = |name: &&String| {
+                    let namespace = self.namespaces.named("", name);
+                    namespace.is_none_or(|found| found.metadata.deletion_timestamp.is_some())
+                };
+                let deleted = catalogs.namespaces.keys().filter(is_deleted).cloned().collect();
+                View::Usage { map, catalogs, deleted, used }
             }
-            Key::Copies(digest) => {
+            Key::Copies { namespace, digest } => {
+                let catalog = catalogs.get_mut(namespace.as_deref())?;
                 View::Copies { entry: catalog.images.remove(digest)?, nodes: self.nodes.list() }
             }
         })
@@ -251,11 +311,15 @@ impl Controller for SharedImages {
             (_, View::Usage { map, .. }, Action::Write(new)) => {
                 self.edit(map, |old| *old = new).await
             }
-            (Key::Copies(digest), View::Copies { entry, .. }, Action::Copy(candidates)) => {
+            (
+                Key::Copies { namespace, digest },
+                View::Copies { entry, .. },
+                Action::Copy(candidates),
+            ) => {
                 let mut failures = Vec::new();
                 for node in candidates {
                     match self.copy(digest, entry, &node).await {
-                        Ok(()) => return self.record(digest, node).await,
+                        Ok(()) => return self.record(namespace.as_deref(), digest, node).await,
                         Err(error) => failures.push(format!("{node}: {error}")),
                     }
                 }
@@ -272,18 +336,40 @@ mod tests {
     use crate::testing::at;
     use serde_json::from_value;
 
+    fn using(digests: &[&str]) -> UsedImages {
+        let mut used = UsedImages::default();
+        digests.iter().for_each(|digest| used.add(&format!("app@{digest}")));
+        used
+    }
+
+    #[test]
+    fn catalog_of_a_namespace_depends_only_on_that_namespace() {
+        let entry = Entry { unused_since: Some(at(0)), ..Entry::default() };
+        let catalog = Catalog { images: [("old".into(), entry)].into(), ..Catalog::default() };
+        let namespaces = ["deleted", "idle", "using"].map(|name| (name.into(), catalog.clone()));
+        let catalogs = Catalogs { namespaces: namespaces.into(), ..Catalogs::default() };
+        let by_namespace = ["deleted", "using"].map(|name| (name.into(), using(&["old"]))).into();
+        let used = Some(Usage { everywhere: using(&["old"]), by_namespace });
+        let view =
+            View::Usage { map: Arc::default(), catalogs, deleted: vec!["deleted".into()], used };
+        let actions = Reconciler.reconcile(&view, at(9999)).actions;
+        let [Action::Write(pruned)] = &actions[..] else { panic!("{actions:?}") };
+        let counts = pruned.namespaces.iter().map(|(name, left)| (&**name, left.images.len()));
+        assert_eq!(Vec::from_iter(counts), [("idle", 0), ("using", 1)]);
+    }
+
     #[test]
     fn image_is_dropped_an_hour_after_its_last_name_and_workload() {
         let mut catalog = Catalog::default();
         for digest in ["used", "superseded", "named"] {
             catalog.publish(digest, &Entry::default(), &["app".to_owned()]);
         }
-        let used = BTreeSet::from(["used".to_owned()]);
+        let used = using(&["used"]);
         let marked = prune(&catalog, &used, at(0));
         assert_eq!(prune(&marked, &used, at(3599)), marked);
         let expired = prune(&marked, &used, at(3600));
         assert_eq!(Vec::from_iter(expired.images.keys()), ["named", "used"]);
-        let used_again = BTreeSet::from(["used", "superseded"].map(str::to_owned));
+        let used_again = using(&["used", "superseded"]);
         assert_eq!(prune(&marked, &used_again, at(3600)), catalog);
     }
 
@@ -291,7 +377,8 @@ mod tests {
     fn nothing_is_dropped_before_all_workloads_are_listed() {
         let entry = Entry { unused_since: Some(at(0)), ..Entry::default() };
         let catalog = Catalog { images: [("old".into(), entry)].into(), ..Catalog::default() };
-        let view = View::Usage { map: Arc::default(), catalog, used: None };
+        let catalogs = Catalogs { cluster: catalog, ..Catalogs::default() };
+        let view = View::Usage { map: Arc::default(), catalogs, deleted: Vec::new(), used: None };
         let plan = Reconciler.reconcile(&view, at(9999));
         assert_eq!(plan, Plan { actions: Vec::new(), recheck_after: Some(USAGE_INTERVAL) });
     }
@@ -309,6 +396,6 @@ mod tests {
         let data = json!({"spec": {"template": template("earlier")}});
         let revision = json!({"metadata": {"name": "a"}, "revision": 1, "data": data});
         caches.store::<ControllerRevision>().apply(from_value(revision).unwrap());
-        assert_eq!(Vec::from_iter(used_digests(&caches).unwrap()), ["earlier", "stopped"]);
+        assert_eq!(usage(&caches).unwrap().everywhere, using(&["earlier", "stopped"]));
     }
 }

@@ -1,25 +1,35 @@
 //! Connects a build to the node's images and sandboxes.
 
 use crate::context::Context;
+use crate::egress::Egress;
 use crate::eviction::preemption::RunningBuild;
 use crate::pod::execution::build_sandbox;
+use crate::tenants::BuildPod;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
+use bytes::Bytes;
+use http::Request;
+use http_body_util::Empty;
 use k8s_openapi::api::core::v1::Pod;
 use rkube_api::extensions::images::{PullPolicy, copy_name, registry};
 use rkube_builder::protocol::{BuildRequest, Credentials};
-use rkube_builder::{Node, Sandbox};
+use rkube_builder::{Network, Node, Sandbox};
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::PlatformImage;
 use rkube_cri::{Map, Store};
+use rkube_transport::proxy::Stream;
+use rkube_transport::tls::{self, Verifier};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The node as one build uses it.
 pub struct BuildNode {
     context: Arc<Context>,
-    pod: Pod,
+    /// The template of an administrator's sandboxes.
+    template: Pod,
+    /// The pod in which all commands of a tenant run instead.
+    tenant_pod: Option<BuildPod>,
     policy: PullPolicy,
     credentials: BTreeMap<String, Credentials>,
     running: RunningBuild,
@@ -28,11 +38,16 @@ pub struct BuildNode {
 impl BuildNode {
     /// # Errors
     /// An extra host is malformed.
-    pub fn new(context: Arc<Context>, request: &BuildRequest) -> Result<Self> {
+    pub fn new(
+        context: Arc<Context>,
+        request: &BuildRequest,
+        tenant_pod: Option<BuildPod>,
+    ) -> Result<Self> {
         Ok(Self {
             running: context.builds.running.register(),
             context,
-            pod: build_sandbox::template(&request.extra_hosts)?,
+            tenant_pod,
+            template: build_sandbox::template(&request.extra_hosts)?,
             policy: if request.pull { PullPolicy::Always } else { PullPolicy::Missing },
             credentials: request.credentials.clone(),
         })
@@ -52,7 +67,8 @@ impl BuildNode {
 impl Node for BuildNode {
     async fn resolve(&self, reference: &str) -> Result<PlatformImage> {
         let auth = Vec::from_iter(self.auth(reference));
-        let resolved = self.context.images.resolve(reference, self.policy, auth).await?;
+        let namespace = self.tenant_pod.as_ref().map(|pod| pod.tenant.namespace.as_str());
+        let resolved = self.context.images.resolve(namespace, reference, self.policy, auth).await?;
         resolved
             .map(|resolved| resolved.image)
             .with_context(|| format!("the node lacks the image {reference}"))
@@ -79,12 +95,27 @@ impl Node for BuildNode {
         Ok(())
     }
 
+    async fn connect(&self, request: &mut Request<Empty<Bytes>>) -> Result<Stream> {
+        let egress = self.tenant_pod.as_ref().map_or(&Egress::Node, |pod| &pod.egress);
+        let tls = || Arc::new(tls::client(Verifier::system()).with_no_client_auth());
+        egress.connect(request, tls).await.map_err(|error| anyhow!(error))
+    }
+
+    fn check_command(&self, network: Network, uid: u32) -> Result<()> {
+        self.tenant_pod.as_ref().map_or(Ok(()), |pod| pod.check_command(network, uid))
+    }
+
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox> {
-        build_sandbox::start(&self.context, self.pod.clone(), host_network).await
+        match &self.tenant_pod {
+            Some(pod) => build_sandbox::of_pod(&self.context, pod).await,
+            None => build_sandbox::start(&self.context, self.template.clone(), host_network).await,
+        }
     }
 
     async fn remove_sandbox(&self, sandbox: Sandbox) {
-        build_sandbox::remove(&self.context, sandbox).await;
+        if self.tenant_pod.is_none() {
+            build_sandbox::remove(&self.context, sandbox).await;
+        }
     }
 
     async fn preemption(&self) -> anyhow::Error {

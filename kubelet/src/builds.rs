@@ -2,6 +2,7 @@
 
 use crate::config::KubeletConfig;
 use crate::eviction::preemption::RunningBuilds;
+use crate::tenants::Tenants;
 use parking_lot::Mutex;
 use rkube_builder::{Builder, Settings};
 use std::collections::BTreeSet;
@@ -9,6 +10,7 @@ use std::collections::BTreeSet;
 pub struct Builds {
     pub builder: Builder,
     pub running: RunningBuilds,
+    pub tenants: Tenants,
     /// The pod UIDs of the sandboxes.
     uids: Mutex<BTreeSet<String>>,
 }
@@ -23,6 +25,7 @@ impl Builds {
         Self {
             builder: Builder::new(settings),
             running: RunningBuilds::default(),
+            tenants: Tenants::default(),
             uids: Mutex::default(),
         }
     }

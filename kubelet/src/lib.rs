@@ -10,6 +10,7 @@ mod caller;
 pub mod config;
 pub mod context;
 mod diagnostics;
+mod egress;
 mod eviction;
 pub mod host;
 pub mod images;
@@ -25,6 +26,7 @@ mod recorder;
 pub mod server;
 pub mod shutdown;
 pub mod storage;
+mod tenants;
 mod usage;
 mod user_namespaces;
 

@@ -17,6 +17,7 @@ use administration::{cleanup, host_changes, operations, operators, site_restore}
 use docker::{
     builds, compose, compose_commands, compose_containers, compose_domains, compose_faults,
     compose_sites, compose_updates, docker_pods, docker_volumes, random_compose, shared_images,
+    tenants,
 };
 use libtest_mimic::Arguments;
 use network::{
@@ -57,6 +58,7 @@ const SHARDS: &[Shard] = &[
             ("compose_updates", OnCluster(compose_updates::TESTS)),
             ("compose_domains", OnCluster(compose_domains::TESTS)),
             ("shared_images", OnCluster(shared_images::TESTS)),
+            ("tenants", OnCluster(tenants::TESTS)),
         ],
     },
     Shard {

@@ -20,6 +20,7 @@ const OTHER_NAMES: &[&str] = &[
     "compose.rkube.dev/volume-group",
     "local.rkube.io/standby",
     "network.compose.rkube.dev/*",
+    "rkube.dev/build",
     "rkube.dev/user",
     "rkube.dev/volume-group",
     "rkube.io/hollow",

@@ -4,7 +4,9 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, PostParams};
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, Loaded, copy_path, is_digest};
+use rkube_api::extensions::images::{
+    CONFIG_MAP, Catalog, Catalogs, Entry, Loaded, copy_path, is_digest,
+};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,16 +146,21 @@ pub async fn keep_remaining(
     Ok(())
 }
 
-/// Changes the catalog, and returns it as it was before.
+/// Changes the cluster's catalog, and returns it as it was before.
 pub async fn edit(client: &Client, change: impl Fn(&mut Catalog)) -> Result<Catalog> {
+    Ok(edit_all(client, |catalogs| change(&mut catalogs.cluster)).await?.cluster)
+}
+
+/// Like [`edit`], for the catalogs of namespaces too.
+pub async fn edit_all(client: &Client, change: impl Fn(&mut Catalogs)) -> Result<Catalogs> {
     const FAILED: &str = "failed to update the catalog of shared images";
     let maps = Api::<ConfigMap>::namespaced(client.clone(), CONFIG_MAP.0);
     for _ in 0..MAX_ATTEMPTS {
         let stored = maps.get_opt(CONFIG_MAP.1).await.context(FAILED)?;
-        let mut before = Catalog::default();
-        let changed = Catalog::edit(stored.as_ref(), |catalog| {
-            before = catalog.clone();
-            change(catalog);
+        let mut before = Catalogs::default();
+        let changed = Catalogs::edit(stored.as_ref(), |catalogs| {
+            before = catalogs.clone();
+            change(catalogs);
         });
         let written = match (changed.map_err(anyhow::Error::msg)?, stored) {
             (None, _) => return Ok(before),

@@ -260,7 +260,7 @@ pub fn validate_pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
     [NETWORKS, HOST_GATEWAY, CONTAINER_OPTIONS].into_iter().filter(differs).map(forbidden).collect()
 }
 
-/// The manifest of [`DIRECTORY_CLASS`]. A cluster has no such class until an administrator first runs Compose on it.
+/// The manifest of [`DIRECTORY_CLASS`]. A cluster has no such class until a user first runs Compose on it.
 pub fn directory_class() -> Value {
     use crate::claims::{LOCAL_PROVISIONER, LOCAL_UNLIMITED};
     serde_json::json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",

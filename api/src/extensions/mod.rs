@@ -12,3 +12,4 @@ pub mod images;
 pub mod kept;
 pub mod reachability;
 pub mod standby;
+pub mod tenancy;

@@ -37,6 +37,7 @@ pub use chain::Chain;
 pub use classes::{default_ingress_class, default_storage_class};
 pub use lifecycle::{SYSTEM_NAMESPACES, namespace_error, namespace_key};
 pub use plugin_context::PluginContext;
+pub use pod_security::enforced_violation;
 
 use crate::admission::chain::Plugin;
 use crate::admission::webhook::{Conditions, Webhooks};

@@ -6,7 +6,7 @@ use super::attributes::{Attributes, Operation};
 use super::chain::Plugin;
 use crate::authz;
 use rkube_api::ApiError;
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalogs};
 use serde::Deserialize;
 
 /// Requires the permission that building and loading images require, and rejects a malformed catalog.
@@ -38,6 +38,6 @@ impl Plugin for SharedImages {
         }
         let data = Deserialize::deserialize(&a.object["data"]).unwrap_or_default();
         let map = k8s_openapi::api::core::v1::ConfigMap { data, ..Default::default() };
-        Catalog::read(&map).map(drop).map_err(ApiError::bad_request)
+        Catalogs::read(&map).map(drop).map_err(ApiError::bad_request)
     }
 }

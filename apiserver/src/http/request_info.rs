@@ -7,6 +7,7 @@
 use crate::http::query::Query;
 use http::Method;
 use rkube_api::ApiError;
+use rkube_api::extensions::tenancy;
 use rkube_api::selector::FieldSelector;
 
 /// The parts of a request that routing and authorization look at.
@@ -40,9 +41,12 @@ pub struct RequestInfo {
 }
 
 impl RequestInfo {
-    /// Whether this is a watch, or a subresource that streams until the client disconnects.
+    /// Whether this is a watch, or a request to another server that streams until the client disconnects.
     pub fn is_long_running(&self) -> bool {
+        let tenant_route =
+            self.path.strip_prefix(tenancy::PREFIX).and_then(|path| path.split_once('/'));
         self.verb == "watch"
+            || tenant_route.is_some_and(|(_, route)| route.starts_with("nodes/"))
             || matches!(
                 self.subresource.as_str(),
                 "log" | "exec" | "attach" | "portforward" | "proxy"

@@ -4,7 +4,7 @@ mod binding;
 mod budget;
 mod components;
 mod computed;
-mod connect;
+pub mod connect;
 mod create;
 mod delete;
 mod eviction;

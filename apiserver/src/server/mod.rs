@@ -17,6 +17,7 @@ mod issuer_discovery;
 pub mod local;
 pub(crate) mod routes;
 mod sandboxed;
+mod tenancy;
 mod usage;
 mod volumes;
 

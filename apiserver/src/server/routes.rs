@@ -65,6 +65,10 @@ pub async fn route(
         let response = Box::pin(super::volumes::accept(api, identity, &query, request)).await;
         return response.unwrap_or_else(|error| plain_error(&error));
     }
+    if let Some(path) = info.path.strip_prefix(rkube_api::extensions::tenancy::PREFIX) {
+        let response = Box::pin(super::tenancy::serve(api, identity, path, request)).await;
+        return response.unwrap_or_else(|error| plain_error(&error));
+    }
     if info.path == rkube_wire::usage::PATH && request.method() == Method::GET {
         let response = Box::pin(super::usage::day(api, identity, &query)).await;
         return response.unwrap_or_else(|error| plain_error(&error));

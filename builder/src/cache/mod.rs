@@ -62,20 +62,19 @@ impl Pins {
 }
 
 impl Cache {
-    /// Loads the cache. Removes the records whose leases are gone, and the leases that no record names.
+    /// Loads the cache. Removes the records whose leases are not among `leases`, and from those the ones that records name.
     pub async fn open(
         directory: PathBuf,
         limit: u64,
         workspace: Workspace,
         store: Store,
+        leases: &mut BTreeSet<String>,
     ) -> Result<Arc<Self>> {
-        let leases = store.leases(&[]).await?.into_iter().map(|lease| lease.id);
-        let mut leases = BTreeSet::from_iter(leases.filter(|id| id.starts_with(LEASE_PREFIX)));
-        let cache = Self::new(directory, limit, workspace, store);
-        let (cache, unused) =
-            blocking(move || cache.load(&mut leases).map(|()| (cache, leases))).await?;
-        cache.delete_leases(Vec::from_iter(unused)).await?;
-        Ok(Arc::new(cache))
+        let cache = Arc::new(Self::new(directory, limit, workspace, store));
+        let loading = cache.clone();
+        let mut unused = std::mem::take(leases);
+        *leases = blocking(move || loading.load(&mut unused).map(|()| unused)).await?;
+        Ok(cache)
     }
 
     fn new(directory: PathBuf, limit: u64, workspace: Workspace, store: Store) -> Self {
@@ -225,7 +224,7 @@ impl Cache {
     }
 
     /// Returns once containerd has freed what only these leases held.
-    async fn delete_leases(&self, leases: Vec<String>) -> Result<()> {
+    pub async fn delete_leases(&self, leases: Vec<String>) -> Result<()> {
         for (position, lease) in leases.iter().enumerate() {
             self.store.delete_lease(lease, position + 1 == leases.len()).await?;
         }

@@ -46,6 +46,7 @@ impl Build {
     pub async fn run(&self, run: &Run, snapshot: &Snapshot<'_>, number: u32) -> Result<()> {
         let mounts = self.mounts(&run.mounts).await?;
         let (user, stubs) = inspect(run, &mounts, snapshot).await?;
+        self.node.check_command(run.network, user.uid)?;
         let permit = self.progress.until_cancelled(self.shared.steps.acquire()).await??;
         let sandbox = self.sandboxes.take(&self.node, run.network).await?;
         let config = container_config(run, user, &mounts, &sandbox);

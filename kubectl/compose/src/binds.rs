@@ -8,7 +8,7 @@
 //! # Assumptions
 //!
 //! - A node that sees the project's directory also sees the other sources of its bind mounts. They are not compared.
-//! - The user may list nodes. Otherwise no node counts as local.
+//! - The user may list nodes and use their proxy. Otherwise no node counts as local.
 
 mod claims;
 mod uploader;
@@ -59,7 +59,7 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
     let Some(path) = project_dir.to_str() else { return Ok(Vec::new()) };
     let http = ctx.http().await?;
     let nodes = match http.get("/api/v1/nodes").await {
-        // Such a user can still mount paths of the node. An upload reports the missing permission.
+        // Such a user can still mount paths of the node, and upload as a tenant.
         Err(error) if error.is_forbidden() => Value::Null,
         nodes => nodes?,
     };
@@ -76,8 +76,8 @@ pub async fn local_nodes(ctx: &Context, project_dir: &Path) -> Result<Vec<String
         let sight = match tokio::time::timeout(IDENTITY_TIMEOUT, request).await {
             Ok(Ok(reported)) if reported == identity => Sight::Same,
             Ok(Ok(_)) => Sight::Different,
-            Ok(Err(error)) if error.is_not_found() => Sight::Different,
-            Ok(Err(error)) => Sight::Unknown(needs_administrator(error)),
+            Ok(Err(error)) if error.is_not_found() || error.is_forbidden() => Sight::Different,
+            Ok(Err(error)) => Sight::Unknown(error),
             Err(_) => Sight::Unknown(Error::msg("the node did not respond")),
         };
         (name, sight)
@@ -103,15 +103,6 @@ fn choose(nodes: Vec<(String, Sight)>) -> Result<Vec<String>> {
         }
     }
     Ok(chosen)
-}
-
-fn needs_administrator(error: Error) -> Error {
-    match error.status() {
-        Some(status) if status.code == 403 => {
-            Error::msg(format!("bind mounts need access to nodes/proxy: {}", status.message))
-        }
-        _ => error,
-    }
 }
 
 /// Prepares missing sources among the client's own: creates them if `is_live`, or else leaves that to the upload.
@@ -151,7 +142,7 @@ pub async fn upload(
     }
     let http = ctx.http().await?;
     claims::bind(http, namespace, uploads, pod_specs).await?;
-    let opened = try_join_all(uploads.iter().map(|upload| Uploader::open(http, namespace, upload)));
+    let opened = try_join_all(uploads.iter().map(|upload| Uploader::open(ctx, namespace, upload)));
     let mut is_sent = false;
     for mut uploader in opened.await? {
         is_sent |= uploader.update(ctx, vec![String::new()]).await?;

@@ -127,7 +127,7 @@ pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) ->
             json!({"name": session.namespace, "labels": labels, "annotations": annotations});
         create_namespace(&session, &kinds::NAMESPACE.typed(json!({"metadata": metadata}))).await?;
     }
-    binds::ensure_directory_class(ctx).await?;
+    binds::ensure_directory_class(ctx, &session.namespace).await?;
     let claim = session.create(&external_claim(&session.project, volume)).await?;
     report_volume(&session, &claim, "Created");
     Ok(())
@@ -176,7 +176,7 @@ pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
 /// Applies objects concurrently. `workloads` are the Deployments, Jobs and pods that will be created afterwards.
 pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value]) -> Result<()> {
     if objects.iter().chain(workloads.iter().copied()).any(needs_storage_class) {
-        binds::ensure_directory_class(session.ctx).await?;
+        binds::ensure_directory_class(session.ctx, &session.namespace).await?;
     }
     let (routes, others) = split_routes(objects);
     try_join_all(others.into_iter().map(|object| session.apply(object))).await?;

@@ -12,6 +12,7 @@ use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::simulation::Simulation;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::sync::OnceLock;
 use tokio::sync::RwLock;
 
 const FIELD_MANAGER: &str = "rkubectl-compose";
@@ -50,6 +51,8 @@ pub struct Session<'a> {
     pub flags: &'a ProjectFlags,
     pub project: String,
     pub namespace: String,
+    /// See [`Session::images`].
+    pub images: OnceLock<Context>,
     /// Set if `ctx` is the copy of a plan. Nothing is then pulled, built or uploaded, and no container is waited for.
     pub simulation: Option<&'a Simulation<'a>>,
     /// Shared while a workload is removed and created again. An interrupted command acquires it before it exits.
@@ -65,6 +68,7 @@ impl<'a> Session<'a> {
             http,
             flags,
             project: project.to_owned(),
+            images: OnceLock::new(),
             namespace,
             simulation: None,
             replacements: RwLock::default(),
@@ -74,6 +78,13 @@ impl<'a> Session<'a> {
     /// The real cluster, whose nodes have the images and the files.
     pub fn cluster(&self) -> &'a Context {
         self.simulation.map_or(self.ctx, |simulation| simulation.cluster)
+    }
+
+    /// The real cluster with the project's namespace, to which a tenant's images belong.
+    pub fn images(&self) -> &Context {
+        let cluster = self.cluster();
+        self.images
+            .get_or_init(|| cluster.for_command(Some(self.namespace.clone()), cluster.io.clone()))
     }
 
     /// Whether an object belongs to the project.

@@ -6,9 +6,11 @@ use crate::error::{Error, Result};
 use crate::flags::GlobalFlags;
 use crate::io::Io;
 use crate::kubeconfig::Kubeconfig;
+use crate::scope::Scope;
 use jiff::Timestamp;
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 
 /// The state of one rkubectl invocation.
 pub struct Context {
@@ -21,6 +23,8 @@ pub struct Context {
     discovered: OnceCell<Vec<ApiResource>>,
     known: Vec<ApiResource>,
     now: Option<Timestamp>,
+    /// By namespace.
+    pub(crate) scopes: Mutex<BTreeMap<String, Scope>>,
     /// Whether a YAML document has been printed, so that the next one needs a separator.
     pub printed_yaml: AtomicBool,
 }
@@ -36,6 +40,7 @@ impl Context {
             discovered: OnceCell::new(),
             known: discovery::well_known().collect(),
             now: None,
+            scopes: Mutex::default(),
             printed_yaml: AtomicBool::new(false),
         }
     }

@@ -10,6 +10,7 @@ use rkube_kubectl_core::build::{
 };
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::images;
 use rkube_kubectl_core::printers::tabwriter;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -97,8 +98,11 @@ pub struct BuilderArgs {
 enum Action {
     /// Show the size of the build cache
     Du,
-    /// Remove the build cache; images are kept
+    /// Remove the build cache, and with --images the unused builds
     Prune {
+        /// Also remove the built images that no pod, workload or rollout revision names, from all nodes
+        #[arg(long, conflicts_with = "node")]
+        images: bool,
         /// The size of the most recently used entries to keep on each node, such as 2GB
         #[arg(long, alias = "keep-storage", value_name = "SIZE", value_parser = rkube_dockerfile::parse_size)]
         reserved_space: Option<u64>,
@@ -231,6 +235,9 @@ fn extra_host(text: &str) -> Result<ExtraHost, String> {
 
 /// Shows or prunes the build cache of each node. A node that fails does not stop the others.
 pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
+    if let Action::Prune { images: true, .. } = args.action {
+        images::prune(ctx).await?.iter().for_each(|name| ctx.io.line(format!("removed {name}")));
+    }
     let nodes = build::builders(ctx, args.node.as_deref()).await?;
     let requests = Vec::from_iter(nodes.iter().map(|node| async {
         let agent = Agent::new(ctx, &node.name).await?;

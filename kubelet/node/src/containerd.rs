@@ -4,16 +4,14 @@
 //! reuses a containerd that already listens on the socket, and restarts one that dies or whose program was
 //! replaced; containers keep running meanwhile.
 
-use crate::pause;
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
-use rkube_cri::Runtime;
 use rkube_kubelet::host::oci_runtime::{self, Choice, OciRuntime, RUNC_HANDLER};
 use rkube_kubelet::host::processes::Process;
 use rkube_kubelet::host::{overlay, processes};
-use rkube_kubelet::images::image_archives;
+use rkube_kubelet::images::pause;
 use rkube_net::cni;
 use rkube_process::{descriptors, file, host, programs};
 use std::os::unix::fs::MetadataExt;
@@ -356,13 +354,7 @@ impl Containerd {
     /// Imports the pause image if it is missing.
     async fn import_pause(&self) -> Result<()> {
         let runtime = rkube_cri::Containerd::new(&self.socket().to_string_lossy());
-        if runtime.image_status(pause::IMAGE).await.is_ok_and(|image| image.is_some()) {
-            return Ok(());
-        }
-        image_archives::import(&self.socket(), pause::oci_archive().as_slice())
-            .await
-            .context("failed to import the pause image")?;
-        Ok(())
+        pause::import(&runtime, &self.socket()).await
     }
 
     /// Writes the configuration files. Returns whether the main file existed with different content.
@@ -522,7 +514,7 @@ pub fn plugin_dir() -> &'static str {
 fn config(dir: &Path, selinux: bool, snapshotter: &str) -> String {
     let apparmor = if host::in_user_namespace() { "  disable_apparmor = true\n" } else { "" };
     let d = dir.display();
-    let pause = pause::IMAGE;
+    let pause = rkube_api::extensions::images::PAUSE_IMAGE;
     let plugins = plugin_dir();
     format!(
         r#"version = 2

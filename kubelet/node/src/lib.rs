@@ -20,7 +20,6 @@ mod network;
 mod node;
 mod other_cluster;
 mod own_address;
-mod pause;
 mod pod_network;
 mod policies;
 mod port_conflicts;

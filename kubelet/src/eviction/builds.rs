@@ -16,8 +16,8 @@ use std::sync::Arc;
 const MIN_MEMORY_LIMIT: u64 = 32 << 20;
 
 /// Lowers the priority of the pod `uid`, in which a build runs commands, and limits its memory. Returns that limit, or
-/// `None` if pods have no cgroups.
-pub async fn confine(context: &Arc<Context>, uid: &str) -> Result<Option<u64>> {
+/// `None` if pods have no cgroups, or if the pod's `own` limit is lower.
+pub async fn confine(context: &Arc<Context>, uid: &str, own: PodLimits) -> Result<Option<u64>> {
     let cgroup = context.config.cgroup_of(uid);
     if cgroup.is_empty() {
         return Ok(None);
@@ -25,14 +25,16 @@ pub async fn confine(context: &Arc<Context>, uid: &str) -> Result<Option<u64>> {
     let thresholds = thresholds::thresholds(&context.config).map_err(anyhow::Error::msg)?;
     let limit = memory_limit(&thresholds, super::observe_memory());
     // Only the pod has the limit. On a container, containerd would also deny it the node's swap.
-    let limits = PodLimits { shares: shares(0), quota: None, memory: Some(limit.try_into()?) };
+    let spare = i64::try_from(limit)?;
+    let memory = own.memory.map_or(spare, |own| own.min(spare));
+    let limits = PodLimits { shares: shares(0), quota: own.quota, memory: Some(memory) };
     let context = context.clone();
     let apply = move || {
         context.cgroups.lower_priority(&cgroup);
         context.cgroups.limit(&cgroup, &limits)
     };
     tokio::task::spawn_blocking(apply).await?.context("failed to limit the memory of the build")?;
-    Ok(Some(limit))
+    Ok((memory == spare).then_some(limit))
 }
 
 /// Nine tenths of the memory above the eviction thresholds. The rest lets a build at its limit swap, or drop its page

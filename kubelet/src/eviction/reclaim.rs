@@ -23,7 +23,7 @@ pub async fn deleted_logs(context: &Context) -> bool {
 
 /// Removes the entries of the build cache that no build uses.
 pub async fn build_cache(context: &Context) {
-    if let Err(error) = context.builds.builder.prune(0).await {
+    if let Err(error) = context.builds.builder.prune(None, 0).await {
         tracing::warn!(error = format!("{error:#}"), "failed to prune the build cache");
     }
 }

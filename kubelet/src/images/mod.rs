@@ -4,6 +4,7 @@ pub(crate) mod credentials;
 pub(crate) mod ctr;
 pub(crate) mod gc;
 pub mod image_archives;
+pub mod pause;
 pub(crate) mod pull;
 pub(crate) mod push;
 pub(crate) mod sharing;

@@ -3,9 +3,9 @@
 //! Pulls of the same image are serialized, so that later ones find the image already present.
 
 use crate::config::KubeletConfig;
-use crate::images::credentials;
 use crate::images::push::{Registry, hosts};
-use crate::images::sharing::{self, SharedImage, Sharing};
+use crate::images::sharing::{self, Sharing, local_name};
+use crate::images::{credentials, pause};
 use crate::keyed_locks::KeyedLocks;
 use crate::node::images::reported;
 use crate::pod::spec::mounted;
@@ -15,13 +15,14 @@ use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Container, ContainerImage, Pod};
 use kube::{Client, ResourceExt};
 use rkube_api::extensions::images::{
-    COPY_REPOSITORY, PullPolicy, digest_of, is_shared_reference, is_valid, pod_reference,
-    qualified, repository,
+    COPY_REPOSITORY, PAUSE_IMAGE, PullPolicy, SharedImage, digest_of, is_shared_reference,
+    is_valid, pod_reference, qualified, repository,
 };
 use rkube_cri::config::AuthConfig;
 use rkube_cri::store::PlatformImage;
 use rkube_cri::{CriError, Image, Runtime, Store};
 use rkube_runtime::EventType;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -130,13 +131,18 @@ impl Images {
             return Err(ImageError { reason: "InvalidImageName", message, image });
         }
         let events = PullEvents { recorder: &self.recorder, pod, container: name, image: &image };
+        if image == PAUSE_IMAGE {
+            // The host's containerd uses another image for sandboxes.
+            let imported = pause::import(&*self.runtime, &self.socket).await;
+            imported.map_err(|error| events.failed(format!("{error:#}")))?;
+        }
         let shared = self.ensure_shared(&events).await;
         if let Some(id) = shared.map_err(|error| events.failed(error.0))? {
             return Ok(id);
         }
         let policy = policy(container);
         if policy != "Always"
-            && let Some(found) = self.inspect(&image).await?
+            && let Some(found) = self.inspect_for(pod, &image).await?
         {
             events.present();
             return Ok(found.id);
@@ -153,7 +159,10 @@ impl Images {
     /// Returns the ID of a shared image, or `None` for any other. Pull policies concern registries, so they do not
     /// apply.
     async fn ensure_shared(&self, events: &PullEvents<'_>) -> sharing::Result<Option<String>> {
-        let Some(shared) = self.sharing.find(events.image).await? else { return Ok(None) };
+        let namespace = events.pod.metadata.namespace.as_deref();
+        let Some(shared) = self.sharing.find(namespace, events.image).await? else {
+            return Ok(None);
+        };
         let began = Instant::now();
         let is_present = self.sharing.copy(&shared.digest).await?.is_some();
         if !is_present {
@@ -173,25 +182,35 @@ impl Images {
     }
 
     /// Finds an image for a build or a client, and pulls it as the policy requires. Returns `None` only for
-    /// [`PullPolicy::Never`].
+    /// [`PullPolicy::Never`]. A tenant has a `namespace`.
     pub async fn resolve(
         &self,
+        namespace: Option<&str>,
         name: &str,
         policy: PullPolicy,
         credentials: Vec<AuthConfig>,
     ) -> Result<Option<Resolved>> {
         let resolve = async {
-            if policy != PullPolicy::Always || is_shared_reference(name) {
-                if let Some(shared) = self.sharing.find_latest(name).await? {
-                    let image = self.prepare(name, &shared).await?;
-                    let reference = pod_reference(Some(name), &shared.digest);
-                    return Ok(Some(Resolved {
-                        reference,
-                        digest: shared.digest,
-                        image,
-                        is_shared: true,
-                    }));
-                }
+            let may_reuse = policy != PullPolicy::Always || is_shared_reference(name);
+            let shared = if may_reuse {
+                self.sharing.find_latest(namespace, name).await?
+            } else if namespace.is_some() {
+                // A pull replaces a shared name, which a tenant may not do to those of the cluster.
+                self.sharing.find_latest(None, name).await?
+            } else {
+                None
+            };
+            if let Some(shared) = shared {
+                let image = self.prepare(name, &shared).await?;
+                let reference = pod_reference(Some(name), &shared.digest);
+                return Ok(Some(Resolved {
+                    reference,
+                    digest: shared.digest,
+                    image,
+                    is_shared: true,
+                }));
+            }
+            if may_reuse {
                 let present = self.present(name).await?;
                 if present.is_some() || policy == PullPolicy::Never {
                     return Ok(present);
@@ -238,6 +257,37 @@ impl Images {
         Ok(())
     }
 
+    /// The names by which the runtime knows the images of a container's image volumes, by volume.
+    pub async fn volume_names<'a>(
+        &self,
+        pod: &'a Pod,
+        container: &Container,
+    ) -> Result<BTreeMap<&'a str, String>> {
+        let mut names = BTreeMap::new();
+        for (volume, source) in mounted::images(pod, container) {
+            let name = source.reference.as_deref().unwrap_or_default();
+            let shared = self.sharing.find(pod.metadata.namespace.as_deref(), name).await?;
+            names.insert(volume, shared.map_or(name.to_owned(), |image| local_name(name, &image)));
+        }
+        Ok(names)
+    }
+
+    /// Like [`Images::inspect`], without the builds of other namespaces. The runtime would find those by their ID, and
+    /// even by its first digits.
+    async fn inspect_for(&self, pod: &Pod, image: &str) -> Result<Option<Image>, ImageError> {
+        let Some(found) = self.inspect(image).await? else { return Ok(None) };
+        let name = qualified(image);
+        let is_named = found.tags.contains(&name) || found.digests.contains(&name);
+        let is_copy = |name: &&String| repository(name) == COPY_REPOSITORY;
+        let copies = Vec::from_iter(found.digests.iter().filter(is_copy));
+        let mut is_visible = is_named || copies.is_empty();
+        for copy in copies {
+            let namespace = pod.metadata.namespace.as_deref();
+            is_visible = is_visible || self.sharing.find(namespace, copy).await.is_ok();
+        }
+        Ok(is_visible.then_some(found))
+    }
+
     /// The runtime's status of an image.
     pub async fn inspect(&self, image: &str) -> Result<Option<Image>, ImageError> {
         self.runtime.image_status(image).await.map_err(|error| ImageError {
@@ -252,7 +302,7 @@ impl Images {
         let waited = Instant::now();
         let _guard = self.pull_locks.acquire(image).await;
         if policy != "Always"
-            && let Some(found) = self.inspect(image).await?
+            && let Some(found) = self.inspect_for(events.pod, image).await?
         {
             return Ok(found.id);
         }

@@ -16,6 +16,7 @@ mod node_logs;
 mod processes;
 mod sharing;
 mod stream;
+mod tenants;
 mod tls;
 mod volumes;
 
@@ -23,6 +24,7 @@ use crate::KubeletError;
 use crate::caller::Caller;
 use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
+use crate::tenants::Tenant;
 use crate::usage::day::Day;
 use handler::{Body, Query, Shared, decode, streamed, text, with_type};
 use http::{Method, Request, Response, StatusCode};
@@ -213,7 +215,11 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         ["files", path @ ..] => {
             files::serve(&shared, path, request).await.unwrap_or_else(|error| error)
         }
-        ["build", path @ ..] => build::serve(&shared, path, request).await,
+        ["build", path @ ..] => build::serve(&shared, None, path, request).await,
+        ["namespaces", namespace, uid, path @ ..] => {
+            let tenant = Tenant { namespace: (*namespace).to_owned(), uid: (*uid).to_owned() };
+            tenants::serve(&shared, &tenant, path, request).await
+        }
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["transfers"] => volumes::transfer(shared, request),
         ["images"] if is_get => images::list(&shared).await,

@@ -1,8 +1,9 @@
 //! The routes below `/images/`, which [`rkube_api::extensions::images`] describes.
 
 use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
+use crate::egress::Egress;
 use crate::images::pull::Images;
-use crate::images::sharing::{Error, Result, SharedImage};
+use crate::images::sharing::{Error, Result};
 use crate::images::{credentials, push};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -30,8 +31,12 @@ async fn route(
 ) -> Result<Option<Response<Body>>> {
     let images = &shared.context.images;
     Ok(match (request.method().clone(), path) {
-        (Method::POST, ["resolve"]) => Some(json(&resolve(images, read(request).await?).await?)),
-        (Method::POST, ["push"]) => Some(json(&push(shared, read(request).await?).await?)),
+        (Method::POST, ["resolve"]) => {
+            Some(json(&resolve(images, None, read(request).await?).await?))
+        }
+        (Method::POST, ["push"]) => {
+            Some(json(&push(shared, read(request).await?, Egress::Node).await?))
+        }
         (Method::DELETE, ["tags"]) => {
             let name =
                 check_tag(Query::of(&request).get("name").unwrap_or_default()).map_err(Error)?;
@@ -43,9 +48,9 @@ async fn route(
             Some(json(&images.sharing.entry(&copy(images, digest).await?)))
         }
         (Method::PUT, ["shared", digest]) if is_digest(digest) => {
-            let image = SharedImage { digest: (*digest).to_owned(), entry: read(request).await? };
+            let entry = read(request).await?;
             // Offering an existing copy again restarts the time for which it is kept without a catalog entry.
-            images.sharing.offer(&images.sharing.hold(&image).await?).await?;
+            images.sharing.offer(&images.sharing.hold(digest, &entry).await?).await?;
             images.mark_changed();
             Some(text(StatusCode::OK, ""))
         }
@@ -59,9 +64,13 @@ async fn route(
     })
 }
 
-async fn resolve(images: &Images, request: ResolveRequest) -> Result<Option<Image>> {
+pub async fn resolve(
+    images: &Images,
+    namespace: Option<&str>,
+    request: ResolveRequest,
+) -> Result<Option<Image>> {
     let auth = credentials_for(&request.name, request.docker_config.as_deref())?;
-    let Some(found) = images.resolve(&request.name, request.policy, auth).await? else {
+    let Some(found) = images.resolve(namespace, &request.name, request.policy, auth).await? else {
         return Ok(None);
     };
     let config = serde_json::from_slice(&found.image.config)
@@ -75,18 +84,25 @@ async fn resolve(images: &Images, request: ResolveRequest) -> Result<Option<Imag
     }))
 }
 
-async fn push(shared: &Shared, request: PushRequest) -> Result<String> {
+pub async fn push(shared: &Shared, request: PushRequest, egress: Egress) -> Result<String> {
     let images = &shared.context.images;
     let socket = &shared.context.config.container_runtime_endpoint;
     let tag = check_tag(&request.tag).map_err(Error)?;
     let auth = credentials_for(&tag, request.docker_config.as_deref())?.into_iter().next();
     let target = copy(images, &request.digest).await?;
-    let pushed =
-        push::push(&images.store, Path::new(socket), &target, &tag, auth.unwrap_or_default()).await;
+    let pushed = push::push(
+        &images.store,
+        Path::new(socket),
+        &target,
+        &tag,
+        auth.unwrap_or_default(),
+        egress,
+    )
+    .await;
     pushed.map_err(|error| Error(format!("failed to push {tag}: {error}")))
 }
 
-async fn copy(images: &Images, digest: &str) -> Result<rkube_cri::oci::Descriptor> {
+pub async fn copy(images: &Images, digest: &str) -> Result<rkube_cri::oci::Descriptor> {
     let copy = images.sharing.copy(digest).await?;
     Ok(copy.ok_or_else(|| Error(format!("the node has no built or loaded image {digest}")))?.target)
 }
@@ -96,7 +112,7 @@ fn credentials_for(image: &str, docker_config: Option<&str>) -> Result<Vec<AuthC
     Ok(credentials::for_image(all.unwrap_or_default(), image))
 }
 
-async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T> {
+pub async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T> {
     let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES).collect().await;
     let body = body.map_err(|error| Error(format!("failed to read the request: {error}")))?;
     serde_json::from_slice(&body.to_bytes())

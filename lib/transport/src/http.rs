@@ -11,8 +11,11 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
@@ -29,17 +32,50 @@ pub async fn connect<B>(
     request: &mut Request<B>,
     tls: impl FnOnce() -> Arc<ClientConfig>,
 ) -> Result<Stream, BoxError> {
+    let proxy = Proxy::from_environment(request.uri())?;
+    let stream = proxy::connect(request.uri(), proxy.as_ref()).await?;
+    start(request, stream, proxy.as_ref(), tls).await
+}
+
+/// Like [`connect`], without a proxy. `open` is called for the server's addresses until it succeeds.
+///
+/// # Errors
+/// If the server cannot be reached, or TLS fails.
+pub async fn connect_with<B, F: Future<Output = io::Result<TcpStream>>>(
+    request: &mut Request<B>,
+    tls: impl FnOnce() -> Arc<ClientConfig>,
+    open: impl Fn(SocketAddr) -> F,
+) -> Result<Stream, BoxError> {
+    let mut failure = io::Error::other("the host has no address");
+    let url = request.uri().clone();
+    for address in tokio::net::lookup_host(proxy::host_and_port(&url)).await? {
+        match open(address).await {
+            Ok(stream) => {
+                stream.set_nodelay(true)?;
+                return start(request, Stream::new(stream), None, tls).await;
+            }
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure.into())
+}
+
+/// Adapts a request to its connection, and starts TLS if its URL requires that.
+async fn start<B>(
+    request: &mut Request<B>,
+    stream: Stream,
+    proxy: Option<&Proxy>,
+    tls: impl FnOnce() -> Arc<ClientConfig>,
+) -> Result<Stream, BoxError> {
     let url = request.uri().clone();
     let authority = url.authority().ok_or("the URL has no host")?;
-    let proxy = Proxy::from_environment(&url)?;
     request.headers_mut().insert(HOST, authority.as_str().parse()?);
-    match proxy.as_ref().filter(|proxy| proxy.forwards(&url)) {
+    match proxy.filter(|proxy| proxy.forwards(&url)) {
         Some(proxy) => proxy.authorize(request.headers_mut()),
         None => {
             *request.uri_mut() = url.path_and_query().map_or("/", |path| path.as_str()).parse()?
         }
     }
-    let stream = proxy::connect(&url, proxy.as_ref()).await?;
     if url.scheme_str() == Some("http") {
         return Ok(stream);
     }

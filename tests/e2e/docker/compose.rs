@@ -14,7 +14,7 @@ pub const TESTS: &[Test] = &[
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 /// Copies `manifests/guestbook` into a temporary directory, where a test may edit it.
-fn copy_of_guestbook() -> tempfile::TempDir {
+pub fn copy_of_guestbook() -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     run("cp", &["-r", &format!("{ROOT}/manifests/guestbook"), &dir.path().to_string_lossy()]).ok();
     dir
@@ -58,7 +58,7 @@ impl Drop for Project<'_> {
 }
 
 /// The body of the first successful response.
-fn fetch(url: &str) -> String {
+pub fn fetch(url: &str) -> String {
     eventually(&format!("{url} responds"), 60, || {
         let output = run("curl", &["-sf", "--noproxy", "*", "--max-time", "20", url]);
         (output.code == 0).then_some(output.stdout)

@@ -162,7 +162,7 @@ services:
     cluster.rkubectl(&Vec::from_iter(binding.split(' '))).ok();
     project.write("services: {migrate: {<<: *once, entrypoint: [/missing]}}");
     let error = project.compose("up -d --as dev").fails();
-    assert_has(&error, &["HEALTHCHECK and VOLUME are unknown", "failed to start", "/missing"]);
+    assert_has(&error, &["failed to start", "/missing"]);
     project.write("services: {migrate: {image: registry.rkube.local/missing:1}}");
     assert_has(&project.compose("up -d").fails(), &["registry.rkube.local/missing:1"]);
 }

@@ -13,3 +13,4 @@ pub mod docker_pods;
 pub mod docker_volumes;
 pub mod random_compose;
 pub mod shared_images;
+pub mod tenants;

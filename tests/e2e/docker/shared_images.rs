@@ -17,6 +17,7 @@ pub const TESTS: &[Test] = &[
     ("a_tag_means_the_latest_build_on_every_node_and_old_builds_expire", retagging),
     ("a_node_without_a_loaded_image_gets_it_or_reports_that_no_node_has_it", loaded),
     ("copies_are_restored_after_the_builder_is_lost", lost_builder),
+    ("superseded_builds_expire_and_prune_keeps_what_is_used_or_loaded", expiry),
     ("push_uses_docker_credentials_and_the_nodes_certificates", push),
 ];
 
@@ -172,6 +173,64 @@ fn retagging(cluster: &Cluster) {
         test.holders(old).iter().all(|node| *node == test.nodes[2]).then_some(())
     });
     assert_eq!(test.holders(&digests[1]).len(), 3);
+}
+
+fn expiry(cluster: &Cluster) {
+    let test = Fixture::new(cluster, "expiry", "expiring:0");
+    let builder = &test.nodes[0];
+    test.build(builder, "0", &[]).ok();
+    let (oldest, _) = test.shared().unwrap();
+    let build = |number: u32| {
+        let context = test.dir.path().join("context");
+        let flags = [format!("--label=n={number}"), format!("--tag=expiring:{number}")];
+        test.rkubectl(&[
+            "build",
+            "--node",
+            builder,
+            &flags[0],
+            &flags[1],
+            context.to_str().unwrap(),
+        ])
+        .ok();
+    };
+    (1..=10).for_each(build);
+    let names = || {
+        let listed = test.rkube_image(&["list"]).ok();
+        let tags =
+            listed.lines().filter_map(|row| row.split_once("/expiring:")?.1.split(' ').next());
+        BTreeSet::from_iter(tags.map(str::to_owned))
+    };
+    eventually("the oldest build loses its name on all nodes", 60, || {
+        let age = |catalog: &mut Catalog| {
+            catalog.images.get_mut(&oldest).unwrap().built = Some(jiff::Timestamp::UNIX_EPOCH);
+        };
+        if let Some(map) = Catalog::edit(Some(&test.catalog_map()), age).unwrap() {
+            let program = env!("CARGO_BIN_EXE_rkubectl");
+            cluster.kubectl_with(program, &["replace", "-f", "-"], &json!(map).to_string());
+        }
+        let names = names();
+        (names.len() == 10 && !names.contains("0")).then_some(())
+    });
+
+    test.rkubectl(&["create", "deployment", "idle", "--image=expiring:3", "--replicas=0"]).ok();
+    let loaded = || {
+        let mut images = Catalog::read(&test.catalog_map()).unwrap().images;
+        images.retain(|_, entry| entry.built.is_none() && entry.unused_since.is_none());
+        Vec::from_iter(images.into_keys())
+    };
+    let archive = test.dir.path().join("image.tar").display().to_string();
+    let source = format!("oci:{}/web_2", demo_images().display());
+    run("skopeo", &["copy", &source, &format!("docker-archive:{archive}:expiring:loaded")]).ok();
+    test.rkube_image(&["load", &archive]).ok();
+    let before = loaded();
+    let pruned = test.rkubectl(&["builder", "prune", "--images"]).ok();
+    assert!(pruned.contains("removed docker.io/library/expiring:10\n"), "{pruned}");
+    assert_eq!(loaded(), before);
+    eventually("the nodes delete the pruned builds", 60, || {
+        let is_pruned = names() == ["3", "loaded"].map(String::from).into();
+        (is_pruned && test.holders(&oldest).is_empty()).then_some(())
+    });
+    test.rkube_image(&["remove", "expiring:3", "expiring:loaded"]).ok();
 }
 
 fn loaded(cluster: &Cluster) {

@@ -19,7 +19,7 @@ pub use upkeep::{Verification, prune};
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::{Api, Client};
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalogs, Entry};
 use rkube_api::object::typed::is_node_ready;
 
 /// An image that has a name or a workload.
@@ -34,7 +34,7 @@ pub struct Image {
 pub async fn in_use(client: &Client) -> Result<Vec<Image>> {
     let maps = Api::<ConfigMap>::namespaced(client.clone(), CONFIG_MAP.0);
     let map = maps.get_opt(CONFIG_MAP.1).await.context("failed to read the catalog of images")?;
-    let catalog = Catalog::read(&map.unwrap_or_default()).map_err(anyhow::Error::msg)?;
+    let catalog = Catalogs::read(&map.unwrap_or_default()).map_err(anyhow::Error::msg)?.merged();
     let mut images = Vec::new();
     for (digest, entry) in catalog.images {
         if entry.unused_since.is_some() {

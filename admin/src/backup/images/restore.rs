@@ -88,8 +88,9 @@ async fn load(
     let loaded: Loaded = serde_json::from_slice(&response)?;
     ensure!(loaded.images.contains_key(&image.digest), "node {node} has loaded another image");
     // The controller then requests the second copy.
-    let record = sharing::edit(client, |catalog| {
-        if let Some(entry) = catalog.images.get_mut(&image.digest) {
+    let record = sharing::edit_all(client, |catalogs| {
+        let catalogs = catalogs.namespaces.values_mut().chain([&mut catalogs.cluster]);
+        for entry in catalogs.filter_map(|catalog| catalog.images.get_mut(&image.digest)) {
             entry.nodes = BTreeSet::from([node.to_owned()]);
         }
     });

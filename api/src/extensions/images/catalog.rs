@@ -44,6 +44,9 @@ pub struct Entry {
     /// Since when the image has had neither a name nor a workload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unused_since: Option<Timestamp>,
+    /// When the image was last built. A loaded image has no such time, and neither has a build of an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub built: Option<Timestamp>,
 }
 
 /// Where the missing copies of an image should go.
@@ -59,23 +62,54 @@ pub fn config_map_path() -> String {
     format!("/api/v1/namespaces/{}/configmaps/{}", CONFIG_MAP.0, CONFIG_MAP.1)
 }
 
+/// Stores a value as JSON under a key of [`CONFIG_MAP`].
+pub(super) fn with_data(
+    mut map: ConfigMap,
+    key: &str,
+    value: &impl Serialize,
+) -> Result<ConfigMap, InvalidCatalog> {
+    map.metadata.namespace = Some(CONFIG_MAP.0.to_owned());
+    map.metadata.name = Some(CONFIG_MAP.1.to_owned());
+    let text = serde_json::to_string(value).map_err(invalid)?;
+    map.data.get_or_insert_default().insert(key.to_owned(), text);
+    Ok(map)
+}
+
+/// Why the content of [`CONFIG_MAP`] is malformed.
+#[derive(Debug, Eq, PartialEq, thiserror::Error)]
+#[error("invalid catalog of shared images: {0}")]
+pub struct InvalidCatalog(String);
+
+impl From<InvalidCatalog> for String {
+    fn from(error: InvalidCatalog) -> Self {
+        error.to_string()
+    }
+}
+
+pub(super) fn invalid(why: impl std::fmt::Display) -> InvalidCatalog {
+    InvalidCatalog(why.to_string())
+}
+
 impl Catalog {
     /// Reads the catalog from its ConfigMap.
     ///
     /// # Errors
     /// The content is malformed.
-    pub fn read(map: &ConfigMap) -> Result<Self, String> {
-        let invalid = |why: String| format!("invalid catalog of shared images: {why}");
+    pub fn read(map: &ConfigMap) -> Result<Self, InvalidCatalog> {
         let Some(text) = map.data.as_ref().and_then(|data| data.get(KEY)) else {
             return Ok(Self::default());
         };
-        let catalog: Self = serde_json::from_str(text).map_err(|e| invalid(e.to_string()))?;
-        if let Some(digest) = catalog.images.keys().find(|digest| !is_digest(digest)) {
+        let catalog: Self = serde_json::from_str(text).map_err(invalid)?;
+        catalog.check().map(|()| catalog)
+    }
+
+    pub(super) fn check(&self) -> Result<(), InvalidCatalog> {
+        if let Some(digest) = self.images.keys().find(|digest| !is_digest(digest)) {
             return Err(invalid(format!("{digest:?} is not a SHA-256 digest")));
         }
-        match catalog.names.iter().find(|(_, digest)| !catalog.images.contains_key(*digest)) {
+        match self.names.iter().find(|(_, digest)| !self.images.contains_key(*digest)) {
             Some((name, _)) => Err(invalid(format!("the digest of {name:?} has no entry"))),
-            None => Ok(catalog),
+            None => Ok(()),
         }
     }
 
@@ -86,19 +120,15 @@ impl Catalog {
     pub fn edit(
         stored: Option<&ConfigMap>,
         change: impl FnOnce(&mut Self),
-    ) -> Result<Option<ConfigMap>, String> {
-        let mut map = stored.cloned().unwrap_or_default();
+    ) -> Result<Option<ConfigMap>, InvalidCatalog> {
+        let map = stored.cloned().unwrap_or_default();
         let before = Self::read(&map)?;
         let mut after = before.clone();
         change(&mut after);
         if after == before {
             return Ok(None);
         }
-        map.metadata.namespace = Some(CONFIG_MAP.0.to_owned());
-        map.metadata.name = Some(CONFIG_MAP.1.to_owned());
-        let text = serde_json::to_string(&after).map_err(|error| error.to_string())?;
-        map.data.get_or_insert_default().insert(KEY.to_owned(), text);
-        Ok(Some(map))
+        with_data(map, KEY, &after).map(Some)
     }
 
     /// The digest and entry of an image as a pod names it. A digest matches in any repository.
@@ -112,6 +142,7 @@ impl Catalog {
         let stored = self.images.entry(digest.to_owned()).or_insert_with(|| entry.clone());
         stored.nodes.extend(entry.nodes.iter().cloned());
         stored.unused_since = None;
+        stored.built = entry.built;
         let tags = names.iter().filter(|name| digest_of(name).is_none());
         self.names.extend(tags.map(|name| (name.clone(), digest.to_owned())));
     }
@@ -177,9 +208,11 @@ mod tests {
         let map = Catalog::edit(None, publish).unwrap().unwrap();
         assert_eq!(Catalog::edit(Some(&map), publish), Ok(None));
         let dangling = Catalog::edit(Some(&map), |c| c.images.clear()).unwrap().unwrap();
-        assert!(Catalog::read(&dangling).unwrap_err().contains("has no entry"));
+        assert!(Catalog::read(&dangling).unwrap_err().to_string().contains("has no entry"));
         let path = Catalog::edit(None, |c| c.publish("../pods", &entry(&[]), &[])).unwrap();
-        assert!(Catalog::read(&path.unwrap()).unwrap_err().contains("not a SHA-256 digest"));
+        assert!(
+            Catalog::read(&path.unwrap()).unwrap_err().to_string().contains("not a SHA-256 digest")
+        );
     }
 
     #[test]

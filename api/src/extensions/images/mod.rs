@@ -1,7 +1,8 @@
 //! Image names, and the images that nodes share without a registry.
 //!
 //! The [`Catalog`] maps the names of built and loaded images to digests. Administrators write it, the `shared-image`
-//! controller maintains it, and every agent follows it. The agents' routes are below `/api/v1/nodes/NAME/proxy`:
+//! controller maintains it, and every agent follows it. [Tenants](super::tenancy) have a catalog for each namespace. The
+//! agents' routes are below `/api/v1/nodes/NAME/proxy`:
 //!
 //! | Route | Request body | Response body |
 //! | --- | --- | --- |
@@ -14,13 +15,17 @@
 //! | `GET /images/shared/DIGEST/BLOB` | none | one blob of that image; nodes may use only this route |
 
 mod catalog;
+mod expiry;
 mod name;
+mod namespaces;
 
-pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, Placement, config_map_path};
+pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, InvalidCatalog, Placement, config_map_path};
+pub use expiry::UsedImages;
 pub use name::{
-    COPY_REPOSITORY, check_tag, copy_name, digest_of, is_digest, is_shared_reference, is_valid,
-    pod_reference, qualified, registry, registry_and_path, repository,
+    COPY_REPOSITORY, PAUSE_IMAGE, check_tag, copy_name, digest_of, is_digest, is_shared_reference,
+    is_valid, pod_reference, qualified, registry, registry_and_path, repository,
 };
+pub use namespaces::{Catalogs, SharedImage};
 
 use crate::uri::escape;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};

@@ -6,6 +6,9 @@ const OWN_REGISTRY: &str = "rkube.local";
 /// The repository under which a node keeps its copies of shared images.
 pub const COPY_REPOSITORY: &str = "rkube.local/shared";
 
+/// The built-in image whose only process waits.
+pub const PAUSE_IMAGE: &str = "rkube.local/pause:1";
+
 /// The limit of registries for the length of a repository's name.
 const MAX_REPOSITORY_BYTES: usize = 255;
 

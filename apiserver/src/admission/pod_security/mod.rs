@@ -93,6 +93,11 @@ impl Plugin for PodSecurity {
     }
 }
 
+/// Describes how a pod violates the level that its namespace enforces now.
+pub fn enforced_violation(view: &View, namespace: &str, pod: &Value) -> Option<String> {
+    Policy::enforce(&namespace_labels(view, namespace)?).violation(pod)
+}
+
 /// The JSON pointer of the pod template, if the object is a workload.
 fn template(a: &Attributes<'_>) -> Option<&'static str> {
     let built_in = matches!(a.kind.group.as_str(), "" | "apps" | "batch");

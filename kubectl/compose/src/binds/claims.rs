@@ -6,11 +6,13 @@
 use futures::StreamExt;
 use futures::future::try_join_all;
 use rkube_api::extensions::docker::{DIRECTORY_CLASS, directory_class};
+use rkube_api::extensions::tenancy;
 use rkube_api::object::{list, text};
 use rkube_compose_planner::Upload;
 use rkube_kubectl_core::client::{Http, JSON, query};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::scope::Scope;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,9 +20,16 @@ use std::time::Duration;
 const BIND_TIMEOUT: Duration = Duration::from_secs(120);
 const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-/// Creates the class [`DIRECTORY_CLASS`], unless it exists.
-pub async fn ensure_directory_class(ctx: &Context) -> Result<()> {
+/// Creates the class [`DIRECTORY_CLASS`] for claims in `namespace`, unless it exists.
+pub async fn ensure_directory_class(ctx: &Context, namespace: &str) -> Result<()> {
     let http = ctx.http().await?;
+    // The copy of a plan has no routes for tenants.
+    if !http.has_path_prefix() && Scope::in_namespace(ctx, namespace).await? != Scope::Cluster {
+        return match http.post(&tenancy::path(namespace, "directory-class"), &json!({})).await {
+            Err(error) if !error.is_already_exists() => Err(error),
+            _ => Ok(()),
+        };
+    }
     match http.get(&format!("{CLASSES}/{DIRECTORY_CLASS}")).await {
         Err(error) if error.is_not_found() => {}
         // The user of one namespace may use a class without being allowed to read it.
@@ -122,7 +131,7 @@ async fn schedule(http: &Http, namespace: &str, pod: Value) -> Result<()> {
     })
 }
 
-/// A pod with the claims and node constraints of `spec`, which lists every claim that must share a node with `claim`.
+/// A pod with the claims, resources and node constraints of `spec`, which lists every claim that must share a node with `claim`.
 /// If rkubectl is interrupted, the pod expires, and is deleted with the claim.
 fn placeholder(claim: &Value, spec: &Value) -> Value {
     let name = text(&claim["metadata"]["name"]);
@@ -143,6 +152,7 @@ fn placeholder(claim: &Value, spec: &Value) -> Value {
             "restartPolicy": "Never",
             "automountServiceAccountToken": false,
             "containers": [{"name": "none", "image": "placeholder.invalid/none", "imagePullPolicy": "Never",
+                "resources": spec["containers"][0]["resources"],
                 "securityContext": {"runAsNonRoot": true, "allowPrivilegeEscalation": false,
                     "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"}}}]}})
 }

@@ -9,7 +9,7 @@
 //!
 //! Each change carries the manifest's entry for its path. The node uses it to detect and keep a container's version.
 
-use super::{claims, needs_administrator};
+use super::claims;
 use crate::file_sync::scan::{Scan, Visit, join, local_path};
 use crate::file_sync::{self, Route, Transfer};
 use http::Method;
@@ -17,7 +17,6 @@ use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
 use rkube_api::extensions::file_sync::{Change, Entry, Kind, Manifest, Outcome, UploadedEntry};
 use rkube_api::object::text;
 use rkube_compose_planner::Upload;
-use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use std::path::PathBuf;
@@ -37,7 +36,8 @@ pub struct Uploader {
 
 impl Uploader {
     /// Reads the state of an upload whose claim is bound.
-    pub async fn open(http: &Http, namespace: &str, upload: &Upload) -> Result<Self> {
+    pub async fn open(ctx: &Context, namespace: &str, upload: &Upload) -> Result<Self> {
+        let http = ctx.http().await?;
         let claim =
             http.get(&format!("{}/{}", claims::collection(namespace), upload.claim)).await?;
         let annotations = &claim["metadata"]["annotations"];
@@ -49,10 +49,10 @@ impl Uploader {
                 upload.source, upload.claim
             )));
         }
-        let route = Route::new(node, &["files", "volumes", volume]);
-        let manifest = route.call::<Manifest>(http, Method::GET, Vec::new()).await;
+        let route = Route::new(node, &["files", "volumes", volume]).scoped(ctx, namespace).await?;
+        let manifest = route.call::<Manifest>(http, Method::GET, Vec::new()).await?;
         let mut records = Manifest::new();
-        for (path, record) in manifest.map_err(needs_administrator)? {
+        for (path, record) in manifest {
             let Some(rest) = path.strip_prefix(&upload.path) else { continue };
             let relative = if rest.is_empty() { Some("") } else { rest.strip_prefix('/') };
             if let Some(relative) = relative {

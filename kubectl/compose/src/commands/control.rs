@@ -93,6 +93,7 @@ pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Resul
     let running = deployed.running(&args.services.names, None)?;
     let sends = running.iter().map(async |target| {
         let route = Route::processes(target, &["signal"]).with_query("number", &signal);
+        let route = route.scoped(ctx, &deployed.session.namespace).await?;
         route.send(deployed.session.http, Method::POST, Vec::new()).await?;
         deployed.session.report("Container", &target.name, "Killed");
         Ok(())

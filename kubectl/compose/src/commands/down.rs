@@ -259,7 +259,7 @@ async fn remove_images(
     }
     images.retain(|(service, image)| which == RemoveImages::All || *image == default_name(service));
     for image in BTreeSet::from_iter(images.iter().map(|(_, image)| image)) {
-        let event = if rkube_kubectl_core::images::unpublish(session.ctx, image).await? {
+        let event = if rkube_kubectl_core::images::unpublish(session.images(), image).await? {
             "Removed"
         } else {
             "Skipped: it is not a built image"

@@ -32,7 +32,7 @@ pub async fn exec(ctx: &Context, flags: &ProjectFlags, args: &ExecArgs) -> Resul
     if let Some(user) = &process.container_user {
         let route = Route::processes(&target, &["exec"]).with_query("user", user);
         let command = wrap(process, &variables, None);
-        match stream::connect(ctx.http().await?, route.path(), Some(&command), &streams).await {
+        match stream::connect(ctx.http().await?, &route.path(), Some(&command), &streams).await {
             Err(error) if error.is_forbidden() || error.is_not_found() => {}
             started => return stream::join(ctx, started?, &streams).await,
         }

@@ -17,6 +17,7 @@ use rkube_kubectl_core::build::{
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::images::{self, PullPolicy};
+use rkube_kubectl_core::scope::Scope;
 use rkube_kubectl_core::simulation::Simulation;
 use rkube_wire::plan::Topic;
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +87,7 @@ pub async fn obtain(
     live: &[OwnedWorkload],
     flags: ImageFlags,
 ) -> Result<Obtained> {
-    let ctx = session.cluster();
+    let ctx = session.images();
     let model = &checked.model;
     // Services may share an image, which only one of them needs to build.
     let mut sources = BTreeMap::<String, (&str, Source)>::new();
@@ -102,9 +103,11 @@ pub async fn obtain(
     let builds_nothing = sources.values().all(|(_, source)| !source.may_build());
     let only_pulls_missing =
         sources.values().all(|(_, source)| *source == Source::Resolve(PullPolicy::Missing));
+    let deployed = deployed_references(live);
+    // A tenant's pods may have pull secrets that the user lacks, or run on nodes of an earlier release.
+    let may_leave_to_pods = deployed.is_empty() && Scope::of(ctx).await? != Scope::Cluster;
     let resolved = async {
         let node = build::choose_node(ctx).await?;
-        let deployed = deployed_references(live);
         let resolutions = sources.iter().map(|(image, (_, source))| {
             let deployed = deployed.get(image.as_str()).copied();
             resolve(session, &node, image, deployed, *source, flags)
@@ -112,11 +115,12 @@ pub async fn obtain(
         try_join_all(resolutions).await
     };
     let found = match resolved.await {
-        Err(error) if error.is_forbidden() && only_pulls_missing => {
-            ctx.io.warn(
-                "cannot inspect images without access to nodes and nodes/proxy: their HEALTHCHECK and VOLUME are \
-                 unknown, and a changed tag is not noticed",
-            );
+        Err(error) if only_pulls_missing && (error.is_forbidden() || may_leave_to_pods) => {
+            let cause = error.unprefixed();
+            ctx.io.warn(&format!(
+                "cannot inspect images: their HEALTHCHECK and VOLUME are unknown, and a changed tag is not noticed: {}",
+                cause.lines().next().unwrap_or_default()
+            ));
             return Ok(Obtained { pulled: services.clone(), ..Obtained::default() });
         }
         Err(_) if builds_nothing && build::is_simulated(ctx).await => {
@@ -204,14 +208,14 @@ async fn resolve(
     let mut image = name;
     let mut found = None;
     if may_reuse || session.simulation.is_some() {
-        found = images::find(session.cluster(), node, name).await?;
+        found = images::find(session.images(), node, name).await?;
     }
     if let Some(deployed) = deployed
         && found.is_none()
         && policy == Some(PullPolicy::Missing)
     {
         image = deployed;
-        found = images::find(session.cluster(), node, deployed).await?;
+        found = images::find(session.images(), node, deployed).await?;
     }
     if let Some(simulation) = session.simulation {
         return plan_image(simulation, image, found, source);
@@ -246,12 +250,14 @@ async fn pull_image(
     };
     report("Pulling");
     let pulled =
-        images::resolve(session.ctx, node, image, policy).await.map_err(|error| match error {
-            Error::Message(cause) if !cause.contains(image) => {
-                Error::msg(format!("failed to pull {image}: {cause}"))
-            }
-            error => error,
-        })?;
+        images::resolve(session.images(), node, image, policy).await.map_err(
+            |error| match error {
+                Error::Message(cause) if !cause.contains(image) => {
+                    Error::msg(format!("failed to pull {image}: {cause}"))
+                }
+                error => error,
+            },
+        )?;
     report("Pulled");
     Ok(pulled)
 }
@@ -313,7 +319,7 @@ async fn build_all(
     let mut built = BTreeMap::new();
     for group in &groups {
         let builds = group.iter().map(async |service| {
-            let image = build::build(session.ctx, &options[service]).await?;
+            let image = build::build(session.images(), &options[service]).await?;
             if !args.quiet {
                 session.report("Image", &checked.model.image_name(service), "Built");
             }
@@ -447,7 +453,7 @@ pub async fn pull(ctx: &Context, flags: &ProjectFlags, args: &PullArgs) -> Resul
             session.report("Service", name, "Skipped: no image to pull");
         }
     }
-    let node = build::choose_node(ctx).await?;
+    let node = build::choose_node(session.images()).await?;
     let policy = if args.policy == "missing" { PullPolicy::Missing } else { PullPolicy::Always };
     let results = join_all(
         to_pull.iter().map(|image| pull_image(&session, &node, image, policy, args.quiet)),
@@ -474,13 +480,13 @@ pub async fn push(ctx: &Context, flags: &ProjectFlags, args: &PushArgs) -> Resul
             None => report("Service", name, "Skipped: it needs both `build` and `image`"),
         }
     }
-    let node = build::choose_node(ctx).await?;
+    let node = build::choose_node(session.images()).await?;
     let pushes = tags.iter().map(async |tag| {
-        let image = images::find(ctx, &node, tag).await?;
+        let image = images::find(session.images(), &node, tag).await?;
         let image = image
             .ok_or_else(|| Error::msg(format!("no such image: {tag}; run `compose build`")))?;
         report("Image", tag, "Pushing");
-        images::push(ctx, &node, &image.digest, tag).await?;
+        images::push(session.images(), &node, &image.digest, tag).await?;
         report("Image", tag, "Pushed");
         Ok(())
     });

@@ -36,7 +36,8 @@ pub async fn top(ctx: &Context, flags: &ProjectFlags, names: &[String]) -> Resul
     let deployed = Deployed::find(ctx, flags, names).await?;
     let running = deployed.running(names, None)?;
     let lists = try_join_all(running.iter().map(async |container| {
-        let route = Route::processes(container, &[]);
+        let route =
+            Route::processes(container, &[]).scoped(ctx, &deployed.session.namespace).await?;
         route.call::<Vec<ContainerProcess>>(deployed.session.http, Method::GET, Vec::new()).await
     }));
     let mut rows = Vec::new();

@@ -58,10 +58,9 @@ pub async fn watch(
             Containers { namespace: &plan.namespace, selector, name: &service.record.container };
         services.push(Service { name, containers, rules: Rule::of_service(model, name)? });
     }
-    let http = ctx.http().await?;
     let mut uploaders = Vec::new();
     for upload in uploads {
-        let mut uploader = Uploader::open(http, &plan.namespace, upload).await?;
+        let mut uploader = Uploader::open(ctx, &plan.namespace, upload).await?;
         uploader.update(ctx, vec![String::new()]).await?;
         let is_current = true;
         uploaders.push((uploader, is_current));

@@ -12,6 +12,7 @@ use rkube_api::object::{name, namespace, text};
 use rkube_kubectl_core::client::{Http, escape};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, Status};
+use rkube_kubectl_core::scope::Scope;
 use serde::de::DeserializeOwned;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -26,15 +27,22 @@ const MAX_CHANGES: usize = 1000;
 /// A route of a node's agent.
 #[derive(Clone, Debug)]
 pub struct Route {
+    scope: Scope,
     node: String,
-    path: String,
+    /// The agent's own path and query.
+    route: String,
 }
 
 impl Route {
+    /// A route through `nodes/proxy`.
     pub fn new(node: &str, segments: &[&str]) -> Self {
         let segments = Vec::from_iter(segments.iter().map(|segment| escape(segment)));
-        let path = format!("/api/v1/nodes/{}/proxy/{}", escape(node), segments.join("/"));
-        Self { node: node.to_owned(), path }
+        Self { scope: Scope::Cluster, node: node.to_owned(), route: segments.join("/") }
+    }
+
+    /// The same route for the user's scope, where it acts on a pod or a volume of `namespace`.
+    pub async fn scoped(self, ctx: &Context, namespace: &str) -> Result<Self> {
+        Ok(Self { scope: Scope::in_namespace(ctx, namespace).await?, ..self })
     }
 
     /// A route for the processes of a container.
@@ -45,20 +53,20 @@ impl Route {
         Self::new(text(&pod["spec"]["nodeName"]), &segments)
     }
 
-    pub fn path(&self) -> &str {
-        &self.path
+    pub fn path(&self) -> String {
+        self.scope.node_path(&self.node, &self.route)
     }
 
     pub fn with_query(self, name: &str, value: &str) -> Self {
         Self {
-            path: self.path + &rkube_kubectl_core::client::query(&[(name, value.to_owned())]),
+            route: self.route + &rkube_kubectl_core::client::query(&[(name, value.to_owned())]),
             ..self
         }
     }
 
     /// Sends a request. An error keeps the agent's own text.
     pub async fn send(&self, http: &Http, method: Method, body: Vec<u8>) -> Result<Bytes> {
-        let request = Request::builder().method(method).uri(&self.path).body(body.into());
+        let request = Request::builder().method(method).uri(self.path()).body(body.into());
         let request = request.map_err(|e| Error::msg(format!("invalid request: {e}")))?;
         let (head, body) = http.forward(request).await?.into_parts();
         let node = &self.node;

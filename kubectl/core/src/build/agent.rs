@@ -1,9 +1,11 @@
 //! Requests to the builder in a node's agent, through the API server. Their bodies are never logged.
 
 use super::display::printable;
-use crate::client::{Http, JSON, escape};
+use crate::build_pod::Placement;
+use crate::client::{Http, JSON};
 use crate::context::Context;
 use crate::error::{Error, Result, Status};
+use crate::scope::Scope;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode};
@@ -21,20 +23,23 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 pub struct Agent<'a> {
     http: &'a Http,
+    scope: Scope,
     node: &'a str,
 }
 
 impl<'a> Agent<'a> {
     pub async fn new(ctx: &'a Context, node: &'a str) -> Result<Self> {
-        Ok(Agent { http: ctx.http().await?, node })
+        Ok(Agent { http: ctx.http().await?, scope: Scope::of(ctx).await?, node })
     }
 
     /// Starts a build, which ends if the stream is dropped.
     pub(super) async fn start(
         &self,
+        placement: &Placement<'_>,
         request: Vec<u8>,
     ) -> Result<impl Stream<Item = Result<Event>>> {
-        let body = self.send(Method::POST, "", JSON, request.into()).await?;
+        let body =
+            self.send_to(Method::POST, &placement.path("build"), JSON, request.into()).await?;
         let reader = StreamReader::new(body.into_data_stream().map_err(std::io::Error::other));
         // The longest event lists digests of the request.
         let lines = FramedRead::new(reader, LinesCodec::new_with_max_length(MAX_REQUEST_BYTES));
@@ -84,10 +89,20 @@ impl<'a> Agent<'a> {
         content_type: &str,
         body: Body,
     ) -> Result<Body> {
+        let path = self.scope.node_path(self.node, &format!("build{route}"));
+        self.send_to(method, &path, content_type, body).await
+    }
+
+    async fn send_to(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Body,
+    ) -> Result<Body> {
         let node = self.node;
-        let path = format!("/api/v1/nodes/{}/proxy/build{route}", escape(node));
         let request =
-            Request::builder().method(method).uri(&path).header("content-type", content_type);
+            Request::builder().method(method).uri(path).header("content-type", content_type);
         let request =
             request.body(body).map_err(|e| Error::msg(format!("invalid request {path:?}: {e}")))?;
         let (head, body) = self.http.forward(request).await?.into_parts();
@@ -97,11 +112,14 @@ impl<'a> Agent<'a> {
         let body = self.collect(body).await?;
         let status = Status::parse(head.status.as_u16(), &body);
         Err(match head.status {
-            _ if status.is_status_object => explain_denial(Error::Status(Box::new(status))),
-            StatusCode::NOT_FOUND if route == "/export" => {
+            _ if status.is_status_object && self.scope == Scope::Cluster => {
+                explain_denial(Error::Status(Box::new(status)))
+            }
+            _ if status.is_status_object => Error::Status(Box::new(status)),
+            StatusCode::NOT_FOUND if path.ends_with("/export") => {
                 Error::msg(format!("node {node} does not support --output: upgrade rkube there"))
             }
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if route != "/files" => {
+            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if !path.ends_with("/files") => {
                 Error::msg(format!(
                     "node {node} has no builder: upgrade rkube there, or choose another node with --node"
                 ))
@@ -136,8 +154,8 @@ pub fn explain_denial(mut error: Error) -> Error {
         && status.code == 403
     {
         status.message.push_str(
-            "\nBuilds run on a node with its privileges, so they need access to nodes and nodes/proxy, which only \
-             administrators have by default.",
+            "\nA build needs the role edit in its namespace, which --namespace selects, or access to nodes and \
+             nodes/proxy. Members of earlier releases let only administrators build.",
         );
     }
     error

@@ -20,6 +20,7 @@ pub use inputs::read_ignore;
 pub use nodes::{builders, choose_node, is_simulated};
 pub use options::{BuildOptions, ContextSource, DockerfileSource, Output, Progress, SecretSource};
 
+use crate::build_pod::{Placement, PodNetwork};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::images::{self, Image};
@@ -28,7 +29,7 @@ use futures::future::{Fuse, FutureExt, join_all};
 use futures::{StreamExt, pin_mut};
 use nodes::Node;
 use rkube_dockerfile::protocol::{self, BuildRequest, Built, Credentials, Event};
-use rkube_dockerfile::{Build, ContextFilter, Dockerfile};
+use rkube_dockerfile::{Build, ContextFilter, Dockerfile, Network};
 use scan::Directory;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -59,8 +60,14 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
     request.credentials = credentials;
 
     let agent = Agent::new(ctx, &node.name).await?;
+    let network =
+        PodNetwork { is_host: options.network == Network::Host, extra_hosts: &options.extra_hosts };
     let built = loop {
-        match execute(&agent, &request, &directories, &dockerfile, &mut display).await? {
+        let placement = Placement::acquire(ctx, &node.name, network).await?;
+        let result =
+            execute(&agent, &placement, &request, &directories, &dockerfile, &mut display).await;
+        placement.release().await;
+        match result? {
             Some(built) => break built,
             None if request.whole_contexts => {
                 return Err(agent.lost("it rejects the list of files"));
@@ -78,7 +85,7 @@ pub async fn build(ctx: &Context, options: &BuildOptions) -> Result<Image> {
             return Ok(Image { reference: digest.clone(), digest, id, config, shared: false });
         }
     }
-    let publishing = images::publish(ctx, &node.name, &built.digest, &options.tags);
+    let publishing = images::publish_build(ctx, &node.name, &built.digest, &options.tags);
     let reference = display.during("share the image", publishing).await?;
     if options.push {
         for tag in &options.tags {
@@ -139,6 +146,7 @@ async fn credentials(
 /// Starts the build and follows its events to the end. `None` if the node needs all files of the contexts.
 async fn execute(
     agent: &Agent<'_>,
+    placement: &Placement<'_>,
     request: &BuildRequest,
     directories: &[Directory],
     dockerfile: &Dockerfile,
@@ -148,7 +156,7 @@ async fn execute(
     if body.len() > protocol::MAX_REQUEST_BYTES {
         return Err(Error::msg("the context has too many files: exclude some in .dockerignore"));
     }
-    let events = agent.start(body).await?;
+    let events = agent.start(placement, body).await?;
     let mut last_event = Instant::now();
     let uploading = Fuse::terminated();
     pin_mut!(events, uploading);

@@ -4,6 +4,7 @@ use super::agent::explain_denial;
 use crate::client::{Http, escape};
 use crate::context::Context;
 use crate::error::{Error, Result};
+use crate::scope::Scope;
 use http::{Method, StatusCode};
 use k8s_openapi::api::core::v1 as core;
 use rkube_api::object::typed::{has_node_condition, is_node_ready};
@@ -28,7 +29,8 @@ pub async fn choose_node(ctx: &Context) -> Result<String> {
 
 /// Whether the cluster has nodes, and all are simulated.
 pub async fn is_simulated(ctx: &Context) -> bool {
-    let nodes = async { ctx.http().await?.nodes().await }.await.unwrap_or_default();
+    let nodes = async { Scope::of(ctx).await?.nodes(ctx.http().await?).await };
+    let nodes = nodes.await.unwrap_or_default();
     !nodes.is_empty() && nodes.iter().all(|node| platform(node).is_err_and(|why| why == SIMULATED))
 }
 
@@ -45,8 +47,9 @@ pub async fn select(
     }
     let last = nodes.pop().expect("a node that can build");
     let http = ctx.http().await?;
+    let scope = Scope::of(ctx).await?;
     for node in nodes {
-        match silence(http, &node.name).await {
+        match silence(http, &scope, &node.name).await {
             Some(cause) => ctx.io.warn(&format!("skipping node {}: {cause}", node.name)),
             None => return Ok(node),
         }
@@ -55,8 +58,8 @@ pub async fn select(
 }
 
 /// Why a node's agent cannot be reached. Any other error is left to the request that needs the node.
-async fn silence(http: &Http, node: &str) -> Option<String> {
-    let path = format!("/api/v1/nodes/{}/proxy/livez", escape(node));
+async fn silence(http: &Http, scope: &Scope, node: &str) -> Option<String> {
+    let path = scope.node_path(node, "livez");
     let request = http.bytes(Method::GET, &path, "*/*", "", Vec::new());
     let Ok(response) = timeout(RESPONSE_TIMEOUT, request).await else {
         return Some("its agent does not respond".into());
@@ -69,13 +72,21 @@ async fn silence(http: &Http, node: &str) -> Option<String> {
 /// The named node, or all nodes that can build, best first. The list is never empty.
 pub async fn builders(ctx: &Context, name: Option<&str>) -> Result<Vec<Node>> {
     let http = ctx.http().await?;
+    let scope = Scope::of(ctx).await?;
     let nodes = match name {
-        Some(name) => {
+        Some(name) if scope == Scope::Cluster => {
             http.get_typed(&format!("/api/v1/nodes/{}", escape(name))).await.map(|node| vec![node])
         }
-        None => http.nodes().await,
+        _ => scope.nodes(http).await,
     };
-    rank(nodes.map_err(explain_denial)?).map_err(Error::Message)
+    let mut nodes = nodes.map_err(explain_denial)?;
+    if let Some(name) = name {
+        nodes.retain(|node| node.metadata.name.as_deref() == Some(name));
+        if nodes.is_empty() {
+            return Err(Error::msg(format!("cannot build: the cluster has no node {name}")));
+        }
+    }
+    rank(nodes).map_err(Error::Message)
 }
 
 /// Prefers healthy nodes, then the oldest, so that a new node does not change the choice.

@@ -52,6 +52,11 @@ fn server(status: u16, body: String) -> (Context, Arc<Mutex<Vec<u8>>>) {
                 "nodeInfo": {"kubeletVersion": "v1.37.0+rkube.0.1.0", "architecture": "amd64"}}});
             let (status, body) = match request.uri().path() {
                 "/api/v1/nodes" => (200, json!({"items": [node]}).to_string()),
+                path if path.ends_with("reviews") => {
+                    return Ok(Response::new(Body::from(
+                        br#"{"status": {"allowed": true}}"#.to_vec(),
+                    )));
+                }
                 _ => (status, body),
             };
             let sent = request.into_body().collect_bytes().await.unwrap();

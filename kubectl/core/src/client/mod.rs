@@ -275,11 +275,15 @@ impl Http {
 
     /// Lists all nodes.
     pub async fn nodes(&self) -> Result<Vec<Node>> {
+        self.nodes_at("/api/v1/nodes").await
+    }
+
+    pub(crate) async fn nodes_at(&self, path: &str) -> Result<Vec<Node>> {
         #[derive(serde::Deserialize)]
         struct List {
             items: Vec<Node>,
         }
-        Ok(self.get_typed::<List>("/api/v1/nodes").await?.items)
+        Ok(self.get_typed::<List>(path).await?.items)
     }
 
     /// Sends a GET request with the given `Accept` header.

@@ -1,15 +1,22 @@
 //! Resolves, publishes and pushes images through a node's agent. [`rkube_api::extensions::images`] describes the routes.
+//!
+//! Every function acts in the user's [`Scope`] for the context's namespace.
 
 mod catalog;
 mod credentials;
+mod prune;
 
+pub(crate) use catalog::publish_build;
 pub use catalog::{publish, unpublish};
 pub use credentials::{credentials, pull_secret};
+pub use prune::prune;
 pub use rkube_api::extensions::images::{Image, PullPolicy};
 
-use crate::client::{JSON, escape};
+use crate::build_pod::{Placement, PodNetwork};
+use crate::client::JSON;
 use crate::context::Context;
 use crate::error::{Error, Result, Status};
+use crate::scope::Scope;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
@@ -49,7 +56,10 @@ pub async fn push(ctx: &Context, node: &str, digest: &str, tag: &str) -> Result<
     let tag = check_tag(tag).map_err(Error::msg)?;
     let docker_config = pull_secret(&credentials([tag.as_str()]).await?);
     let request = PushRequest { digest: digest.to_owned(), tag, docker_config };
-    decode(&call(ctx, Method::POST, &route(node, "push"), Some(&request)).await?)
+    let placement = Placement::acquire(ctx, node, PodNetwork::default()).await?;
+    let response = call(ctx, Method::POST, &placement.path("images/push"), Some(&request)).await;
+    placement.release().await;
+    decode(&response?)
 }
 
 async fn request_image(
@@ -63,11 +73,11 @@ async fn request_image(
         return Err(Error::msg(format!("{name:?} is not a valid image name")));
     }
     let request = ResolveRequest { name: name.to_owned(), policy, docker_config };
-    decode(&call(ctx, Method::POST, &route(node, "resolve"), Some(&request)).await?)
+    decode(&call(ctx, Method::POST, &route(ctx, node, "resolve").await?, Some(&request)).await?)
 }
 
-fn route(node: &str, operation: &str) -> String {
-    format!("/api/v1/nodes/{}/proxy/images/{operation}", escape(node))
+async fn route(ctx: &Context, node: &str, operation: &str) -> Result<String> {
+    Ok(Scope::of(ctx).await?.node_path(node, &format!("images/{operation}")))
 }
 
 /// Sends a request to an agent. Unlike other requests, its body is never logged, because it may hold credentials.

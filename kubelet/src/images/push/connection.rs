@@ -1,6 +1,7 @@
-//! Sends one HTTP request to a registry, through the environment's proxy if there is one.
+//! Sends one HTTP request to a registry.
 
 use super::hosts::Host;
+use crate::egress::Egress;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -9,7 +10,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use rkube_transport::Cause;
-use rkube_transport::http::{connect, handshake};
+use rkube_transport::http::handshake;
 use rkube_transport::proxy::Stream;
 use rkube_transport::tls::{self, Insecure, Verifier};
 use rustls::ClientConfig;
@@ -64,10 +65,12 @@ pub enum SendError {
 
 /// Sends a request with an absolute URL on a new connection.
 pub async fn send(
+    egress: &Egress,
     tls: &Arc<ClientConfig>,
     mut request: Request<Content>,
 ) -> Result<Response<Content>, SendError> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, connect(&mut request, || tls.clone())).await;
+    let stream =
+        tokio::time::timeout(CONNECT_TIMEOUT, egress.connect(&mut request, || tls.clone())).await;
     let stream = stream.unwrap_or_else(|_| Err("connection timed out".into()));
     let stream = stream.map_err(|error| match Cause::of(&*error) {
         Some(Cause::PlainPeer) => SendError::PlainHttp,

@@ -7,6 +7,7 @@ mod retry;
 
 pub use registry::Registry;
 
+use crate::egress::Egress;
 use crate::images::sharing::{Error, Result};
 use async_compression::tokio::bufread::GzipEncoder;
 use rkube_api::extensions::images::{registry_and_path, repository};
@@ -32,10 +33,11 @@ pub async fn push(
     target: &Descriptor,
     tag: &str,
     auth: AuthConfig,
+    egress: Egress,
 ) -> Result<String> {
     let (host, path) = registry_and_path(repository(tag));
     let mut registry =
-        Registry::new(hosts::for_push(&hosts::directory(socket), host)?, path, auth)?;
+        Registry::new(hosts::for_push(&hosts::directory(socket), host)?, egress, path, auth)?;
     let image = store.platform_image(target).await?.manifest;
     let lease = store.create_temporary_lease(LEASE_LIFETIME).await?;
     let layers = push_layers(&store.leased(&lease)?, &mut registry, &image.layers).await;

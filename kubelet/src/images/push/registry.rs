@@ -3,6 +3,7 @@
 use super::connection::{self, Content, SendError};
 use super::hosts::{self, Host};
 use super::retry::{Failure, Retries};
+use crate::egress::Egress;
 use crate::images::sharing::{Error, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -42,6 +43,7 @@ struct Body<'a> {
 /// One repository of a registry.
 pub struct Registry {
     host: Host,
+    egress: Egress,
     tls: Arc<ClientConfig>,
     repository: String,
     /// The access for which tokens are requested.
@@ -52,18 +54,28 @@ pub struct Registry {
 }
 
 impl Registry {
-    pub fn new(host: Host, repository: &str, credentials: AuthConfig) -> Result<Self> {
+    pub fn new(
+        mut host: Host,
+        egress: Egress,
+        repository: &str,
+        credentials: AuthConfig,
+    ) -> Result<Self> {
+        if matches!(egress, Egress::Pod(_)) {
+            // These are the node's credentials.
+            host.client = None;
+            host.headers.clear();
+        }
         let tls = connection::tls_config(&host)?;
         let scope = format!("repository:{repository}:pull,push");
         let repository = repository.to_owned();
-        Ok(Self { host, tls, repository, scope, credentials, authorization: None })
+        Ok(Self { host, egress, tls, repository, scope, credentials, authorization: None })
     }
 
     /// The repository from which an image is pulled. `settings` is containerd's directory of `hosts.toml` files.
     pub fn for_pull(settings: &Path, image: &str, credentials: AuthConfig) -> Result<Self> {
         let image = qualified(image);
         let (host, path) = registry_and_path(repository(&image));
-        Self::new(hosts::for_pull(settings, host)?, path, credentials)
+        Self::new(hosts::for_pull(settings, host)?, Egress::Node, path, credentials)
     }
 
     /// Switches to another repository of the registry, for [`tags`](Self::tags).
@@ -213,7 +225,9 @@ impl Registry {
         };
         let request = request.map_err(|error| Error(format!("invalid request: {error}")))?;
         let server = request.uri().authority().map(ToString::to_string).unwrap_or_default();
-        connection::send(&self.tls, request).await.map_err(|error| send_failure(&server, &error))
+        connection::send(&self.egress, &self.tls, request)
+            .await
+            .map_err(|error| send_failure(&server, &error))
     }
 
     fn basic(&self) -> Option<String> {
@@ -439,7 +453,7 @@ mod tests {
             let storage = serve(String::new()).await;
             let server = serve(storage.url.clone()).await;
             let host = Host { url: format!("{}/v2", server.url), ..Host::default() };
-            let mut registry = Registry::new(host, "a", credentials).unwrap();
+            let mut registry = Registry::new(host, Egress::Node, "a", credentials).unwrap();
             registry
                 .put_blob(&Descriptor::new("", "d".into(), 2), &|| once("xy".into()))
                 .await
@@ -471,7 +485,8 @@ mod tests {
     }
 
     fn registry(url: String) -> Registry {
-        Registry::new(Host { url, ..Host::default() }, "a", AuthConfig::default()).unwrap()
+        Registry::new(Host { url, ..Host::default() }, Egress::Node, "a", AuthConfig::default())
+            .unwrap()
     }
 
     #[tokio::test]

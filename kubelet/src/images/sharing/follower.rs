@@ -3,7 +3,7 @@
 use super::{Error, Result};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
-use rkube_api::extensions::images::{CONFIG_MAP, Catalog};
+use rkube_api::extensions::images::{CONFIG_MAP, Catalogs};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Follower {
     api: Api<ConfigMap>,
     /// `None` until the API server has responded; empty if it has no catalog for this node.
-    watched: watch::Sender<Option<Arc<Catalog>>>,
+    watched: watch::Sender<Option<Arc<Catalogs>>>,
 }
 
 impl Follower {
@@ -25,24 +25,26 @@ impl Follower {
     }
 
     /// The catalog as the watch last reported it.
-    pub fn watched(&self) -> Option<Arc<Catalog>> {
+    pub fn watched(&self) -> Option<Arc<Catalogs>> {
         self.watched.borrow().clone()
     }
 
-    pub fn changes(&self) -> watch::Receiver<Option<Arc<Catalog>>> {
+    pub fn changes(&self) -> watch::Receiver<Option<Arc<Catalogs>>> {
         self.watched.subscribe()
     }
 
     /// Reads the latest catalog; `None` if there is none.
-    pub async fn read(&self) -> Result<Option<Arc<Catalog>>> {
+    pub async fn read(&self) -> Result<Option<Arc<Catalogs>>> {
         let failed =
             |why: String| Error(format!("failed to read the catalog of shared images: {why}"));
         let response = tokio::time::timeout(READ_TIMEOUT, self.api.get(CONFIG_MAP.1)).await;
         match response.map_err(|_| failed("the request timed out".to_owned()))? {
-            Ok(map) => Ok(Some(Arc::new(Catalog::read(&map).map_err(Error)?))),
+            Ok(map) => {
+                Ok(Some(Arc::new(Catalogs::read(&map).map_err(|error| Error(error.into()))?)))
+            }
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                Ok(self.watched().filter(|known| !known.images.is_empty()))
+                Ok(self.watched().filter(|known| **known != Catalogs::default()))
             }
             Err(error) => Err(failed(error.to_string())),
         }
@@ -64,10 +66,10 @@ impl Follower {
                 }
                 Event::Failed(_) | Event::Undecodable(_) => continue,
             };
-            match Catalog::read(&map) {
+            match Catalogs::read(&map) {
                 Ok(catalog) => drop(self.watched.send_replace(Some(Arc::new(catalog)))),
                 Err(error) => {
-                    tracing::error!(error, "failed to read the catalog of shared images");
+                    tracing::error!(%error, "failed to read the catalog of shared images");
                     self.keep_last();
                 }
             }

@@ -1,7 +1,8 @@
 //! Shares built and loaded images between nodes; see [`rkube_api::extensions::images`].
 //!
 //! A node's copy of a shared image is the name `rkube.local/shared@DIGEST` in containerd. That name protects the image
-//! from garbage collection, and permits other nodes to read its blobs. Tags are derived from the catalog.
+//! from garbage collection, and permits other nodes to read its blobs. Tags are derived from the cluster's catalog.
+//! The runtime never learns the tags of a namespace, because its names are the same for all pods.
 
 mod follower;
 mod transfer;
@@ -11,7 +12,9 @@ use crate::images::ctr;
 use crate::keyed_locks::KeyedLocks;
 use follower::Follower;
 use kube::Client;
-use rkube_api::extensions::images::{Entry, copy_name, is_shared_reference, qualified};
+use rkube_api::extensions::images::{
+    Catalogs, Entry, SharedImage, copy_name, is_shared_reference, pod_reference, qualified,
+};
 use rkube_cri::oci::{Descriptor, Platform};
 use rkube_cri::store::{ImageRecord, PlatformImage};
 use rkube_cri::{CriError, Map, Runtime, Store};
@@ -50,10 +53,9 @@ impl From<CriError> for Error {
 
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// An image in the catalog.
-pub struct SharedImage {
-    pub digest: String,
-    pub entry: Entry,
+/// The name by which the runtime knows a shared image that was found as `name`.
+pub fn local_name(name: &str, image: &SharedImage) -> String {
+    if image.is_private { pod_reference(Some(name), &image.digest) } else { qualified(name) }
 }
 
 /// The node's copies of shared images.
@@ -94,28 +96,30 @@ impl Sharing {
         }
     }
 
-    /// Looks up a pod's image in the catalog. For an ordinary image this sends no request.
-    pub async fn find(&self, image: &str) -> Result<Option<SharedImage>> {
-        match self.catalog.watched() {
-            Some(known) if known.find(image).is_none() && !is_shared_reference(image) => Ok(None),
-            _ => self.find_latest(image).await,
+    /// Looks up a pod's image in the catalogs. For an ordinary image this sends no request.
+    pub async fn find(&self, namespace: Option<&str>, image: &str) -> Result<Option<SharedImage>> {
+        let is_ordinary = |known: Arc<Catalogs>| known.find(namespace, image).is_none();
+        if !is_shared_reference(image) && self.catalog.watched().is_some_and(is_ordinary) {
+            return Ok(None);
         }
+        self.find_latest(namespace, image).await
     }
 
-    /// Looks up an image in the latest catalog. The watch may not have delivered a build that has just finished.
-    pub async fn find_latest(&self, image: &str) -> Result<Option<SharedImage>> {
-        let catalog = match self.catalog.read().await {
+    /// Looks up an image in the latest catalogs. The watch may not have delivered a build that has just finished.
+    pub async fn find_latest(
+        &self,
+        namespace: Option<&str>,
+        image: &str,
+    ) -> Result<Option<SharedImage>> {
+        let catalogs = match self.catalog.read().await {
             Ok(latest) => latest.unwrap_or_default(),
             Err(error) => self.catalog.watched().ok_or(error)?,
         };
-        match catalog.find(image) {
-            Some((digest, entry)) => {
-                Ok(Some(SharedImage { digest: digest.clone(), entry: entry.clone() }))
-            }
+        match catalogs.find(namespace, image) {
             None if is_shared_reference(image) => Err(Error(
                 "the image is not among the cluster's shared images; build it again".into(),
             )),
-            None => Ok(None),
+            found => Ok(found),
         }
     }
 
@@ -136,29 +140,28 @@ impl Sharing {
             size: target.size,
             architecture: Platform::host().architecture,
             nodes: [self.node.clone()].into(),
-            unused_since: None,
+            ..Entry::default()
         }
     }
 
     /// Ensures that the node has a copy of an image.
-    pub async fn hold(&self, image: &SharedImage) -> Result<Descriptor> {
-        let _guard = self.locks.acquire(&image.digest).await;
-        if let Some(copy) = self.copy(&image.digest).await? {
+    pub async fn hold(&self, digest: &str, entry: &Entry) -> Result<Descriptor> {
+        let _guard = self.locks.acquire(digest).await;
+        if let Some(copy) = self.copy(digest).await? {
             return Ok(copy.target);
         }
-        let target =
-            Descriptor::new(&image.entry.media_type, image.digest.clone(), image.entry.size);
-        self.download(&target, &image.entry.nodes).await?;
+        let target = Descriptor::new(&entry.media_type, digest.to_owned(), entry.size);
+        self.download(&target, &entry.nodes).await?;
         Ok(target)
     }
 
-    /// Ensures that containers can be created from a shared image, and that the runtime knows it as `name`.
+    /// Ensures that containers can be created from a shared image, and that the runtime knows it by its [`local_name`].
     pub async fn prepare(&self, name: &str, image: &SharedImage) -> Result<PlatformImage> {
-        let target = self.hold(image).await?;
+        let target = self.hold(&image.digest, &image.entry).await?;
         let found = self.store.platform_image(&target).await?;
         let id = &found.manifest.config.digest;
         self.unpack(&target.digest, id).await?;
-        let name = qualified(name);
+        let name = local_name(name, image);
         let _guard = self.locks.acquire(&name).await;
         self.set_name(&name, &target).await?;
         let deadline = Instant::now() + CRI_TIMEOUT;

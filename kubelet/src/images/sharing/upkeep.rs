@@ -1,10 +1,12 @@
 //! Keeps the node's copies and tags in line with the catalog.
 
-use super::{Result, SharedImage};
+use super::Result;
 use crate::context::Context;
 use crate::images::gc::uses_image;
 use crate::pod::volumes;
-use rkube_api::extensions::images::{COPY_REPOSITORY, Catalog, copy_name, digest_of, repository};
+use rkube_api::extensions::images::{
+    COPY_REPOSITORY, Catalog, copy_name, digest_of, is_digest, repository,
+};
 use rkube_cri::oci::Descriptor;
 use rkube_cri::store::ImageRecord;
 use std::collections::BTreeMap;
@@ -20,7 +22,7 @@ const UNPUBLISHED_LIFETIME: Duration = Duration::from_secs(3600);
 enum Action {
     /// Point a name to a copy.
     Tag(String, Descriptor),
-    /// Delete a name that has moved from the copy with this digest to an image that the node lacks.
+    /// Delete a name that has moved from the copy with this digest to an image that the node lacks, or has expired.
     Untag(String, String),
     /// Delete the copy with this digest, unless a container uses it.
     Release(String),
@@ -52,6 +54,15 @@ fn plan(view: &View<'_>, now: SystemTime) -> Vec<Action> {
             _ => {}
         }
     }
+    // A tag would keep a build on the node forever, like an image that was loaded only there.
+    for (&name, &digest) in &tags {
+        let entry = view.catalog.images.get(digest).or(view.previous.images.get(digest));
+        let is_built = entry.is_some_and(|entry| entry.built.is_some());
+        let is_tag = digest_of(name).is_none() && !is_digest(name);
+        if is_built && is_tag && !view.catalog.names.contains_key(name) {
+            actions.push(Action::Untag(name.clone(), digest.clone()));
+        }
+    }
     for (&digest, copy) in &copies {
         let is_old = now.duration_since(copy.updated).is_ok_and(|age| age > UNPUBLISHED_LIFETIME);
         let was_listed = view.previous.images.contains_key(digest);
@@ -79,10 +90,11 @@ pub async fn watch(context: Arc<Context>) {
 pub async fn run(context: Arc<Context>) {
     let follower = &context.images.sharing.catalog;
     let mut changes = follower.changes();
-    let mut previous = Arc::<Catalog>::default();
+    let mut previous = Catalog::default();
     let mut is_in_use = false;
     loop {
-        is_in_use |= changes.borrow_and_update().as_ref().is_some_and(|c| !c.images.is_empty());
+        is_in_use |=
+            changes.borrow_and_update().as_ref().is_some_and(|c| !c.merged().images.is_empty());
         if is_in_use && let Err(error) = synchronize(&context, &mut previous).await {
             tracing::warn!(%error, "failed to synchronize the shared images, will retry");
         }
@@ -90,12 +102,13 @@ pub async fn run(context: Arc<Context>) {
     }
 }
 
-async fn synchronize(context: &Context, previous: &mut Arc<Catalog>) -> Result<()> {
+async fn synchronize(context: &Context, previous: &mut Catalog) -> Result<()> {
     let sharing = &context.images.sharing;
     // The catalog is read last, so that it is at least as new as the tags that pods have set.
     let records = sharing.store.images(&[]).await?;
     // A deleted catalog is not a request to delete every image.
-    let Some(catalog) = sharing.catalog.read().await? else { return Ok(()) };
+    let Some(catalogs) = sharing.catalog.read().await? else { return Ok(()) };
+    let catalog = catalogs.merged();
     let view = View { node: &sharing.node, catalog: &catalog, previous, records: &records };
     for action in plan(&view, SystemTime::now()) {
         if let Err(error) = execute(context, &catalog, &action).await {
@@ -124,9 +137,7 @@ async fn execute(context: &Context, catalog: &Catalog, action: &Action) -> Resul
         }
         Action::Release(digest) => release(context, digest).await,
         Action::Restore(digest) => {
-            let image =
-                SharedImage { digest: digest.clone(), entry: catalog.images[digest].clone() };
-            let target = sharing.hold(&image).await?;
+            let target = sharing.hold(digest, &catalog.images[digest]).await?;
             for (name, _) in Vec::from_iter(catalog.names.iter().filter(|name| name.1 == digest)) {
                 let _guard = sharing.locks.acquire(name).await;
                 sharing.set_name(name, &target).await?;
@@ -203,6 +214,15 @@ mod tests {
         );
         assert_eq!(actions(&catalog, &[record("app", "new"), copy("new")]), []);
         assert_eq!(actions(&catalog, &[record("app", "pulled")]), []);
+    }
+
+    #[test]
+    fn tag_that_the_catalog_lacks_is_deleted_only_from_a_build() {
+        let mut catalog = catalog("other");
+        let records = [record("expired", "old"), copy("old")];
+        assert_eq!(actions(&catalog, &records), []);
+        catalog.images.get_mut("old").unwrap().built = Some(jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(actions(&catalog, &records), [Action::Untag("expired".into(), "old".into())]);
     }
 
     #[test]

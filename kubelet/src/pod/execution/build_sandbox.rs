@@ -1,15 +1,18 @@
-//! The sandboxes in which builds run commands. Each is that of a BestEffort pod that exists only on this node.
+//! The sandboxes in which builds run commands. A tenant uses that of its build pod.
 //!
-//! While a sandbox is in use, the pod manager ignores it. After a crash it is an orphan, and is removed like any other.
+//! An administrator's belongs to a BestEffort pod that exists only on this node. While such a sandbox is in use,
+//! the pod manager ignores it. After a crash it is an orphan, and is removed like any other.
 
 use super::actions::Job;
 use crate::context::Context;
 use crate::eviction;
 use crate::pod::clean;
-use crate::pod::spec::resources::linux_resources;
+use crate::pod::spec::resources::{linux_resources, pod_limits};
 use crate::pod::spec::sandbox::sandbox_config;
 use crate::pod::spec::security::{Seccomp, of_container};
-use anyhow::{Context as _, Result, anyhow, bail};
+use crate::tenants::BuildPod;
+use crate::user_namespaces;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::{Container, HostAlias, Pod, PodSpec};
 use kube::api::ObjectMeta;
 use rkube_api::extensions::docker::HOST_GATEWAY;
@@ -61,23 +64,32 @@ pub async fn start(context: &Arc<Context>, mut pod: Pod, host_network: bool) -> 
     let uid = context.builds.reserve_uid();
     pod.metadata.uid = Some(uid.clone());
     pod.spec.get_or_insert_default().host_network = Some(host_network);
-    let job = Job {
+    // The pod manager removes what a failed start leaves behind.
+    let started = start_job(&job(context, Arc::new(pod))).await;
+    started.inspect_err(|_| context.builds.release_uid(&uid))
+}
+
+/// The sandbox of a tenant's pod. The pod's worker ignores the containers of the build, and removes them with the pod.
+pub async fn of_pod(context: &Arc<Context>, pod: &BuildPod) -> Result<Sandbox> {
+    ensure!(!user_namespaces::is_requested(&pod.pod), "builds do not support hostUsers: false");
+    let job = job(context, pod.pod.clone());
+    describe(&job, pod.sandbox.clone(), &pod.container()).await
+}
+
+fn job(context: &Arc<Context>, pod: Arc<Pod>) -> Job {
+    Job {
         context: context.clone(),
-        pod: Arc::new(pod),
+        pod,
         sandbox: None,
         round: 0,
         holders: Vec::new(),
         terminating: Default::default(),
         known: None,
-    };
-    // The pod manager removes what a failed start leaves behind.
-    start_job(&job, &uid).await.inspect_err(|_| context.builds.release_uid(&uid))
+    }
 }
 
-async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
+async fn start_job(job: &Job) -> Result<Sandbox> {
     let context = &job.context;
-    let pod = &job.pod;
-    let container = Container::default();
     let create = job.create_sandbox(0, "");
     let id =
         context.starts.sandboxes.run(&job.terminating, create).await.context("cancelled")??;
@@ -85,16 +97,24 @@ async fn start_job(job: &Job, uid: &str) -> Result<Sandbox> {
         context.runtime.sandbox_status(&id).await.map_err(|error| anyhow!(error.message))?;
     job.write_hosts(&status).context("failed to write hosts file")?;
     job.share().await?;
-    let memory_limit = eviction::builds::confine(context, uid).await?;
-    let seccomp = Seccomp { root: &context.config.data_dir, by_default: true };
+    describe(job, id, &Container::default()).await
+}
+
+/// Confines the running sandbox `id`, for commands that are like `container`.
+async fn describe(job: &Job, id: String, container: &Container) -> Result<Sandbox> {
+    let context = &job.context;
+    let pod = &job.pod;
+    let uid = job.uid();
+    let memory_limit = eviction::builds::confine(context, &uid, pod_limits(pod)).await?;
+    let seccomp = Seccomp { root: &context.config.data_dir.join("seccomp"), by_default: true };
     Ok(Sandbox {
         id,
         config: sandbox_config(pod, 0, &context.config, "")?,
         container: LinuxContainerConfig {
-            resources: Some(linux_resources(pod, &container, context.place.node_memory)),
-            security_context: Some(of_container(pod, &container, seccomp)),
+            resources: Some(linux_resources(pod, container, context.place.node_memory)),
+            security_context: Some(of_container(pod, container, seccomp)),
         },
-        hosts: context.config.pod_dir(uid).join("etc-hosts"),
+        hosts: context.config.pod_dir(&uid).join("etc-hosts"),
         memory_limit,
     })
 }

@@ -62,7 +62,8 @@ impl Job {
         self.serve_dns(sandbox).await.map_err(|error| fail("CreateContainerError", error))?;
         let dir = context.config.pod_dir(&self.uid());
         let uid = self.uid();
-        let volumes = mounted::images(&self.pod, spec);
+        let volumes = context.images.volume_names(&self.pod, spec).await;
+        let volumes = volumes.map_err(|error| fail("CreateContainerError", error))?;
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
         let images = images.map_err(|error| fail("CreateContainerError", error))?;
         self.prepare_restart(spec).await;

@@ -13,7 +13,6 @@ use super::source::{files_path, is_mounted_for_pod};
 use crate::host::files::{names, remove_dir_if_exists};
 use crate::host::mounts::unmount_below;
 use anyhow::{Context as _, Result, anyhow};
-use k8s_openapi::api::core::v1::ImageVolumeSource;
 use rkube_cri::{Runtime, View};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
@@ -46,11 +45,10 @@ pub async fn mount(
     runtime: &dyn Runtime,
     pod_dir: &Path,
     uid: &str,
-    volumes: &BTreeMap<&str, &ImageVolumeSource>,
+    volumes: &BTreeMap<&str, String>,
 ) -> Result<BTreeMap<String, String>> {
     let mut references = BTreeMap::new();
-    for (name, source) in volumes {
-        let image = source.reference.as_deref().unwrap_or_default();
+    for (name, image) in volumes {
         let mounted = mount_one(runtime, pod_dir, uid, name, image).await;
         let record = mounted.with_context(|| {
             format!("failed to mount image volume: ImageVolumeMountFailed: image {image:?}")

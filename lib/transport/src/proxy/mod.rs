@@ -191,7 +191,7 @@ fn is_https(url: &Uri) -> bool {
 }
 
 /// The host without brackets, and the port or the scheme's default.
-fn host_and_port(url: &Uri) -> (&str, u16) {
+pub(crate) fn host_and_port(url: &Uri) -> (&str, u16) {
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     (host, url.port_u16().unwrap_or(if is_https(url) { 443 } else { 80 }))
 }

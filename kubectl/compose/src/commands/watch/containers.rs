@@ -88,18 +88,20 @@ impl Containers<'_> {
         self.wait(ctx, START_TIMEOUT, decide).await
     }
 
-    fn route(&self, pod: &Value, prefix: &[&str]) -> Route {
+    async fn route(&self, ctx: &Context, pod: &Value, prefix: &[&str]) -> Result<Route> {
         let segments = [prefix, &[self.namespace, name(pod), self.name]].concat();
-        Route::new(text(&pod["spec"]["nodeName"]), &segments)
+        Route::new(text(&pod["spec"]["nodeName"]), &segments).scoped(ctx, self.namespace).await
     }
 
     pub async fn copy(&self, ctx: &Context, pod: &Value, transfers: &[Transfer]) -> Result<()> {
-        file_sync::send(ctx, &self.route(pod, &["files", "containers"]), transfers, |_, _| {}).await
+        let route = self.route(ctx, pod, &["files", "containers"]).await?;
+        file_sync::send(ctx, &route, transfers, |_, _| {}).await
     }
 
     /// Restarts the container in its pod, with its writable layer, and waits until it has started.
     pub async fn restart(&self, ctx: &Context, pod: &Value) -> Result<()> {
-        self.route(pod, &["restart"]).send(ctx.http().await?, Method::POST, Vec::new()).await?;
+        let route = self.route(ctx, pod, &["restart"]).await?;
+        route.send(ctx.http().await?, Method::POST, Vec::new()).await?;
         let count = |pod: &Value| status(pod, self.name)["restartCount"].as_u64();
         let is_restarted = |pods: &[Value]| {
             let current = pods.iter().find(|current| name(current) == name(pod));

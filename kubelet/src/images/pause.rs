@@ -1,13 +1,27 @@
-//! Builds the pause image for pod sandboxes: a process that only waits, in about 300 bytes.
+//! Builds the pause image for pod sandboxes and build pods: a process that only waits, in about 300 bytes.
 //!
 //! As PID 1 of a sandbox it ignores SIGCHLD, so that the kernel reaps the orphans of a pod with a shared process
 //! namespace, and it exits on SIGTERM and SIGINT. It is assembled by hand for each architecture (see the listings
 //! below) and wrapped in an ELF file and an OCI archive, so that a node needs no registry for it.
 
+use crate::images::image_archives;
+use anyhow::{Context as _, Result};
+use rkube_api::extensions::images::PAUSE_IMAGE;
+use rkube_cri::Runtime;
 use sha2::{Digest, Sha256};
+use std::path::Path;
 
-/// The name of the built-in pause image.
-pub const IMAGE: &str = "rkube.local/pause:1";
+/// Imports the image into the containerd at `socket`, unless `runtime` knows it.
+///
+/// # Errors
+/// The import fails.
+pub async fn import(runtime: &dyn Runtime, socket: &Path) -> Result<()> {
+    if runtime.image_status(PAUSE_IMAGE).await.is_ok_and(|image| image.is_some()) {
+        return Ok(());
+    }
+    let imported = image_archives::import(socket, oci_archive().as_slice()).await;
+    imported.map(drop).context("failed to import the pause image")
+}
 
 /// The load address. The code begins after the ELF and program headers.
 const LOAD_ADDRESS: u64 = 0x40_0000;
@@ -79,7 +93,7 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 /// The image as an OCI archive that `ctr images import` takes.
-pub fn oci_archive() -> Vec<u8> {
+fn oci_archive() -> Vec<u8> {
     let layer = tar(&[("pause", 0o755, &elf())]);
     let layer_digest = digest(&layer);
     let config = serde_json::json!({
@@ -104,7 +118,7 @@ pub fn oci_archive() -> Vec<u8> {
     })
     .to_string();
     let mut entry = descriptor("manifest.v1+json", manifest.as_bytes());
-    entry["annotations"] = serde_json::json!({"io.containerd.image.name": IMAGE});
+    entry["annotations"] = serde_json::json!({"io.containerd.image.name": PAUSE_IMAGE});
     let index = serde_json::json!({"schemaVersion": 2, "manifests": [entry]}).to_string();
     let blob = |content: &[u8]| format!("blobs/sha256/{}", digest(content));
     tar(&[
@@ -170,6 +184,6 @@ mod tests {
         assert_eq!(archive.len() % 512, 0);
         assert_eq!(&archive[257..262], b"ustar");
         let text = String::from_utf8_lossy(&archive);
-        assert!(text.contains(IMAGE));
+        assert!(text.contains(PAUSE_IMAGE));
     }
 }

@@ -1,0 +1,89 @@
+//! Finds the builds that nothing uses. A loaded image cannot be built again, so it is never among them.
+
+use super::catalog::Catalog;
+use super::name::{digest_of, qualified, repository};
+use jiff::{SignedDuration, Timestamp};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How many of the newest builds of a repository keep their names, even if nothing uses them.
+const KEPT_BUILDS: usize = 10;
+/// How long any other build keeps its name, so that its user can deploy it.
+const MIN_BUILD_LIFETIME: SignedDuration = SignedDuration::from_hours(1);
+
+/// The digests and the fully qualified names that pods and their templates mention.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct UsedImages(BTreeSet<String>);
+
+impl UsedImages {
+    pub fn add(&mut self, image: &str) {
+        self.0.insert(digest_of(image).map_or_else(|| qualified(image), str::to_owned));
+    }
+
+    pub fn contains(&self, digest_or_name: &str) -> bool {
+        self.0.contains(digest_or_name)
+    }
+}
+
+impl Catalog {
+    /// The digests of the builds that are used neither by digest nor by any name.
+    pub fn unused_builds(&self, used: &UsedImages) -> BTreeSet<&String> {
+        let used_names = self.names.iter().filter(|(name, _)| used.contains(name));
+        let used_by_name = BTreeSet::from_iter(used_names.map(|(_, digest)| digest));
+        let builds = self.images.iter().filter(|(_, entry)| entry.built.is_some());
+        let digests = builds.map(|(digest, _)| digest);
+        digests.filter(|digest| !used.contains(digest) && !used_by_name.contains(digest)).collect()
+    }
+
+    /// The names of the builds that are not among the newest of their repository, each with the time of its build.
+    pub fn superseded_names(&self) -> Vec<(&String, Timestamp)> {
+        let mut repositories = BTreeMap::<&str, BTreeMap<_, Vec<_>>>::new();
+        for (name, digest) in &self.names {
+            if let Some(built) = self.images.get(digest).and_then(|entry| entry.built) {
+                let builds = repositories.entry(repository(name)).or_default();
+                builds.entry((Reverse(built), digest)).or_default().push((name, built));
+            }
+        }
+        let older = |builds: BTreeMap<_, Vec<_>>| builds.into_values().skip(KEPT_BUILDS).flatten();
+        repositories.into_values().flat_map(older).collect()
+    }
+
+    /// The names of the superseded builds that are unused and old enough to expire.
+    pub fn expired_names(&self, used: &UsedImages, now: Timestamp) -> BTreeSet<&String> {
+        let unused = self.unused_builds(used);
+        let mut names = self.superseded_names();
+        names.retain(|(_, built)| now.duration_since(*built) >= MIN_BUILD_LIFETIME);
+        names.retain(|(name, _)| unused.contains(&self.names[*name]));
+        names.into_iter().map(|(name, _)| name).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::extensions::images::Entry;
+
+    #[test]
+    fn only_old_unused_builds_beyond_the_newest_of_a_repository_expire() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let mut catalog = Catalog::default();
+        let mut add = |digest: &str, name: &str, built| {
+            catalog.publish(digest, &Entry { built, ..Entry::default() }, &[qualified(name)]);
+        };
+        for number in 0..14 {
+            add(&format!("d{number}"), &format!("app:{number}"), Some(at(number)));
+        }
+        add("loaded", "app:loaded", None);
+        add("other", "other:0", Some(at(0)));
+        let mut used = UsedImages::default();
+        used.add("app:0");
+        used.add("rkube.local/app@d1");
+        let expired = |second| {
+            let names = catalog.expired_names(&used, at(second));
+            Vec::from_iter(names.iter().map(|name| name.trim_start_matches("docker.io/library/")))
+        };
+        assert_eq!(expired(3602), ["app:2"]);
+        assert_eq!(expired(9999), ["app:2", "app:3"]);
+        assert_eq!(catalog.unused_builds(&used).len(), 13);
+    }
+}

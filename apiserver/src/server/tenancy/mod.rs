@@ -1,0 +1,107 @@
+//! Authorizes and serves the routes of [`rkube_api::extensions::tenancy`], whose header has the guarantees.
+
+mod agent;
+mod catalog;
+mod route;
+
+use crate::admission::namespace_key;
+use crate::authz::Attributes;
+use crate::context::Cx;
+use crate::core::Core;
+use crate::http::body::{Body, RequestBody};
+use crate::http::response;
+use crate::identity::Identity;
+use crate::rest;
+use http::{Request, Response, StatusCode};
+use rkube_api::ApiError;
+use rkube_api::extensions::docker::directory_class;
+use rkube_api::object::{self, list};
+use rkube_store::{Key, Scope, View};
+use route::Route;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+const STORAGE_CLASSES: (&str, &str, &str) = ("storage.k8s.io", "v1", "storageclasses");
+
+/// A user who may run pods in a namespace.
+struct Tenant<'a> {
+    api: &'a Arc<Core>,
+    identity: &'a Identity,
+    namespace: &'a str,
+    namespace_object: Value,
+    /// A linearizable read from the start of the request.
+    view: View,
+}
+
+/// Serves the decoded path that follows the routes' prefix.
+pub async fn serve(
+    api: &Arc<Core>,
+    identity: &Identity,
+    path: &str,
+    request: Request<RequestBody>,
+) -> Result<Response<Body>, ApiError> {
+    let segments = Vec::from_iter(path.split('/'));
+    let (namespace, rest) = segments.split_first().ok_or_else(ApiError::no_route)?;
+    for subresource in ["", "exec"] {
+        let permission = Attributes { subresource, ..on_pods("create", namespace) };
+        api.authorizer.authorize(identity, &permission).await?;
+    }
+    let route = Route::parse(request.method(), namespace, rest).ok_or_else(ApiError::no_route)?;
+    let view = api.storage.fresh_view().await?;
+    let namespace_object = read(&view, &namespace_key(namespace))?;
+    let missing = || ApiError::not_found("", "namespaces", namespace);
+    let namespace_object = namespace_object.ok_or_else(missing)?;
+    let tenant = Tenant { api, identity, namespace, namespace_object, view };
+    let result = match route {
+        Route::Nodes => nodes(&tenant.view)?,
+        Route::ReadCatalog => catalog::read(&tenant)?,
+        Route::WriteCatalog => catalog::write(&tenant, request.into_body()).await?,
+        Route::DirectoryClass => create_directory_class(api).await?,
+        Route::Agent { node, subject, path } => {
+            return agent::forward(&tenant, node, &subject, path, request).await;
+        }
+    };
+    Ok(response::json(StatusCode::OK, &result))
+}
+
+fn on_pods<'a>(verb: &'static str, namespace: &'a str) -> Attributes<'a> {
+    Attributes { is_resource: true, verb, resource: "pods", namespace, ..Attributes::default() }
+}
+
+fn read(view: &View, key: &Key) -> Result<Option<Value>, ApiError> {
+    let parsed = view.get(key).map(|object| serde_json::from_slice(&object.json()));
+    parsed.transpose().map_err(ApiError::internal)
+}
+
+fn nodes(view: &View) -> Result<Value, ApiError> {
+    let mut items = Vec::new();
+    for stored in view.range(&Scope::all("nodes"), None) {
+        let node: Value = serde_json::from_slice(&stored.json()).map_err(ApiError::internal)?;
+        let info = &node["status"]["nodeInfo"];
+        let conditions = list(&node["status"]["conditions"]).iter();
+        let conditions = conditions.map(|c| json!({"type": c["type"], "status": c["status"]}));
+        items.push(json!({
+            "metadata": {
+                "name": object::name(&node),
+                "creationTimestamp": node["metadata"]["creationTimestamp"],
+            },
+            "spec": {"unschedulable": node["spec"]["unschedulable"]},
+            "status": {
+                "conditions": Vec::from_iter(conditions),
+                "nodeInfo": {
+                    "architecture": info["architecture"],
+                    "kubeletVersion": info["kubeletVersion"],
+                    "containerRuntimeVersion": info["containerRuntimeVersion"],
+                },
+            },
+        }));
+    }
+    Ok(json!({"items": items}))
+}
+
+async fn create_directory_class(api: &Arc<Core>) -> Result<Value, ApiError> {
+    let cx = Cx::own(STORAGE_CLASSES, "")?;
+    let kind = api.kind(STORAGE_CLASSES)?;
+    rest::create_value(api, &cx, kind, directory_class(), false, false).await?;
+    Ok(directory_class())
+}
