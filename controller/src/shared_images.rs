@@ -247,6 +247,15 @@ impl SharedImages {
         Ok(())
     }
 
+    /// The cache may lack a namespace that has just been created.
+    async fn confirm_deletion(&self, name: &str) -> Result<(), ActError> {
+        let live = self.ctx.client.get_live::<Namespace>(&ObjectKey::new("", name)).await?;
+        if live.is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_none()) {
+            return Err(format!("the cache is behind for the namespace {name}").into());
+        }
+        Ok(())
+    }
+
     async fn copy(&self, digest: &str, entry: &Entry, node: &str) -> Result<(), ActError> {
         let request =
             http::Request::put(copy_path(node, digest)).body(serde_json::to_vec(entry)?)?;
@@ -308,7 +317,10 @@ impl Controller for SharedImages {
 
     async fn act(&self, key: &Key, view: &View, action: Action) -> Result<(), ActError> {
         match (key, view, action) {
-            (_, View::Usage { map, .. }, Action::Write(new)) => {
+            (_, View::Usage { map, deleted, .. }, Action::Write(new)) => {
+                for name in deleted {
+                    self.confirm_deletion(name).await?;
+                }
                 self.edit(map, |old| *old = new).await
             }
             (

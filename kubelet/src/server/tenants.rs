@@ -8,6 +8,7 @@ use crate::tenants::{BuildPod, Tenant};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use rkube_api::extensions::images::{PushRequest, SharedImage, copy_name};
+use std::collections::BTreeMap;
 
 pub async fn serve(
     shared: &Shared,
@@ -39,6 +40,7 @@ async fn route(
             visible_image(shared, tenant, &request.digest).await?;
             json(&sharing::push(shared, request, pod.egress.clone()).await?)
         }
+        (Method::GET, ["images"]) => json(&sizes(shared, tenant).await?),
         (Method::POST, ["images", "resolve"]) => {
             let request = sharing::read(request).await?;
             json(&sharing::resolve(images, Some(&tenant.namespace), request).await?)
@@ -57,6 +59,22 @@ async fn route(
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     })
+}
+
+/// The shared names that the tenant can use, each with the size of the node's copy, or 0. Pulled images are left out,
+/// because they may be those of other tenants.
+async fn sizes(shared: &Shared, tenant: &Tenant) -> Result<BTreeMap<String, u64>> {
+    let images = &shared.context.images;
+    let catalogs = images.sharing.latest().await?;
+    let mut digests = BTreeMap::from_iter(&catalogs.cluster.names);
+    digests
+        .extend(catalogs.namespaces.get(&tenant.namespace).into_iter().flat_map(|own| &own.names));
+    let present = images.list().await?;
+    let size = |(name, digest): (&String, &String)| {
+        let copy = present.iter().find(|image| image.digests.contains(&copy_name(digest)));
+        (name.clone(), copy.map_or(0, |image| image.size))
+    };
+    Ok(digests.into_iter().map(size).collect())
 }
 
 /// An image of the tenant's catalog or of the cluster's.

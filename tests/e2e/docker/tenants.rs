@@ -3,6 +3,7 @@
 use super::compose::{copy_of_guestbook, fetch};
 use crate::Test;
 use crate::cluster::{Cluster, Namespace};
+use crate::network::pod_network::restart_agent;
 use crate::run::{CommandOutput, eventually, finish};
 use rkube_testing::process::KillOnDrop;
 use serde_json::{Value, json};
@@ -223,9 +224,19 @@ fn isolation(cluster: &Cluster) {
     let is_cold = |output: &CommandOutput| {
         output.stderr.contains("found: .") && output.stderr.contains("upload")
     };
+    restart_agent(cluster, &node);
+    let livez = format!("nodes/{node}/livez");
+    eventually("the agent responds", 30, || {
+        (ann.request("get", &livez, &Value::Null).code == 0).then_some(())
+    });
     let cached = build(&ann, "ann");
+    assert_eq!(cached.stdout.trim(), reference);
     assert!(!cached.stderr.contains("found: .") && !cached.stderr.contains("upload"), "{cached:?}");
     assert_eq!(ann.catalog()["images"][digest]["nodes"].as_array().unwrap().len(), 2);
+
+    let images =
+        |tenant: &Tenant| tenant.request("get", &format!("nodes/{node}/images"), &Value::Null).ok();
+    assert!(images(&ann).contains("/owned:latest") && !images(&bob).contains("/owned:latest"));
 
     // Neither a name, a digest nor an ID leads to the image.
     assert_eq!(bob.owner_of("owned", &node), "ErrImageNeverPull");
@@ -331,13 +342,13 @@ fn confinement(cluster: &Cluster) {
     let address = serve_hello(cluster);
     let add = format!("ADD http://{address}/file /");
     let connect = format!("RUN nc -w 2 {} -e true", address.replace(':', " "));
-    let tag = format!("{address}/app:1");
+    let tag = "registry.rkube.local/confined:1";
     build(
         &format!("{add}\n{connect} && grep 192.0.2.1.db /etc/hosts"),
         &["--add-host=db:192.0.2.1"],
     )
     .ok();
-    assert!(build("", &["--push", "-t", &tag]).fails().contains("does not use TLS"));
+    build("", &["--push", "-t", tag]).ok();
 
     assert!(build("RUN true", &["--network=host"]).fails().contains("hostNetwork=true"));
     assert!(
@@ -352,7 +363,7 @@ fn confinement(cluster: &Cluster) {
     std::thread::scope(|scope| {
         scope.spawn(|| assert!(build(&connect, &[]).fails().contains("failed with exit code")));
         scope.spawn(|| assert!(build(&add, &[]).fails().contains(denied)));
-        assert!(build("", &["--push", "-t", &tag]).fails().contains(denied));
+        assert!(build("", &["--push", "-t", tag]).fails().contains(denied));
     });
 
     tenant.enforce("restricted");

@@ -54,6 +54,7 @@ fn subject<'a>(method: &str, namespace: &str, path: &[&'a str]) -> Option<Subjec
     match (method, path) {
         ("GET", ["livez"]) => Some(Subject::Agent),
         ("POST", ["build", "files" | "export"] | ["images", "resolve"])
+        | ("GET", ["images"])
         | ("GET" | "DELETE", ["build", "cache"])
         | ("GET" | "PUT", ["images", "shared", _]) => Some(Subject::Images),
         ("POST", ["pods", pod, "build"] | ["pods", pod, "images", "push"]) => {
@@ -86,7 +87,7 @@ mod tests {
         for request in [
             "POST build",
             "POST images",
-            "GET images",
+            "DELETE images",
             "POST images/push",
             "DELETE images/tags",
             "GET images/shared/digest/blob",

@@ -534,4 +534,14 @@ mod tests {
         }
         assert_eq!(bearer_parameters(r#"Basic realm="x""#), None);
     }
+
+    #[test]
+    fn pod_does_not_get_the_credentials_of_the_node() {
+        let headers = vec![("authorization".to_owned(), "Bearer node".to_owned())];
+        let client = Some(("/missing/node.crt".into(), "/missing/node.key".into()));
+        let host = Host { headers, client, ..Host::default() };
+        let egress = Egress::Pod(tempfile::tempfile().unwrap().into());
+        let registry = Registry::new(host, egress, "a", AuthConfig::default()).unwrap();
+        assert_eq!(registry.host, Host::default());
+    }
 }

@@ -111,15 +111,19 @@ impl Sharing {
         namespace: Option<&str>,
         image: &str,
     ) -> Result<Option<SharedImage>> {
-        let catalogs = match self.catalog.read().await {
-            Ok(latest) => latest.unwrap_or_default(),
-            Err(error) => self.catalog.watched().ok_or(error)?,
-        };
-        match catalogs.find(namespace, image) {
+        match self.latest().await?.find(namespace, image) {
             None if is_shared_reference(image) => Err(Error(
                 "the image is not among the cluster's shared images; build it again".into(),
             )),
             found => Ok(found),
+        }
+    }
+
+    /// The latest catalogs, or the watched ones if the API server does not respond.
+    pub async fn latest(&self) -> Result<Arc<Catalogs>> {
+        match self.catalog.read().await {
+            Ok(latest) => Ok(latest.unwrap_or_default()),
+            Err(error) => self.catalog.watched().ok_or(error),
         }
     }
 
