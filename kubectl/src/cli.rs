@@ -1,5 +1,6 @@
 //! The command line: global flags, and each command's flags from its module.
 
+pub mod docker_aliases;
 pub mod equivalents;
 mod examples;
 pub mod groups;
@@ -97,6 +98,9 @@ pub enum Verb {
     /// Run an application from a Compose file
     #[command(after_help = examples::COMPOSE)]
     Compose(Box<rkube_compose_cli::ComposeArgs>),
+    /// Run Docker's commands, including build and compose, on the cluster
+    #[command(subcommand, after_help = examples::DOCKER)]
+    Docker(Box<rkube_compose_cli::docker::DockerVerb>),
     /// Expose a resource as a new service
     #[command(after_help = examples::EXPOSE)]
     Expose(cmd::expose::ExposeArgs),
@@ -381,7 +385,11 @@ fn kubectl_usage_error(error: &clap::Error, args: &[String]) -> Option<String> {
 
 /// The exit code of a usage error. For `diff` and `plan`, 1 means that there are differences.
 pub fn usage_error_code(args: &[String]) -> u8 {
-    if matches!(verb_path(args).split(' ').nth(1), Some("diff" | "plan")) { 2 } else { 1 }
+    match verb_path(args).split(' ').nth(1) {
+        Some("diff" | "plan") => 2,
+        Some("docker") => rkube_compose_cli::docker::DOCKER_FAILED,
+        _ => 1,
+    }
 }
 
 /// Whether the command accepts `-f`.
@@ -485,6 +493,7 @@ mod tests {
             assert!(error.ends_with(&format!("\n\nDid you mean this?\n\t{meant}")), "{error}");
         }
         assert!(usage_error("rkubectl commit web").contains("docs/migration.md"));
+        assert!(usage_error("rkubectl docker stats").contains("docs/migration.md"));
         assert!(!usage_error("rkubectl run web --image=nginx -d").contains("docker"));
     }
 

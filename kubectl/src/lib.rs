@@ -64,6 +64,7 @@ async fn run_line(
 
 /// Parses a command line. On a usage error or a request for help, prints the text and returns the exit code as `Err`.
 pub fn parse(args: &[OsString], io: &Io) -> Result<cli::Cli, u8> {
+    let args = cli::docker_aliases::expand(args);
     cli::parse(args.iter().cloned()).map_err(|e| {
         let texts: Vec<String> = args.iter().map(|a| a.to_string_lossy().into_owned()).collect();
         match cli::explain_usage_error(&e, &texts) {

@@ -16,8 +16,8 @@ mod tools;
 use administration::{cleanup, host_changes, operations, operators, site_restore};
 use docker::{
     builds, compose, compose_commands, compose_containers, compose_domains, compose_faults,
-    compose_sites, compose_updates, docker_pods, docker_volumes, random_compose, shared_images,
-    tenants,
+    compose_sites, compose_updates, docker_commands, docker_pods, docker_volumes, random_compose,
+    shared_images, tenants,
 };
 use libtest_mimic::Arguments;
 use network::{
@@ -77,6 +77,7 @@ const SHARDS: &[Shard] = &[
             ("user_namespaces", OnCluster(user_namespaces::TESTS)),
             ("runtime", OnCluster(runtime::TESTS)),
             ("docker_pods", OnCluster(docker_pods::TESTS)),
+            ("docker_commands", OnCluster(docker_commands::TESTS)),
             ("usage", OnCluster(usage::TESTS)),
             ("claims", OnCluster(claims::TESTS)),
             ("csi", OnCluster(csi::TESTS)),
@@ -161,6 +162,7 @@ const SHARDS: &[Shard] = &[
         groups: &[
             ("lost_nodes", OnCluster(lost_nodes::TESTS)),
             ("compose_faults", OnCluster(compose_faults::TESTS)),
+            ("docker_commands", OnCluster(docker_commands::FAULTS)),
             ("compose_sites", OnCluster(compose_sites::TESTS)),
             ("failures", OnCluster(failures::TESTS)),
         ],

@@ -11,6 +11,7 @@ const OTHER_NAMES: &[&str] = &[
     // Labels
     "compose.rkube.dev/",
     "compose.rkube.dev/isolation",
+    "compose.rkube.dev/network",
     "compose.rkube.dev/one-off",
     "compose.rkube.dev/project",
     "compose.rkube.dev/replica",

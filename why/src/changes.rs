@@ -75,6 +75,9 @@ pub fn annotate(cluster: &Cluster, mut finding: Finding, with_history: bool) -> 
 
 fn manager(object: &Value) -> Option<String> {
     let metadata = &object["metadata"];
+    if metadata["annotations"][rkube_api::extensions::compose::DEFINITION].is_string() {
+        return Some("the flags of `docker run`".into());
+    }
     if let Some(project) = metadata["labels"][rkube_api::extensions::compose::PROJECT].as_str() {
         return Some(format!("the Compose file of project {project}"));
     }

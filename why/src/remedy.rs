@@ -7,23 +7,24 @@ use rkube_api::object::{controller, list, name, namespace, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// A part of a patch of a pod spec, and the key of a Compose service that sets it. The first match counts.
-const COMPOSE_KEYS: [(&str, &str); 15] = [
-    (r#""limits":{"memory""#, "mem_limit"),
-    (r#""requests":{"memory""#, "mem_reservation"),
-    (r#""resources""#, "deploy.resources"),
-    (r#""image""#, "image"),
-    (r#""/dev/shm""#, "shm_size"),
-    (r#""emptyDir""#, "tmpfs"),
-    (r#""defaultMode""#, "mode"),
-    (r#"Probe""#, "healthcheck"),
-    (r#""postStart""#, "post_start"),
-    (r#""command""#, "entrypoint"),
-    (r#""env""#, "environment"),
-    (r#""runAsUser""#, "user"),
-    (r#""readOnlyRootFilesystem""#, "read_only"),
-    (r#""sysctls""#, "sysctls"),
-    (r#""nodeSelector""#, "deploy.placement"),
+/// A part of a patch of a pod spec, the key of a Compose service that sets it, and the flag of `docker run` if there is
+/// one. The first match counts.
+const COMPOSE_KEYS: [(&str, &str, &str); 15] = [
+    (r#""limits":{"memory""#, "mem_limit", "--memory"),
+    (r#""requests":{"memory""#, "mem_reservation", "--memory-reservation"),
+    (r#""resources""#, "deploy.resources", ""),
+    (r#""image""#, "image", "IMAGE"),
+    (r#""/dev/shm""#, "shm_size", "--shm-size"),
+    (r#""emptyDir""#, "tmpfs", "--tmpfs"),
+    (r#""defaultMode""#, "mode", ""),
+    (r#"Probe""#, "healthcheck", "--health-cmd"),
+    (r#""postStart""#, "post_start", ""),
+    (r#""command""#, "entrypoint", "--entrypoint"),
+    (r#""env""#, "environment", "--env"),
+    (r#""runAsUser""#, "user", "--user"),
+    (r#""readOnlyRootFilesystem""#, "read_only", "--read-only"),
+    (r#""sysctls""#, "sysctls", "--sysctl"),
+    (r#""nodeSelector""#, "deploy.placement", ""),
 ];
 
 /// One way to fix a fault.
@@ -63,6 +64,13 @@ impl Remedy {
         self.commands.push(format!("{patched} --dry-run=client -o json | {replace}"));
         self
     }
+}
+
+/// The remedy for a container of `docker run`, whose flags cannot change.
+fn run_new_container(action: &str, difference: &str) -> Remedy {
+    Remedy::new(format!(
+        "{action}: remove the container, which deletes its files outside volumes, and repeat `docker run` with {difference}"
+    ))
 }
 
 pub(crate) fn patch_command(object: &ObjectRef, patch: &Value) -> String {
@@ -183,11 +191,34 @@ impl<'a> Workload<'a> {
         Some(text(&service["name"]).into())
     }
 
+    /// Whether `rkubectl docker run` has created the workload, so that no file defines it.
+    pub fn is_docker(&self) -> bool {
+        self.object["metadata"]["annotations"][rkube_api::extensions::compose::DEFINITION]
+            .is_string()
+    }
+
+    /// Adds the command that starts the containers of a Compose service or of `docker run` again.
+    pub fn start_service(&self, remedy: Remedy, compose_command: &'static str) -> Remedy {
+        match self.compose_service(None) {
+            Some(name) if self.is_docker() => {
+                remedy.run(self.namespace(), "docker start {}", &[&name])
+            }
+            _ => remedy.run(self.namespace(), compose_command, &[]),
+        }
+    }
+
     /// A remedy that changes the Compose file. It names the key that corresponds to a patch, if there is one.
     fn edit_compose_file(&self, action: &str, patch: &Value) -> Remedy {
         let patch = patch.to_string();
-        let key = COMPOSE_KEYS.iter().find(|(part, _)| patch.contains(part));
-        let place = key.map_or_else(String::new, |(_, key)| format!("`{key}` in "));
+        let row = COMPOSE_KEYS.iter().find(|(part, ..)| patch.contains(part));
+        if self.is_docker() {
+            let flag = row.map(|(.., flag)| *flag).filter(|flag| !flag.is_empty());
+            return run_new_container(
+                action,
+                &flag.map_or("other flags".into(), |flag| format!("another `{flag}`")),
+            );
+        }
+        let place = row.map_or_else(String::new, |(_, key, _)| format!("`{key}` in "));
         self.apply_compose_file(&format!("{action}: change {place}the Compose file"))
     }
 
@@ -197,6 +228,12 @@ impl<'a> Workload<'a> {
 
     /// A remedy that corrects the port of a Compose service: that of its route, or else a published one.
     pub fn correct_compose_port(&self, is_routed: bool, port: u16) -> Remedy {
+        if self.is_docker() && !is_routed {
+            return run_new_container(
+                &format!("publish the container's port {port}"),
+                "another `--publish`",
+            );
+        }
         let change = if is_routed {
             format!(
                 "set `x-rkube.port` to {port} in the Compose file, or the port in a proxy's labels"
@@ -323,7 +360,8 @@ impl<'a> Workload<'a> {
     /// Adds the command that restarts the pods, so that they read their configuration again.
     pub fn restart(&self, remedy: Remedy) -> Remedy {
         if let Some(service) = self.compose_service(None) {
-            return remedy.run(self.namespace(), "compose restart {}", &[&service]);
+            let restart = if self.is_docker() { "docker restart {}" } else { "compose restart {}" };
+            return remedy.run(self.namespace(), restart, &[&service]);
         }
         match self.reference.kind.as_str() {
             _ if self.is_compose() => remedy,

@@ -105,6 +105,8 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("compose.rkube.dev/applied-hash",   "any",                                     &[Rkubectl],          Setting),
     row("compose.rkube.dev/config-hash",    "Pod, workload",                           &[Rkubectl],          Setting),
     row("compose.rkube.dev/record",         "Pod, workload",                           &[Rkubectl],          Setting),
+    row("compose.rkube.dev/definition",     "workload",                                &[Rkubectl],          Setting),
+    row("compose.rkube.dev/gate",           "Pod",                                     &[Rkubectl],          Status),
     row("compose.rkube.dev/http-probe",     "Pod",                                     &[Rkubectl],          Setting),
     row("compose.rkube.dev/name",           "Namespace, PersistentVolumeClaim",        &[Rkubectl],          Setting),
     row("compose.rkube.dev/requested",      "PersistentVolumeClaim",                   &[Rkubectl],          Setting),

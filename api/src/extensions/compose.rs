@@ -14,6 +14,9 @@ pub const REPLICA: &str = "compose.rkube.dev/replica";
 /// An annotation on a workload and on a one-off pod: the services that it stands for.
 pub const RECORD: &str = "compose.rkube.dev/record";
 
+/// An annotation on a workload of `rkubectl docker run`, which has no file: the container's ID and its service.
+pub const DEFINITION: &str = "compose.rkube.dev/definition";
+
 /// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
 pub const NAME: &str = "compose.rkube.dev/name";
 

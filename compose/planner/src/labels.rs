@@ -124,6 +124,14 @@ pub struct PublishedPort {
     pub host_ip: Option<IpAddr>,
 }
 
+impl PublishedPort {
+    /// Whether both would listen on the same port of some address.
+    pub fn overlaps(&self, other: &PublishedPort) -> bool {
+        let shares_address = self.host_ip.zip(other.host_ip).is_none_or(|(a, b)| a == b);
+        self.published == other.published && self.protocol == other.protocol && shares_address
+    }
+}
+
 impl ServiceRecord {
     /// The time since its start after which a container that is not ready counts as unhealthy. `None` if the service
     /// has no health check.

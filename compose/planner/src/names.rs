@@ -73,7 +73,7 @@ pub(crate) fn digest(bytes: impl AsRef<[u8]>, digits: usize) -> String {
 }
 
 /// A readable name that is unique to `name`.
-pub(crate) fn hashed(name: &str) -> String {
+pub fn hashed(name: &str) -> String {
     suffixed(name, &digest(name, SUFFIX_DIGITS))
 }
 

@@ -83,9 +83,7 @@ impl Planner<'_> {
                 continue;
             };
             let others = users.entry((port.published, protocol)).or_default();
-            let overlaps =
-                |other: &PublishedPort| other.host_ip.zip(port.host_ip).is_none_or(|(a, b)| a == b);
-            match others.iter().find(|(other, _)| overlaps(other)) {
+            match others.iter().find(|(other, _)| other.overlaps(&port)) {
                 // One entry for `0.0.0.0` and one for `::`.
                 Some(same) if *same == (port, request.service) => {}
                 Some((_, service)) => request.key.reject(format!(

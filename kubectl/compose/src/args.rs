@@ -62,6 +62,9 @@ pub struct ProjectFlags {
     /// When to color the prefixes of log lines
     #[arg(long, value_enum, default_value_t)]
     pub ansi: Ansi,
+    /// Set by `rkubectl docker`, which omits the routine progress that Docker does not print.
+    #[arg(skip)]
+    pub is_docker: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, ValueEnum)]
@@ -461,10 +464,9 @@ pub struct PsArgs {
 const STATES: [&str; 7] =
     ["created", "running", "restarting", "removing", "exited", "paused", "dead"];
 
-#[derive(Args, Debug)]
-pub struct LogsArgs {
-    #[command(flatten)]
-    pub services: Services,
+/// The flags that `compose logs` and `docker logs` share.
+#[derive(Args, Clone, Debug, Default)]
+pub struct LogFlags {
     /// Stream new log lines
     #[arg(long, short = 'f')]
     pub follow: bool,
@@ -480,6 +482,14 @@ pub struct LogsArgs {
     /// Prefix each line with its timestamp
     #[arg(long, short = 't')]
     pub timestamps: bool,
+}
+
+#[derive(Args, Debug, Default)]
+pub struct LogsArgs {
+    #[command(flatten)]
+    pub services: Services,
+    #[command(flatten)]
+    pub log: LogFlags,
     /// Number of the replica, from 1
     #[arg(long)]
     pub index: Option<u32>,
@@ -491,7 +501,7 @@ pub struct LogsArgs {
 }
 
 /// The flags that `exec` and `run` share.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct ProcessFlags {
     /// Run the command in the background
     #[arg(long, short = 'd')]
@@ -516,7 +526,7 @@ pub struct ProcessFlags {
     pub interactive: Option<bool>,
     /// Service, then the command and its arguments
     #[arg(value_name = "SERVICE [COMMAND]", required = true, trailing_var_arg = true)]
-    words: Vec<String>,
+    pub words: Vec<String>,
 }
 
 impl ProcessFlags {

@@ -2,14 +2,16 @@
 //!
 //! The crates `rkube-compose-loader` and `rkube-compose-planner` turn the files into objects. Here, [`state`],
 //! [`conditions`] and [`rollout::decide`] are pure: they compare those objects with the cluster's. [`rollout`] and [`lifecycle`]
-//! execute the result, and wait on the watches of a [`tracker::Tracker`].
+//! execute the result, and wait on the watches of a [`tracker::Tracker`]. [`docker`] offers Docker's commands on top of them.
 
 mod args;
 mod binds;
 mod commands;
 mod conditions;
+pub mod docker;
 mod file_sync;
 mod lifecycle;
+mod names;
 mod objects;
 mod order;
 mod ports;
@@ -21,6 +23,7 @@ mod session;
 mod shadow;
 mod state;
 mod stranded;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tracker;

@@ -120,16 +120,22 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
 /// `compose volume create`
 pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) -> Result<()> {
     let session = Deployed::find(ctx, flags, &[]).await?.session;
-    if Namespace::read(&session).await? == Namespace::Missing {
+    ensure_namespace(&session).await?;
+    binds::ensure_directory_class(ctx, &session.namespace).await?;
+    let claim = session.create(&external_claim(&session.project, volume)).await?;
+    report_volume(&session, &claim, "Created");
+    Ok(())
+}
+
+/// Creates the namespace outside a rollout, unless it exists.
+pub async fn ensure_namespace(session: &Session<'_>) -> Result<()> {
+    if Namespace::read(session).await? == Namespace::Missing {
         let labels = json!({labels::PROJECT: names::label_value(&session.project)});
         let annotations = json!({labels::NAME: session.project});
         let metadata =
             json!({"name": session.namespace, "labels": labels, "annotations": annotations});
-        create_namespace(&session, &kinds::NAMESPACE.typed(json!({"metadata": metadata}))).await?;
+        create_namespace(session, &kinds::NAMESPACE.typed(json!({"metadata": metadata}))).await?;
     }
-    binds::ensure_directory_class(ctx, &session.namespace).await?;
-    let claim = session.create(&external_claim(&session.project, volume)).await?;
-    report_volume(&session, &claim, "Created");
     Ok(())
 }
 
@@ -203,7 +209,7 @@ pub fn report_volume(session: &Session<'_>, claim: &Value, event: &str) {
     session.report("Volume", find_annotation(claim, labels::NAME).unwrap_or(name(claim)), event);
 }
 
-/// Waits for each of the project's deleted claims to disappear, and reports that. `timed_out` makes the error from the name
+/// Waits for each of the deleted claims to disappear, and reports that. `timed_out` makes the error from the name
 /// of a claim that outlasts `timeout`.
 pub async fn await_removal(
     session: &Session<'_>,
@@ -211,8 +217,9 @@ pub async fn await_removal(
     timeout: Duration,
     timed_out: impl Fn(&str) -> String,
 ) -> Result<()> {
-    let remaining =
-        Tracker::of(session.http, &[(kinds::CLAIM, session.list_path(kinds::CLAIM))]).await?;
+    // An external claim lacks the project's label.
+    let path = format!("{}?labelSelector=", kinds::CLAIM.collection(&session.namespace));
+    let remaining = Tracker::of(session.http, &[(kinds::CLAIM, path)]).await?;
     for claim in claims {
         let gone = remaining
             .wait_for(|snapshot| snapshot.others.iter().all(|live| uid(live) != uid(claim)));
@@ -232,8 +239,21 @@ pub async fn prune(
     planned: &[Value],
     current: &BTreeSet<&str>,
 ) -> Result<()> {
+    prune_where(session, tracker, existing, planned, current, |_| true).await
+}
+
+/// Like [`prune`], for only the objects that `is_candidate` accepts.
+pub async fn prune_where(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    existing: &[Value],
+    planned: &[Value],
+    current: &BTreeSet<&str>,
+    is_candidate: impl Fn(&Value) -> bool,
+) -> Result<()> {
     let unused = tracker.read(|snapshot| {
-        let candidates = existing.iter().chain(snapshot.services());
+        let candidates =
+            existing.iter().chain(snapshot.services()).filter(|object| is_candidate(object));
         Vec::from_iter(unused(candidates, planned, current, snapshot).into_iter().cloned())
     })?;
     let (routes, others) = split_routes(&unused);

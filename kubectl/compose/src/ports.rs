@@ -4,7 +4,7 @@ use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
 use super::session::{Session, label, printable};
-use super::state::{OwnedWorkload, Snapshot, State};
+use super::state::{Container, OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::balancer::{self, PORT_TAKEN};
 use rkube_api::extensions::docker::{LOCALHOST_PORTS, localhost_key};
@@ -242,6 +242,26 @@ impl Forwarded {
 
     pub fn port(&self, port: &PublishedPort) -> Option<u16> {
         text(&self.0["data"][localhost_key(port.published, port.protocol.as_str())]).parse().ok()
+    }
+
+    /// The published ports of a container that runs, each with its first address.
+    pub fn of_container<'a>(
+        &self,
+        snapshot: &Snapshot<'_>,
+        container: &Container<'a>,
+    ) -> Vec<(SocketAddr, &'a PublishedPort)> {
+        if container.is_idle() {
+            return Vec::new();
+        }
+        let ports = container.service.ports.iter();
+        ports.filter_map(|port| Some((*self.addresses(snapshot, port).first()?, port))).collect()
+    }
+
+    /// The column PORTS.
+    pub fn describe(&self, snapshot: &Snapshot<'_>, container: &Container<'_>) -> String {
+        let ports = self.of_container(snapshot, container).into_iter();
+        Vec::from_iter(ports.map(|(at, port)| format!("{at}->{}/{}", port.target, port.protocol)))
+            .join(", ")
     }
 
     /// The addresses at which a published port answers.

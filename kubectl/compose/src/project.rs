@@ -10,10 +10,11 @@ use rkube_compose_planner::model::FileSource;
 use rkube_compose_planner::{Inputs, Model, PROXY_LABELS, check};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::yaml;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Converts an error of the loader or the planner.
 pub fn invalid(error: impl Display) -> Error {
@@ -39,10 +40,43 @@ pub fn options(flags: &ProjectFlags, services: &[String]) -> Result<Options> {
         environment: variables
             .chain(flags.proxy_labels.then(|| (PROXY_LABELS.into(), "true".into())))
             .collect(),
-        working_dir: std::env::current_dir().map_err(|error| {
-            Error::msg(format!("failed to find the working directory: {error}"))
-        })?,
+        working_dir: working_directory()?,
     })
+}
+
+pub fn working_directory() -> Result<PathBuf> {
+    std::env::current_dir()
+        .map_err(|error| Error::msg(format!("failed to find the working directory: {error}")))
+}
+
+/// The name of the file that [`load_document`] pretends to read.
+pub const COMMAND_LINE: &str = "command line";
+
+/// A Compose file in memory. No other file is discovered, but those that it names are read.
+struct Document {
+    path: PathBuf,
+    text: String,
+}
+
+impl Files for Document {
+    fn read(&self, path: &Path) -> std::io::Result<Vec<u8>> {
+        if path == self.path { Ok(self.text.clone().into()) } else { Disk.read(path) }
+    }
+
+    fn is_file(&self, path: &Path) -> bool {
+        path == self.path
+    }
+}
+
+/// Loads a project that was made from flags. A `$` in it is literal, and Compose's own variables do not apply. The
+/// inner error is for the caller to attribute to a flag.
+pub fn load_document(document: &Value, directory: &Path) -> Result<Result<Project, loader::Error>> {
+    let mut options = options(&ProjectFlags::default(), &[])?;
+    options.environment.retain(|name, _| !name.starts_with("COMPOSE_"));
+    let text = yaml::to_string(document).replace('$', "$$");
+    let document = Document { path: directory.join(COMMAND_LINE), text };
+    options.files = vec![document.path.clone()];
+    Ok(loader::load(&options, &document))
 }
 
 /// Loads the project and prints its warnings.

@@ -1,8 +1,8 @@
-//! Resolves the clashes between rkubectl's global flags and those of Docker Compose.
+//! Resolves the clashes between rkubectl's global flags and those of Docker and Docker Compose.
 
 use clap::{Arg, Command};
 
-/// Lets the subcommands of `compose` use spellings of global flags as Docker Compose does, as in `down -v`, `logs -n`
+/// Lets the subcommands of `compose` and `docker` use spellings of global flags as Docker does, as in `down -v`, `logs -n`
 /// and `exec --user`. There, the global flag keeps its other spelling, and it still works before the subcommand.
 pub fn shadow_global_flags(root: Command) -> Command {
     let globals: Vec<Arg> =
@@ -20,7 +20,7 @@ pub fn shadow_global_flags(root: Command) -> Command {
         }
     };
     root.mut_subcommands(|command| match command.get_name() {
-        "compose" => command.mut_subcommands(|verb| globals.iter().fold(verb, shadow)),
+        "compose" | "docker" => command.mut_subcommands(|verb| globals.iter().fold(verb, shadow)),
         _ => command,
     })
 }
@@ -61,7 +61,7 @@ mod tests {
 
         let (global, args) = parse("compose -n shop -f a.yaml logs -f -n 5");
         let Verb::Logs(logs) = args.verb else { panic!() };
-        assert_eq!((logs.follow, logs.tail.as_str()), (true, "5"));
+        assert_eq!((logs.log.follow, logs.log.tail.as_str()), (true, "5"));
         assert_eq!(
             (args.project.file, global.namespace),
             (vec!["a.yaml".into()], Some("shop".into()))

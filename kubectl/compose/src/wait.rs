@@ -6,7 +6,7 @@ use super::state::OwnedWorkload;
 use super::tracker::Tracker;
 use http::Method;
 use rkube_api::kinds::{self, Kind};
-use rkube_api::object::uid;
+use rkube_api::object::{condition, uid};
 use rkube_kubectl_core::client::{JSON, query};
 use rkube_kubectl_core::error::{Error, Result};
 use std::time::Duration;
@@ -126,7 +126,9 @@ async fn findings_of(
 pub async fn findings(session: &Session<'_>, kind: Kind, name: &str) -> Result<Vec<String>> {
     let object = session.http.get(&session.path(kind, name)).await?;
     let options = rkube_why::Options { now: session.ctx.now(), live: true };
-    let mut report = rkube_why::explain(session.ctx.http().await?, &[object], &options).await;
+    let mut report =
+        rkube_why::explain(session.ctx.http().await?, std::slice::from_ref(&object), &options)
+            .await;
     // The error has a longer excerpt of the log, and the next `up` would revert an edit of the workload.
     for finding in &mut report.findings {
         finding.log = None;
@@ -134,6 +136,12 @@ pub async fn findings(session: &Session<'_>, kind: Kind, name: &str) -> Result<V
         if finding.managed_by.take().is_some() {
             finding.remedies.iter_mut().for_each(|remedy| remedy.commands.clear());
         }
+    }
+    // `why` does not examine a container that is only created, so the scheduler's message stands in for its findings.
+    if report.findings.iter().any(|finding| finding.code == "ComposeServiceStopped") {
+        return Ok(Vec::from_iter(
+            condition(&object, "PodScheduled")["message"].as_str().map(Into::into),
+        ));
     }
     let text = report.findings_text();
     Ok(text.lines().filter(|line| !line.is_empty()).map(Into::into).collect())

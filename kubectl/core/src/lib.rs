@@ -29,6 +29,7 @@ pub mod kustomize;
 pub mod logs;
 pub mod manifest;
 pub mod notifications;
+pub mod password;
 pub mod plan_text;
 pub mod platform;
 pub mod pods;

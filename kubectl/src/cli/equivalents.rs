@@ -26,6 +26,8 @@ const OTHERS: [(&str, &[&str]); 15] = [
 ];
 const WITHOUT_EQUIVALENT: &str =
     "commit export import pause port rename save search service unpause update";
+/// The other commands of Docker that `rkubectl docker` lacks.
+const ELSEWHERE: &str = "attach context create events info load stack stats swarm system top wait";
 /// The flags of `docker run` that `rkubectl run` lacks, or that mean something else to it.
 const RUN_FLAGS: &str = "-d -e -p -P -u -v -w --detach --entrypoint --env-file --mount --name --net --network --publish \
     --volume --workdir";
@@ -70,6 +72,12 @@ pub fn of_unknown_command(words: &[String]) -> Option<String> {
 
 /// The text after the error about a command that exists, if the `words` from its name on are meant for Docker.
 pub fn of_misused_command(words: &[String]) -> Option<String> {
+    if let [docker, word, ..] = words
+        && docker == "docker"
+        && (has(ELSEWHERE, word) || has(WITHOUT_EQUIVALENT, word))
+    {
+        return Some("docs/migration.md lists the equivalents of Docker's other commands.".into());
+    }
     let words = Vec::from_iter(words.iter().map(String::as_str).take_while(|word| *word != "--"));
     let has_flag = |flags: &str| {
         words.iter().any(|word| has(flags, word.split_once('=').map_or(*word, |(flag, _)| flag)))
@@ -89,4 +97,18 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
 
 pub(super) fn did_you_mean(commands: &[String]) -> String {
     format!("Did you mean this?\n\t{}", commands.join("\n\t"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggested_docker_commands_exist() {
+        for word in OF_DOCKER.split(' ') {
+            let line = ["rkubectl", "docker", word, "--help"].map(Into::into);
+            let outcome = crate::cli::parse(crate::cli::docker_aliases::expand(&line));
+            assert_eq!(outcome.unwrap_err().kind(), clap::error::ErrorKind::DisplayHelp, "{word}");
+        }
+    }
 }

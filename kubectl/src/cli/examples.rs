@@ -315,3 +315,13 @@ pub const CONSOLE: &str = "Examples:
 
   # Print the link only, on a fixed port that SSH can forward
   rkubectl console --port 8090 --no-browser";
+
+pub const DOCKER: &str = "Examples:
+  # Let Docker's commands work as you type them
+  alias docker='rkubectl docker'
+
+  # Run a container that returns after a crash or the loss of its node
+  rkubectl docker run -d --name web --restart always -p 8080:80 nginx
+
+  # Move on to a Compose file, and keep the containers and their data
+  rkubectl docker to-compose > compose.yaml";

@@ -4,7 +4,10 @@ use clap::Command;
 use std::fmt::Write;
 
 pub(super) const OF_RKUBECTL: [(&str, &str); 9] = [
-    ("Commands that kubectl lacks", "compose build builder why plan history undo volume console"),
+    (
+        "Commands that kubectl lacks",
+        "compose docker build builder why plan history undo volume console",
+    ),
     ("Operate a cluster", "cluster user notify"),
     ("View objects", "get describe events top wait explain"),
     ("Change objects", "apply diff create edit patch replace delete label annotate set kustomize"),

@@ -110,6 +110,7 @@ pub async fn run(ctx: &Context, verb: Verb) -> Result<()> {
         Verb::Auth(args) => auth::run(ctx, &args).await,
         Verb::Compose(args) if args.is_dry_run() => plan::compose_dry_run(ctx, &args).await,
         Verb::Compose(args) => rkube_compose_cli::run(ctx, &args).await,
+        Verb::Docker(verb) => Box::pin(rkube_compose_cli::docker::run(ctx, &verb)).await,
         Verb::Config(args) => config::run(ctx, &args).await,
         Verb::Completion(args) => completion::run(ctx, &args),
         Verb::Options => completion::options(ctx),

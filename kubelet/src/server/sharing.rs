@@ -37,6 +37,11 @@ async fn route(
         (Method::POST, ["push"]) => {
             Some(json(&push(shared, read(request).await?, Egress::Node).await?))
         }
+        (Method::POST, ["login"]) => {
+            let socket = Path::new(&shared.context.config.container_runtime_endpoint);
+            push::login(socket, read(request).await?).await?;
+            Some(text(StatusCode::OK, ""))
+        }
         (Method::DELETE, ["tags"]) => {
             let name =
                 check_tag(Query::of(&request).get("name").unwrap_or_default()).map_err(Error)?;

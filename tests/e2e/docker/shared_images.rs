@@ -2,16 +2,16 @@
 
 use crate::Test;
 use crate::cluster::{Cluster, Namespace, demo_images};
+use crate::docker::private_registry::PrivateRegistry;
 use crate::outages::lost_nodes::KilledNode;
 use crate::run::{CommandOutput, eventually, finish, run};
 use k8s_openapi::api::core::v1::ConfigMap;
 use rkube_api::extensions::images::{CONFIG_MAP, Catalog, Entry, copy_path};
-use rkube_testing::process::KillOnDrop;
+
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::net::{TcpListener, TcpStream};
-use std::path::Path;
-use std::process::{Command, Stdio};
+
+use std::process::Command;
 
 pub const TESTS: &[Test] = &[
     ("a_tag_means_the_latest_build_on_every_node_and_old_builds_expire", retagging),
@@ -20,9 +20,6 @@ pub const TESTS: &[Test] = &[
     ("superseded_builds_expire_and_prune_keeps_what_is_used_or_loaded", expiry),
     ("push_uses_docker_credentials_and_the_nodes_certificates", push),
 ];
-
-/// The user `ann` with the password `secret`.
-const HTPASSWD: &str = "ann:$2b$04$NrMkdUfJ/TkCk9GrPMt.LuGfXRYoi2/YTE/ov57sfURgP/Js.vI2a";
 
 /// A namespace and a directory for one test. Its image is removed on drop.
 struct Fixture<'a> {
@@ -308,53 +305,21 @@ fn lost_builder(cluster: &Cluster) {
     assert_eq!(test.version_on(spare, "survivor:1"), "survives");
 }
 
-/// A registry with TLS and a password, which stops when dropped.
-fn start_registry(dir: &Path, address: &str) -> KillOnDrop {
-    let host = address.rsplit_once(':').unwrap().0;
-    let own = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    let config = json!({
-        "version": "0.1",
-        "storage": {"filesystem": {"rootdirectory": dir.join("registry")}},
-        "auth": {"htpasswd": {"realm": "test", "path": dir.join("htpasswd")}},
-        "http": {"addr": address, "tls": {"certificate": dir.join("tls.crt"), "key": dir.join("tls.key")}},
-    });
-    for (file, text) in [
-        ("tls.crt", own.cert.pem()),
-        ("tls.key", own.signing_key.serialize_pem()),
-        ("htpasswd", HTPASSWD.to_owned()),
-        ("registry.yml", config.to_string()),
-    ] {
-        std::fs::write(dir.join(file), text).unwrap();
-    }
-    let mut command = Command::new("docker-registry");
-    command.arg("serve").arg(dir.join("registry.yml")).stdout(Stdio::null()).stderr(Stdio::null());
-    let registry = KillOnDrop(command.spawn().unwrap());
-    eventually("the registry listens", 30, || TcpStream::connect(address).ok());
-    registry
-}
-
 fn push(cluster: &Cluster) {
-    let host = cluster.get(&["endpointslice", "kubernetes"], "{.endpoints[0].addresses[0]}");
-    let address = TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().to_string();
+    let registry = PrivateRegistry::start(cluster);
+    let address = &registry.address;
     let test = Fixture::new(cluster, "push", &format!("{address}/team/pushed:1"));
     let dir = test.dir.path();
     let builder = &test.nodes[0];
-    let _registry = start_registry(dir, &address);
+
     let push = || test.build(builder, "pushed", &["--push"]);
     assert!(push().fails().contains("certificate"));
 
-    for node in &test.nodes {
-        let hosts = format!("nodes/{node}/agent/containerd/certs.d/{address}");
-        let hosts = cluster.data_dir().join(hosts);
-        std::fs::create_dir_all(&hosts).unwrap();
-        std::fs::copy(dir.join("tls.crt"), hosts.join("ca.crt")).unwrap();
-        let text = format!("[host.\"https://{address}\"]\nca = \"ca.crt\"\n");
-        std::fs::write(hosts.join("hosts.toml"), text).unwrap();
-    }
+    registry.trust(cluster);
     assert!(push().fails().contains("401 Unauthorized"));
 
     let config = dir.join("config.json");
-    let auths = json!({"auths": {&address: {"username": "ann", "password": "secret"}}});
+    let auths = json!({"auths": {address: {"username": "ann", "password": "secret"}}});
     std::fs::write(&config, auths.to_string()).unwrap();
     let pushed = test.build(builder, "pushed", &["--push", "-v=9"]);
     assert!(!pushed.stderr.contains("YW5uOnNlY3JldA"), "{pushed:?}");

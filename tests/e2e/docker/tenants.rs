@@ -16,6 +16,7 @@ pub const TESTS: &[Test] = &[
     ("images_caches_and_volumes_of_another_namespace_are_out_of_reach", isolation),
     ("pod_security_network_policies_and_quota_apply_to_a_build", confinement),
     ("git_push_deploys_and_prune_removes_the_unused_builds", git_push),
+    ("docker_commands_use_the_images_of_the_namespace", docker_commands),
 ];
 
 const RKUBECTL: &str = env!("CARGO_BIN_EXE_rkubectl");
@@ -438,4 +439,27 @@ fn git_push(cluster: &Cluster) {
     assert_eq!(pruned.matches("removed docker.io/library/blog:").count(), 1, "{pruned}");
     tenant.rkubectl(&["compose", "-p", "blog", "restart"]).ok();
     assert_eq!(version(), "2\n");
+}
+
+fn docker_commands(cluster: &Cluster) {
+    let tenant = Tenant::new(cluster, "tenant-docker");
+    let docker = |args: &[&str]| tenant.rkubectl(&[&["docker"], args].concat());
+    let names = || docker(&["images", "app", "--format={{.Repository}}:{{.Tag}}"]).ok();
+    tenant.write("Dockerfile", &format!("FROM {BASE}\nRUN echo ann > /owner\n"));
+    docker(&["build", "-t", "app", "."]).ok();
+    docker(&["tag", "app", "app:2"]).ok();
+    assert_eq!(names(), "app:2\napp:latest\n");
+
+    docker(&["run", "--rm", "-v", "data:/data", "--entrypoint=cp", "app:2", "/owner", "/data"])
+        .ok();
+    let copied =
+        docker(&["run", "--rm", "-v", "data:/data", "--entrypoint=cat", BASE, "/data/owner"]).ok();
+    assert_eq!(copied, "ann\n");
+    docker(&["volume", "rm", "data"]).ok();
+
+    docker(&["image", "inspect", BASE]).ok();
+    let refusal = docker(&["rmi", BASE]).fails();
+    assert!(refusal.contains("it belongs to the cluster"), "{refusal}");
+    docker(&["rmi", "app", "app:2"]).ok();
+    assert_eq!(names(), "");
 }

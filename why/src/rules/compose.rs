@@ -3,7 +3,7 @@
 
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding};
-use crate::remedy::Remedy;
+use crate::remedy::{Remedy, Workload};
 use rkube_api::extensions::compose;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds::{self, Kind};
@@ -35,10 +35,14 @@ pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
         Rest::Failed => None,
         Rest::Completed => Some(Diagnosis::new("completed")),
         Rest::Stopped => {
-            let start = Remedy::new("start it, in the project's directory");
-            let finding =
-                Finding::info("ComposeServiceStopped", workload, "the Compose service is stopped")
-                    .remedy(start.run(within, "compose start", &[]));
+            let owner = Workload::of(cluster, workload);
+            let (cause, action) = if owner.is_docker() {
+                ("the container is stopped", "start it")
+            } else {
+                ("the Compose service is stopped", "start it, in the project's directory")
+            };
+            let finding = Finding::info("ComposeServiceStopped", workload, cause)
+                .remedy(owner.start_service(Remedy::new(action), "compose start"));
             Some(Diagnosis { findings: vec![finding], ..Diagnosis::new("stopped") })
         }
     }

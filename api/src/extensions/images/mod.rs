@@ -9,6 +9,7 @@
 //! | `POST /images?share=true` | an archive | [`Loaded`] |
 //! | `POST /images/resolve` | [`ResolveRequest`] | [`Image`], or `null` |
 //! | `POST /images/push` | [`PushRequest`] | the digest in the registry |
+//! | `POST /images/login` | [`LoginRequest`] | empty, if the registry accepts the credentials |
 //! | `DELETE /images/tags?name=NAME` | none | empty, once the node has deleted that one name |
 //! | `GET /images/shared/DIGEST` | none | the [`Entry`] of the node's copy |
 //! | `PUT /images/shared/DIGEST` | [`Entry`] | empty, once the node has a copy |
@@ -22,8 +23,9 @@ mod namespaces;
 pub use catalog::{CONFIG_MAP, COPIES, Catalog, Entry, InvalidCatalog, Placement, config_map_path};
 pub use expiry::UsedImages;
 pub use name::{
-    COPY_REPOSITORY, PAUSE_IMAGE, check_tag, copy_name, digest_of, is_digest, is_shared_reference,
-    is_valid, pod_reference, qualified, registry, registry_and_path, repository,
+    COPY_REPOSITORY, PAUSE_IMAGE, check_tag, copy_name, digest_of, is_digest, is_registry,
+    is_shared_reference, is_valid, pod_reference, qualified, registry, registry_and_path,
+    repository,
 };
 pub use namespaces::{Catalogs, SharedImage};
 
@@ -77,6 +79,16 @@ pub struct PushRequest {
     pub tag: String,
     /// Credentials in the format of `.dockerconfigjson`.
     pub docker_config: Option<String>,
+}
+
+/// Requests that a node test credentials at a registry. The node does not store them.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LoginRequest {
+    /// As in the names of images.
+    pub registry: String,
+    pub username: String,
+    pub password: String,
 }
 
 /// The images of an archive that a node has imported for sharing.

@@ -34,6 +34,12 @@ pub fn registry(image: &str) -> &str {
     }
 }
 
+/// Whether the text has the form `HOST[:PORT]`.
+pub fn is_registry(text: &str) -> bool {
+    let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
+    text.bytes().all(is_host_byte) && !text.trim_matches('.').is_empty()
+}
+
 /// The digest in an image name.
 pub fn digest_of(image: &str) -> Option<&str> {
     image.split_once('@').map(|(_, digest)| digest)
@@ -95,9 +101,8 @@ pub fn qualified(name: &str) -> String {
 /// # Errors
 /// Says why an image cannot have that name.
 pub fn check_tag(tag: &str) -> Result<String, String> {
-    let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte);
     let name = qualified(tag);
-    let why = if !is_valid(tag) || !registry(tag).bytes().all(is_host) {
+    let why = if !is_valid(tag) || !is_registry(registry(tag)) {
         "expected [REGISTRY/]NAME[:TAG] with a lowercase name"
     } else if digest_of(tag).is_some() {
         "a tag cannot have a digest"

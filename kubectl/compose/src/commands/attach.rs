@@ -1,4 +1,4 @@
-//! Connects the terminal to a one-off pod without losing its first output.
+//! Connects the terminal to a new container without losing its first output.
 //!
 //! Kubernetes attaches only to a running container, and the log merges stdout with stderr and changes line endings. So
 //! the container starts with a gate: a shell that echoes lines of stdin until an empty one, and then replaces itself with
@@ -18,12 +18,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The start of a gated command. Kubernetes turns `$$` into `$`. With a terminal, the TTY driver echoes the lines.
-const GATE: [&str; 4] = [
-    "/bin/sh",
-    "-c",
-    r#"(while IFS= read -r l; do [ "$$l" ] || exit 0; [ -t 0 ] || echo "$$l" >&2; done; exit 1) && exec "$$@""#,
-    "sh",
-];
+const GATE: &str =
+    r#"(while IFS= read -r l; do [ "$$l" ] || exit 0; [ -t 0 ] || echo "$$l" >&2; done; exit 1)"#;
+/// An annotation on a pod of [`gated_on_request`], while the next run of its container must wait at the gate.
+pub const GATE_REQUEST: &str = "compose.rkube.dev/gate";
+/// The variable through which the gate reads [`GATE_REQUEST`].
+const GATE_VARIABLE: &str = "RKUBE_GATE";
 /// How long the gate may take to echo a line before another one is sent.
 const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -64,11 +64,38 @@ pub fn gated<'a>(
         return None;
     }
     let mut container = container.clone();
+    let command = ["/bin/sh", "-c", &format!(r#"{GATE} && exec "$$@""#), "sh"];
     json_patch::merge(
         &mut container,
-        &json!({"command": GATE, "args": words, "stdin": true, "stdinOnce": true}),
+        &json!({"command": command, "args": words, "stdin": true, "stdinOnce": true}),
     );
     Some(container)
+}
+
+/// Like [`gated`], for a container that also runs without a client: after a restart, and in a new pod.
+pub fn gated_on_request<'a>(
+    container: &Value,
+    image: &'a Value,
+    variables: impl Iterator<Item = &'a str>,
+) -> Option<Value> {
+    let mut gated = gated(container, image, variables)?;
+    // The gate has given the container a stdin, which no client would close.
+    let has_input = container["stdin"] == true || container["tty"] == true;
+    let redirection = if has_input { "" } else { " </dev/null" };
+    gated["command"][2] = format!(
+        r#"[ -z "$${GATE_VARIABLE}" ] || {GATE} || exit; unset {GATE_VARIABLE}; exec "$$@"{redirection}"#
+    ).into();
+    let field = format!("metadata.annotations['{GATE_REQUEST}']");
+    let variable = json!({"name": GATE_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": field}}});
+    gated["env"] = list(&container["env"]).iter().cloned().chain([variable]).collect();
+    Some(gated)
+}
+
+/// Whether the first container of a pod is one of [`gated_on_request`].
+pub fn has_gate(pod: &Value) -> bool {
+    list(&pod["spec"]["containers"][0]["env"])
+        .iter()
+        .any(|variable| variable["name"] == GATE_VARIABLE)
 }
 
 /// Attaches to a gated container, opens the gate, and copies the streams until the process exits.
@@ -86,8 +113,10 @@ pub async fn through_gate(session: &Session<'_>, pod: &Info, streams: &Streams) 
         }
         stdin.write_all(b"\n").await?;
     }
-    if !streams.stdin
-        && let Some(mut stdin) = process.stdin.take()
+    let mut unused_stdin = if streams.stdin { None } else { process.stdin.take() };
+    // With a terminal, containerd would end the output together with the input.
+    if let Some(stdin) = &mut unused_stdin
+        && !streams.tty
     {
         stdin.shutdown().await?;
     }

@@ -51,14 +51,18 @@ pub fn config(ctx: &Context, flags: &ProjectFlags, args: &ConfigArgs) -> Result<
     } else if args.output.format == "json" {
         return write(ctx, &args.output, json::pretty(&model));
     } else {
-        let mut sections = Vec::from_iter(keys(&model));
-        sections.sort_by_key(|key| {
-            SECTIONS.iter().position(|known| known == key).unwrap_or(SECTIONS.len())
-        });
-        let parts = sections.into_iter().map(|key| yaml::to_string(&json!({key: model[key]})));
-        return write(ctx, &args.output, parts.collect());
+        return write(ctx, &args.output, project_yaml(&model));
     };
     write(ctx, &args.output, names.iter().map(|name| printable(name) + "\n").collect())
+}
+
+/// A project as YAML, with its sections in the usual order.
+pub fn project_yaml(model: &Value) -> String {
+    let mut sections = Vec::from_iter(keys(model));
+    sections.sort_by_key(|key| {
+        SECTIONS.iter().position(|known| known == key).unwrap_or(SECTIONS.len())
+    });
+    sections.into_iter().map(|key| yaml::to_string(&json!({key: model[key]}))).collect()
 }
 
 fn keys(map: &Value) -> impl Iterator<Item = &str> {

@@ -1,6 +1,6 @@
 //! `compose start`, `stop`, `kill`, `restart` and `wait`.
 
-use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs};
+use crate::args::{KillArgs, ProjectFlags, RestartArgs, Services, StartArgs, WaitArgs, WaitFlags};
 use crate::file_sync::Route;
 use crate::lifecycle::Lifecycle;
 use crate::order::{closure, depends_on, restarts_with};
@@ -17,12 +17,20 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use std::collections::BTreeSet;
 
-const SIGKILL: u8 = 9;
+pub const SIGKILL: u8 = 9;
 
 pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Result<()> {
     let names = &args.services.names;
-    let deployed = Deployed::find(ctx, flags, names).await?;
-    let Deployed { session, tracker, workloads, .. } = &deployed;
+    start_deployed(&Deployed::find(ctx, flags, names).await?, names, args.wait).await
+}
+
+/// Starts the named services, or else all, with their dependencies.
+pub async fn start_deployed(
+    deployed: &Deployed<'_>,
+    names: &[String],
+    wait: WaitFlags,
+) -> Result<()> {
+    let Deployed { session, tracker, workloads, .. } = deployed;
     for name in names {
         let is_deployed = workloads.iter().any(|workload| workload.service(name).is_some());
         if !is_deployed {
@@ -44,11 +52,11 @@ pub async fn start(ctx: &Context, flags: &ProjectFlags, args: &StartArgs) -> Res
         services.insert(owner.name.clone());
         services.extend(owner.depends_on.keys().cloned());
     }
-    let steps = resume(&deployed, &selected, &services)?;
+    let steps = resume(deployed, &selected, &services)?;
     let started = Vec::from_iter(steps.iter().filter(|step| step.action == Action::Start).cloned());
-    check_ports(&deployed, &started).await?;
-    reread(&deployed, &started).await?;
-    Lifecycle::new(session, tracker, None).launch_and_wait(&steps, args.wait).await
+    check_ports(deployed, &started).await?;
+    reread(deployed, &started).await?;
+    Lifecycle::new(session, tracker, None).launch_and_wait(&steps, wait).await
 }
 
 /// Rejects a start if others have taken the ports that were released at the stop.

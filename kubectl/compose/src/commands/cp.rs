@@ -9,7 +9,7 @@ use rkube_kubectl_core::resource;
 use std::path::Path;
 
 /// Splits `SERVICE:PATH`. A local path may contain a colon if it starts with a dot or is absolute.
-fn remote(text: &str) -> Option<(&str, &str)> {
+pub fn remote(text: &str) -> Option<(&str, &str)> {
     let is_local = text.starts_with('.') || Path::new(text).is_absolute();
     if is_local { None } else { text.split_once(':') }
 }

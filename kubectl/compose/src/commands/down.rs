@@ -228,12 +228,17 @@ pub async fn delete_volumes<'a>(
     claims: Vec<&'a Value>,
 ) -> Result<Vec<&'a Value>> {
     let claims = unused(session, tracker, claims)?;
+    delete_claims(session, &claims).await?;
+    Ok(claims)
+}
+
+/// Deletes claims, and waits until they are gone.
+pub async fn delete_claims(session: &Session<'_>, claims: &[&Value]) -> Result<()> {
     session.delete_all(claims.iter().copied()).await?;
     let timed_out = |name: &str| {
         format!("failed to delete the claim {name}: a pod outside the project may use it")
     };
-    await_removal(session, &claims, CLAIM_DELETION_TIMEOUT, timed_out).await?;
-    Ok(claims)
+    await_removal(session, claims, CLAIM_DELETION_TIMEOUT, timed_out).await
 }
 
 /// Stops sharing the images that were built for the services.

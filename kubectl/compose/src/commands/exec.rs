@@ -6,7 +6,7 @@
 
 use crate::args::{ExecArgs, ProcessFlags, ProjectFlags};
 use crate::file_sync::Route;
-use crate::project::Deployed;
+use crate::project::{Deployed, Running};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::resource;
@@ -24,22 +24,32 @@ pub async fn exec(ctx: &Context, flags: &ProjectFlags, args: &ExecArgs) -> Resul
     if process.command().is_empty() {
         return Err(Error::msg("specify a command: rkubectl compose exec SERVICE COMMAND"));
     }
-    let variables = variables(&process.env, "--env")?;
     let deployed = Deployed::find(ctx, flags, &[service.to_owned()]).await?;
     let target = deployed.running(&[service.to_owned()], args.index)?.swap_remove(0);
     drop(deployed);
     let streams = streams(ctx, process, target.service.container.clone());
+    execute(ctx, target, process, &streams).await
+}
+
+/// Executes a command in a running container. The error carries its exit code.
+pub async fn execute(
+    ctx: &Context,
+    target: Running,
+    process: &ProcessFlags,
+    streams: &Streams,
+) -> Result<()> {
+    let variables = variables(&process.env, "--env")?;
     if let Some(user) = &process.container_user {
         let route = Route::processes(&target, &["exec"]).with_query("user", user);
         let command = wrap(process, &variables, None);
-        match stream::connect(ctx.http().await?, &route.path(), Some(&command), &streams).await {
+        match stream::connect(ctx.http().await?, &route.path(), Some(&command), streams).await {
             Err(error) if error.is_forbidden() || error.is_not_found() => {}
-            started => return stream::join(ctx, started?, &streams).await,
+            started => return stream::join(ctx, started?, streams).await,
         }
     }
     let command = wrap(process, &variables, process.container_user.as_deref());
     let pod = resource::from_item(&ctx.resource("pods").await?, target.pod);
-    stream::join(ctx, stream::start(ctx, &pod, Some(&command), &streams).await?, &streams).await
+    stream::join(ctx, stream::start(ctx, &pod, Some(&command), streams).await?, streams).await
 }
 
 /// The streams that the flags request.

@@ -2,6 +2,7 @@
 
 mod replaced;
 
+use super::attach;
 use super::control::services_of;
 use crate::args::{LogsArgs, PrefixFlags, ProjectFlags};
 use crate::project::Deployed;
@@ -33,11 +34,11 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     if args.index.is_some() && names.len() != 1 {
         return Err(Error::msg("--index requires exactly one service"));
     }
-    let start = parse_tail(&args.tail)?;
+    let start = parse_tail(&args.log.tail)?;
     let time =
         |text: &Option<String>| text.as_deref().map(|text| parse_time(text, ctx.now())).transpose();
-    let since = time(&args.since)?;
-    let until = time(&args.until)?;
+    let since = time(&args.log.since)?;
+    let until = time(&args.log.until)?;
     let deployed = Deployed::find(ctx, flags, names).await?;
     let workloads = deployed.select(names);
     let services = services_of(&workloads, names);
@@ -46,8 +47,11 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     {
         return Err(Error::msg(format!("service {:?} has no container #{index}", names[0])));
     }
-    let mut printer =
-        Printer { since, until, ..Printer::new(&deployed.session, args.prefix, args.timestamps) };
+    let mut printer = Printer {
+        since,
+        until,
+        ..Printer::new(&deployed.session, args.prefix, args.log.timestamps)
+    };
     printer.align(&workloads, &services);
     let is_selected = |container: &Container<'_>| {
         services.contains(&container.service.name)
@@ -57,7 +61,7 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
     let start_of = |container: &Container<'_>| is_selected(container).then_some(start);
     let sources =
         tracker.read(|snapshot| printer.sources(snapshot, &start_of, &BTreeSet::new()))?;
-    let follows = args.follow && until.is_none_or(|until| until > ctx.now());
+    let follows = args.log.follow && until.is_none_or(|until| until > ctx.now());
     if args.replaced {
         printer.print_merged(tracker, &services, &sources, start).await?;
         if !follows {
@@ -151,6 +155,8 @@ struct Source {
     color: u8,
     start: Start,
     restarts: i64,
+    /// Whether the log of a run may start with the blank lines that the gate of [`attach`] has echoed.
+    has_gate: bool,
     position: Option<Position>,
 }
 
@@ -222,10 +228,11 @@ impl<'a> Printer<'a> {
                 return None;
             }
             let (label, color) = self.label(&container.name(&self.session.project));
+            let has_gate = attach::has_gate(pod);
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
             let position = self.printed.get(&key).copied();
-            Some(Source { key, pod, label, color, start, restarts, position })
+            Some(Source { key, pod, label, color, start, restarts, has_gate, position })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
     }
@@ -290,6 +297,7 @@ impl<'a> Printer<'a> {
             if let Some(exit) = exit
                 && exit.is_object()
                 && reported.as_ref() != Some(&exit)
+                && !self.session.flags.is_docker
             {
                 let text = format!("{} exited with code {}", source.label, exit["exitCode"]);
                 self.session.ctx.io.print_raw(self.colored(source.color, printable(&text)) + "\n");
@@ -371,6 +379,7 @@ impl<'a> Printer<'a> {
         let request = self.request(source, instance, tail);
         let mut response = request.send(self.session.http).await?;
         let mut is_shown = true;
+        let mut is_at_gate = source.has_gate && tail.is_none();
         while let Some(lines) = response.next().await? {
             let mut output = Vec::new();
             for line in lines.into_iter().filter(|line| line.novelty != Novelty::Repeated) {
@@ -379,15 +388,10 @@ impl<'a> Printer<'a> {
                     is_shown = self.since.is_none_or(|since| time >= since)
                         && self.until.is_none_or(|until| time <= until);
                 }
-                if is_shown {
-                    output.extend(
-                        [
-                            self.prefix(&source.label, source.color, line.time).as_bytes(),
-                            &line.text,
-                            b"\n",
-                        ]
-                        .concat(),
-                    );
+                is_at_gate &= line.text.trim_ascii().is_empty();
+                if is_shown && !is_at_gate {
+                    let prefix = self.prefix(&source.label, source.color, line.time);
+                    output.extend([prefix.as_bytes(), &line.text, b"\n"].concat());
                 }
             }
             self.session.ctx.io.print_raw(output);

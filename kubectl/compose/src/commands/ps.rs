@@ -5,6 +5,7 @@ use crate::ports::Forwarded;
 use crate::project::Deployed;
 use crate::session::{label, printable};
 use crate::state::{Container, Snapshot, State};
+use crate::table::Columns;
 use jiff::Timestamp;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, list, name, text};
@@ -12,13 +13,17 @@ use rkube_compose_planner::labels;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_kubectl_core::printers::gotemplate::GoTemplate;
+
 use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-const DEFAULT_FORMAT: &str = "table {{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}";
+const COLUMNS: Columns = Columns {
+    titles: &[("RunningFor", "CREATED")],
+    layout: TABLE,
+    default_format: "table {{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}",
+};
 const MAX_COMMAND_CHARS: usize = 20;
 
 /// A container, with the fields of Docker Compose's JSON format.
@@ -77,10 +82,7 @@ pub async fn ps(ctx: &Context, flags: &ProjectFlags, args: &PsArgs) -> Result<()
         }
         return Ok(());
     }
-    ctx.io.print(
-        render(&rows, &args.format)
-            .map_err(|error| Error::msg(format!("invalid --format: {error}")))?,
-    );
+    ctx.io.print(COLUMNS.render(&rows, &args.format)?);
     Ok(())
 }
 
@@ -94,18 +96,7 @@ fn row(
 ) -> Row {
     let pod = container.pod.unwrap_or(&Value::Null);
     let state = container.state();
-    let mut command = container.service.command.join(" ");
-    if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
-        command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
-    }
-    let mut ports = Vec::new();
-    if !container.is_idle() {
-        for port in &container.service.ports {
-            if let Some(address) = forwarded.addresses(snapshot, port).first() {
-                ports.push((*address, port));
-            }
-        }
-    }
+    let ports = forwarded.of_container(snapshot, container);
     let exit_code = if state == State::Running { 0 } else { container.exit_code().unwrap_or(0) };
     let created =
         &container.pod.unwrap_or(container.workload.value())["metadata"]["creationTimestamp"];
@@ -113,7 +104,7 @@ fn row(
         id: name(pod).into(),
         name: printable(&container.name(project)),
         image: printable(&container.service.image),
-        command: format!("{command:?}"),
+        command: quoted_command(container, is_complete),
         project: project.into(),
         service: printable(&container.service.name),
         created_at: text(created).into(),
@@ -122,12 +113,21 @@ fn row(
         status: status(container, now),
         health: container.health(now).unwrap_or_default(),
         exit_code,
-        ports: Vec::from_iter(ports.iter().map(|(at, port)| format!("{at}->{}/{}", port.target, port.protocol))).join(", "),
+        ports: forwarded.describe(snapshot, container),
         publishers: Vec::from_iter(ports.iter().map(|(at, port)| {
             json!({"URL": at.ip(), "PublishedPort": at.port(), "TargetPort": port.target, "Protocol": port.protocol})
         })),
         node: container.node().into(),
     }
+}
+
+/// The column COMMAND.
+pub fn quoted_command(container: &Container<'_>, is_complete: bool) -> String {
+    let mut command = container.service.command.join(" ");
+    if !is_complete && command.chars().count() > MAX_COMMAND_CHARS {
+        command = command.chars().take(MAX_COMMAND_CHARS - 1).chain(['…']).collect();
+    }
+    format!("{command:?}")
 }
 
 /// The column STATUS, such as `Up 3 minutes (healthy)`.
@@ -162,7 +162,7 @@ pub fn status(container: &Container<'_>, now: Timestamp) -> String {
 }
 
 /// The time since a timestamp, in Docker's words.
-fn age(timestamp: &Value, now: Timestamp) -> String {
+pub fn age(timestamp: &Value, now: Timestamp) -> String {
     const HOUR: i64 = 3600;
     const DAY: i64 = 24 * HOUR;
     let seconds =
@@ -176,36 +176,10 @@ fn age(timestamp: &Value, now: Timestamp) -> String {
         _ if seconds < 2 * HOUR => "About an hour".into(),
         _ if seconds < 2 * DAY => format!("{} hours", seconds / HOUR),
         _ if seconds < 14 * DAY => format!("{} days", seconds / DAY),
-        _ => format!("{} weeks", seconds / (7 * DAY)),
+        _ if seconds < 60 * DAY => format!("{} weeks", seconds / (7 * DAY)),
+        _ if seconds < 730 * DAY => format!("{} months", seconds / (30 * DAY)),
+        _ => format!("{} years", seconds / (365 * DAY)),
     }
-}
-
-fn render(rows: &[Row], format: &str) -> Result<String, String> {
-    let rows = rows.iter().map(|row| json!(row));
-    let format = match format {
-        "json" => return Ok(rows.map(|row| format!("{row}\n")).collect()),
-        "table" => DEFAULT_FORMAT,
-        text if text.contains("{{") => text,
-        text => return Err(format!("expected table, json or a template, not {text:?}")),
-    };
-    let columns = format.strip_prefix("table ");
-    let mut template =
-        GoTemplate::parse(&columns.unwrap_or(format).replace("\\t", "\t").replace("\\n", "\n"))?;
-    template.strict = true;
-    let mut header = json!(Row::default());
-    for (field, title) in header.as_object_mut().into_iter().flatten() {
-        *title = json!(if field == "RunningFor" { "CREATED".into() } else { field.to_uppercase() });
-    }
-    let mut text = String::new();
-    if columns.is_some() {
-        text += &template.render(&header)?;
-        text.push('\n');
-    }
-    for row in rows {
-        text += &template.render(&row)?;
-        text.push('\n');
-    }
-    Ok(if columns.is_some() { align(&text, TABLE) } else { text })
 }
 
 /// Lists the projects of all namespaces, or of the one that `--namespace` selects.

@@ -4,6 +4,7 @@ use super::exec::{streams, variables};
 use super::{attach, up};
 use crate::args::{ProjectFlags, RunArgs, WaitFlags};
 use crate::conditions::Goal;
+use crate::names::random_id;
 use crate::ports;
 use crate::project::{self, Checked};
 use crate::rollout::{Request, Rollout};
@@ -13,7 +14,7 @@ use crate::wait::wait;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
 use rkube_api::object::{name, text, uid};
-use rkube_compose_loader::{Memory, Options};
+
 use rkube_compose_planner::OneOff;
 use rkube_compose_planner::model::{MountKind, Service};
 use rkube_kubectl_core::context::Context;
@@ -23,7 +24,9 @@ use rkube_kubectl_core::resource;
 use rkube_kubectl_core::stream::Streams;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::hash::{BuildHasher, RandomState};
+
+/// The digits that make the name of a one-off pod unique.
+const ID_DIGITS: usize = 8;
 
 pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<()> {
     if args.service_ports && !args.publish.is_empty() {
@@ -44,7 +47,7 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     if !args.no_deps {
         dependencies.extend(checked.model.services[&service].depends_on.keys().map(String::as_str));
     }
-    let one_off = one_off(&checked, flags, args, &streams)?;
+    let one_off = one_off(&checked, args, &streams)?;
     let request = Request {
         services: checked.model.select(dependencies, true),
         images: args.images,
@@ -80,7 +83,8 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     let result = match result {
         Some(result) => result,
         None => {
-            let stopped = up::stop(&session, &rollout.tracker, &request, run.pod.as_slice()).await;
+            let stopped =
+                up::stop(&session, &rollout.tracker, request.timeout, run.pod.as_slice()).await;
             stopped.and(Err(Error::Exit(INTERRUPTED)))
         }
     };
@@ -89,14 +93,9 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     result.and(cleaned)
 }
 
-fn one_off(
-    checked: &Checked,
-    flags: &ProjectFlags,
-    args: &RunArgs,
-    streams: &Streams,
-) -> Result<OneOff> {
+fn one_off(checked: &Checked, args: &RunArgs, streams: &Streams) -> Result<OneOff> {
     let process = &args.process;
-    let parsed = parse_like_a_file(flags, args)?;
+    let parsed = parse_like_a_file(args)?;
     let named = parsed.volumes.iter().filter(|mount| mount.kind == MountKind::Volume);
     for volume in named.filter_map(|mount| mount.source.as_ref()) {
         if !checked.model.volumes.contains_key(volume) {
@@ -111,10 +110,10 @@ fn one_off(
             Error::msg(format!("invalid value {text:?} for --label: expected NAME=VALUE"))
         })
     };
-    let random_id = || format!("{:08x}", RandomState::new().hash_one(()) as u32);
+
     Ok(OneOff {
         service: process.service().into(),
-        id: args.name.clone().unwrap_or_else(random_id),
+        id: args.name.clone().unwrap_or_else(|| random_id()[..ID_DIGITS].into()),
         is_named: args.name.is_some(),
         entrypoint: args.entrypoint.as_ref().map(|_| parsed.entrypoint.unwrap_or_default()),
         command: Some(process.command().to_vec()).filter(|command| !command.is_empty()),
@@ -133,9 +132,7 @@ fn one_off(
 }
 
 /// Parses `--entrypoint`, `--publish` and `--volume` with the loader, because they have the short syntax of a file.
-fn parse_like_a_file(flags: &ProjectFlags, args: &RunArgs) -> Result<Service> {
-    let Options { working_dir, mut environment, .. } = project::options(flags, &[])?;
-    environment.retain(|name, _| !name.starts_with("COMPOSE_"));
+fn parse_like_a_file(args: &RunArgs) -> Result<Service> {
     let sources = args.volume.iter().filter_map(|mount| Some(mount.split_once(':')?.0));
     let volumes =
         sources.filter(|source| !source.starts_with('.') && !source.contains(['/', '\\', '~']));
@@ -144,12 +141,7 @@ fn parse_like_a_file(flags: &ProjectFlags, args: &RunArgs) -> Result<Service> {
         "services": {"run": {"image": "run", "entrypoint": args.entrypoint, "ports": args.publish, "volumes": args.volume}},
         "volumes": serde_json::Map::from_iter(volumes.map(|name| (name.to_owned(), Value::Null))),
     });
-    let files =
-        Memory::new([(working_dir.join("compose.yaml"), file.to_string().replace('$', "$$"))]);
-    let project = rkube_compose_loader::load(
-        &Options { working_dir, environment, ..Options::default() },
-        &files,
-    );
+    let project = project::load_document(&file, &project::working_directory()?)?;
     let project = project.map_err(|error| {
         Error::msg(format!("invalid flag: {}", error.message.replace("services.run.", "")))
     })?;

@@ -167,6 +167,7 @@ fn request(checked: &Checked, args: &UpArgs) -> Result<Request> {
         timeout: args.timeout.seconds,
         no_start: args.no_start,
         is_confirmed: args.yes,
+        is_addition: false,
         one_off: None,
     })
 }
@@ -364,12 +365,12 @@ async fn finish(
             0
         }
         Ending::Aborted(code) => {
-            stop(session, &tracker, request, &workloads).await?;
+            stop(session, &tracker, request.timeout, &workloads).await?;
             code
         }
         Ending::Interrupted => {
             session.ctx.io.note("Gracefully stopping... (press Ctrl+C again to force)");
-            stop(session, &tracker, request, &workloads).await?;
+            stop(session, &tracker, request.timeout, &workloads).await?;
             return Ok(INTERRUPTED.into());
         }
     };
@@ -385,10 +386,10 @@ async fn finish(
 pub async fn stop(
     session: &Session<'_>,
     tracker: &Tracker,
-    request: &Request,
+    timeout: Option<u32>,
     workloads: &[OwnedWorkload],
 ) -> Result<()> {
-    let lifecycle = Lifecycle::new(session, tracker, request.timeout);
+    let lifecycle = Lifecycle::new(session, tracker, timeout);
     let interrupts = async {
         interrupted().await;
         session.ctx.io.note("Killing the containers...");

@@ -71,6 +71,9 @@ pub struct Request {
     pub no_start: bool,
     /// Whether services may start on other data than before.
     pub is_confirmed: bool,
+    /// Whether the services join a project to which other commands may be adding services too. Nothing of another
+    /// service is then pruned, because its objects exist before its workload does.
+    pub is_addition: bool,
     /// A pod whose image and objects are prepared as well. The caller creates it.
     pub one_off: Option<OneOff>,
 }
@@ -217,8 +220,9 @@ impl<'a> Rollout<'a> {
         if let Some(run) = run {
             sources.extend(bind_sources(checked, &run.service, &run.volumes));
         }
+        let is_started_soon = !request.no_start || request.is_addition;
         let starts_service_with_ports =
-            !request.no_start && needed.iter().any(|name| !model.services[name].ports.is_empty());
+            is_started_soon && needed.iter().any(|name| !model.services[name].ports.is_empty());
         let one_off_has_ports = run.is_some_and(|run| !run.ports.is_empty());
         let has_ports = starts_service_with_ports || one_off_has_ports || model.has_routes();
         let (tracker, existing, namespace, holders, binds) = tokio::try_join!(
@@ -236,6 +240,11 @@ impl<'a> Rollout<'a> {
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
+        if request.is_addition {
+            inputs
+                .taken_ports
+                .extend(ports::published(&live).map(|(_, port)| (port.published, port.protocol)));
+        }
         let owners = live.iter().map(OwnedWorkload::owner);
         inputs.allocated_ports =
             owners.map(|owner| (owner.name.clone(), owner.ports.clone())).collect();
@@ -407,8 +416,8 @@ impl<'a> Rollout<'a> {
             existing.retain(|object| !deleted.contains(uid(object)));
         }
         // A port may move from one service to another, so unused Services go first.
-        let current = self.current_workloads();
-        objects::prune(session, tracker, &[], &planned.supporting, &current).await?;
+
+        self.prune(&[]).await?;
         let services = tracker.read(|snapshot| Vec::from_iter(snapshot.services().cloned()))?;
         let changed =
             objects::changed(&planned.supporting, &[existing.clone(), services].concat())?;
@@ -422,13 +431,32 @@ impl<'a> Rollout<'a> {
         self.mark_claims().await?;
         planned.upload(session).await?;
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;
-        objects::prune(session, tracker, &existing, &planned.supporting, &current).await?;
+        self.prune(&existing).await?;
         if self.request.no_start {
             return Ok(());
         }
         backups::report_uncovered(session, planned.workloads.iter().map(Workload::value)).await;
         ports::report(session, tracker, &planned.workloads).await?;
         super::urls::report(session, tracker, &planned.plan, wait, began).await
+    }
+
+    /// Deletes the Services, and those of `existing`, that are no longer needed.
+    async fn prune(&self, existing: &[Value]) -> Result<()> {
+        let current = self.current_workloads();
+        let is_candidate = |object: &Value| {
+            let is_of_plan =
+                label(object, labels::SERVICE).is_some_and(|name| current.contains(name));
+            is_of_plan || !self.request.is_addition
+        };
+        objects::prune_where(
+            self.session,
+            &self.tracker,
+            existing,
+            &self.planned.supporting,
+            &current,
+            is_candidate,
+        )
+        .await
     }
 
     /// Records which uploads hold current data, updates backup settings, and adds the claims of release 85ef82b7 to
@@ -489,6 +517,9 @@ impl<'a> Rollout<'a> {
     }
 
     async fn remove_obsolete(&self) -> Result<()> {
+        if self.request.is_addition {
+            return Ok(());
+        }
         let (obsolete, orphans) = self.obsolete_and_orphans()?;
         if !self.checked.project.is_enabled("COMPOSE_IGNORE_ORPHANS") {
             warn_about_orphans(self.session, &orphans);

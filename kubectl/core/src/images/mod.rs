@@ -4,6 +4,8 @@
 
 mod catalog;
 mod credentials;
+pub mod inventory;
+pub mod login;
 mod prune;
 
 pub(crate) use catalog::publish_build;

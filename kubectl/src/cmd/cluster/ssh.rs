@@ -5,7 +5,7 @@
 
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::io::Io;
-use rkube_kubectl_core::platform::RawTerminal;
+use rkube_kubectl_core::password;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Mutex;
@@ -72,32 +72,13 @@ impl Login {
                 "sudo needs a password; use a terminal, or set {PASSWORD_VARIABLE}"
             )),
         };
-        let Some(terminal) = RawTerminal::enter() else { return Err(failure) };
-        self.io.print_err(format!("sudo password on {}: ", ssh.destination));
-        let typed = read_password(&self.io);
-        drop(terminal);
-        self.io.note("");
-        let typed = typed?;
+        let prompt = format!("sudo password on {}: ", ssh.destination);
+        let Some(typed) = password::prompt(&self.io, &prompt)? else { return Err(failure) };
         check(&typed).await?;
         if let Ok(mut known) = self.password.lock() {
             *known = Some(typed.clone());
         }
         Ok(typed)
-    }
-}
-
-/// Reads a line from a terminal in raw mode.
-fn read_password(io: &Io) -> Result<String> {
-    let mut typed = Vec::new();
-    loop {
-        match io.read_chunk(1)?[..] {
-            [b'\r' | b'\n'] => return Ok(String::from_utf8_lossy(&typed).into()),
-            // The end of the input, Ctrl-C or Ctrl-D.
-            [] | [3 | 4] => return Err(Error::Exit(rkube_kubectl_core::error::INTERRUPTED)),
-            // Backspace removes one character, with the continuation bytes of its UTF-8 encoding.
-            [8 | 127] => while typed.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
-            [byte, ..] => typed.push(byte),
-        }
     }
 }
 
@@ -287,11 +268,5 @@ mod tests {
             |configuration| options(configuration).contains(&"serveraliveinterval=15".into());
         assert!(is_set("batchmode yes\nserveraliveinterval 300\n"));
         assert!(!is_set("batchmode no\nserveraliveinterval 300\n"));
-    }
-
-    #[test]
-    fn password_can_be_corrected() {
-        assert_eq!(read_password(&Io::memory("sü\x7fe\x08ecret\r").0).unwrap(), "secret");
-        assert!(read_password(&Io::memory("s\x03").0).is_err());
     }
 }

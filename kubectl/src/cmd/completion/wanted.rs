@@ -68,7 +68,7 @@ fn value<'a>(line: &Line<'a>, flag: &Arg) -> Option<Wanted<'a>> {
     Some(match (&line.verbs[..], flag.get_long()?) {
         (_, "namespace") => names("namespaces"),
         (["compose", "up"], "attach" | "no-attach" | "exit-code-from") => Services,
-        (["compose", _], "user") => return None,
+        (["compose" | "docker", _], "user") => return None,
         (_, "context") => Entries("contexts"),
         (_, "cluster") => Entries("clusters"),
         (_, "user") => Entries("users"),

@@ -10,7 +10,7 @@ pub use registry::Registry;
 use crate::egress::Egress;
 use crate::images::sharing::{Error, Result};
 use async_compression::tokio::bufread::GzipEncoder;
-use rkube_api::extensions::images::{registry_and_path, repository};
+use rkube_api::extensions::images::{LoginRequest, is_registry, registry_and_path, repository};
 use rkube_cri::config::AuthConfig;
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use rkube_cri::{Map, Store};
@@ -49,6 +49,17 @@ pub async fn push(
     let digest = oci::digest(&content);
     registry.put_manifest(tag.rsplit(':').next().unwrap_or_default(), content.into()).await?;
     Ok(digest)
+}
+
+/// Tests credentials at the server to which the containerd at `socket` would push.
+pub async fn login(socket: &Path, request: LoginRequest) -> Result<()> {
+    let LoginRequest { registry, username, password } = request;
+    if !is_registry(&registry) {
+        return Err(Error(format!("{registry:?} is not the name of a registry")));
+    }
+    let host = hosts::for_push(&hosts::directory(socket), &registry)?;
+    let credentials = AuthConfig { username, password, ..AuthConfig::default() };
+    Registry::new(host, Egress::Node, "", credentials)?.check_credentials().await
 }
 
 async fn push_layers(

@@ -46,7 +46,7 @@ pub struct Registry {
     egress: Egress,
     tls: Arc<ClientConfig>,
     repository: String,
-    /// The access for which tokens are requested.
+    /// The access for which tokens are requested; empty for none.
     scope: String,
     credentials: AuthConfig,
     /// The response to the registry's last challenge.
@@ -93,6 +93,13 @@ impl Registry {
     pub async fn catalog(&mut self) -> Result<Vec<String>> {
         let url = parse(&format!("{}/_catalog?n={MAX_LISTED_REPOSITORIES}", self.host.url))?;
         self.list(url, "registry:catalog:*".to_owned()).await
+    }
+
+    /// Requests the root of the API, for which a registry accepts any valid user.
+    pub async fn check_credentials(&mut self) -> Result<()> {
+        self.scope.clear();
+        let url = parse(&format!("{}/", self.host.url))?;
+        Ok(success(self.request(Method::GET, url, None).await?).await.map(drop)?)
     }
 
     async fn list(&mut self, url: Uri, scope: String) -> Result<Vec<String>> {
@@ -248,10 +255,14 @@ impl Registry {
                 Error(format!("the registry's token server {realm} does not use HTTPS")).into()
             );
         }
-        let mut query = format!("scope={}", escape(&self.scope));
-        query.extend(
-            parameters.get("service").map(|service| format!("&service={}", escape(service))),
+        let mut pairs = Vec::new();
+        if !self.scope.is_empty() {
+            pairs.push(format!("scope={}", escape(&self.scope)));
+        }
+        pairs.extend(
+            parameters.get("service").map(|service| format!("service={}", escape(service))),
         );
+        let query = pairs.join("&");
         let response = if self.credentials.identity_token.is_empty() {
             let request = Request::get(with_query(&realm, &query)?);
             let request =
@@ -349,7 +360,11 @@ async fn rejection(response: Response<Content>) -> Failure {
     let detail =
         body["errors"][0]["message"].as_str().map(|text| format!(": {text}")).unwrap_or_default();
     let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-    let advice = if is_denied { "; check the credentials in ~/.docker/config.json" } else { "" };
+    let advice = if is_denied {
+        "; check the credentials, which `rkubectl docker login` stores"
+    } else {
+        ""
+    };
     let error = Error(format!("the registry responded with {status}{detail}{advice}"));
     Failure { error, retry_after }
 }

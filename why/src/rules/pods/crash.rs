@@ -77,7 +77,7 @@ pub fn diagnose<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Option<Fin
         let cause = format!("{container} ended when node {node} was shut down or restarted");
         let again = Remedy::new("start it again");
         let again = if case.workload.is_compose() {
-            again.run(case.namespace(), "compose up -d", &[])
+            case.workload.start_service(again, "compose up -d")
         } else {
             case.workload.restart(again)
         };
@@ -187,6 +187,9 @@ fn exited<'a>(case: &Case<'_, 'a>, container: Container<'a>) -> Finding {
         let read =
             Remedy::new("correct the error that the application reports; read its whole log");
         let read = match workload.compose_service(Some(container.name())) {
+            Some(name) if workload.is_docker() => {
+                read.run(case.namespace(), "docker logs {}", &[&name])
+            }
             Some(service) => read.run(case.namespace(), "compose logs {}", &[&service]),
             None => read.run(case.namespace(), logs, &[name(case.pod), container.name()]),
         };

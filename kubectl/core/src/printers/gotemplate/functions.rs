@@ -2,10 +2,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use rkube_api::object::list;
 use serde_json::Value;
 use std::cmp::Ordering;
 
-const FUNCTION_NAMES: [&str; 20] = [
+const FUNCTION_NAMES: [&str; 25] = [
     "and",
     "or",
     "not",
@@ -26,6 +27,11 @@ const FUNCTION_NAMES: [&str; 20] = [
     "urlquery",
     "exists",
     "base64decode",
+    "json",
+    "join",
+    "split",
+    "lower",
+    "upper",
 ];
 
 /// Whether `name` is a supported function.
@@ -48,7 +54,8 @@ pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
     match name {
         "and" | "or" | "not" | "len" | "base64decode" | "exists" => need(1)?,
         "eq" | "ne" | "lt" | "le" | "gt" | "ge" => need(2)?,
-        "index" | "slice" | "printf" => need(1)?,
+        "index" | "slice" | "printf" | "json" | "lower" | "upper" => need(1)?,
+        "join" | "split" => need(2)?,
         _ => {}
     }
     Ok(match name {
@@ -90,6 +97,13 @@ pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         "urlquery" => crate::client::escape(&joined(arguments)).replace("%20", "+").into(),
         "exists" => exists(&arguments[0], &arguments[1..]).into(),
         "base64decode" => decoded(&arguments[0])?.into(),
+        "json" => arguments[0].to_string().into(),
+        "join" => {
+            Vec::from_iter(list(&arguments[0]).iter().map(show)).join(&show(&arguments[1])).into()
+        }
+        "split" => show(&arguments[0]).split(&show(&arguments[1])).collect(),
+        "lower" => show(&arguments[0]).to_lowercase().into(),
+        "upper" => show(&arguments[0]).to_uppercase().into(),
         other => return Err(format!("{other} can't be called")),
     })
 }

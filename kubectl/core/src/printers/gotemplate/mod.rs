@@ -1,6 +1,6 @@
 //! `-o go-template`: the subset of Go's text/template that is commonly used with kubectl: actions, pipelines,
-//! variables, `if`, `with`, `range`, `define`, comparison and printing functions, and kubectl's `exists` and
-//! `base64decode`.
+//! variables, `if`, `with`, `range`, `define`, comparison and printing functions, kubectl's `exists` and
+//! `base64decode`, and Docker's `json`, `join`, `split`, `lower` and `upper`.
 
 mod exec;
 mod functions;
@@ -35,7 +35,12 @@ impl GoTemplate {
     pub fn render(&self, object: &Value) -> Result<String, String> {
         let mut data = object.clone();
         as_floats(&mut data);
-        exec::run(&self.nodes, &self.defined, &data, self.strict)
+        self.render_with_integers(&data)
+    }
+
+    /// Like [`Self::render`], for the output of a Go program whose fields have integer types.
+    pub fn render_with_integers(&self, object: &Value) -> Result<String, String> {
+        exec::run(&self.nodes, &self.defined, object, self.strict)
     }
 }
 

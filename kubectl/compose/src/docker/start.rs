@@ -1,0 +1,253 @@
+//! Starts containers for `docker start` and `run`, and connects the terminal to one.
+
+use super::args::StartArgs;
+use super::containers::{Containers, Known, names_of, workloads_of};
+use super::host::Host;
+use super::output::exit_with;
+use crate::args::WaitFlags;
+use crate::commands::{attach, control, up};
+use crate::lifecycle::Lifecycle;
+use crate::ports;
+use crate::project::Deployed;
+use crate::state::{Container, State};
+use rkube_api::object::{find_annotation, text, uid};
+use rkube_compose_planner::PublishedPort;
+use rkube_kubectl_core::context::Context;
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::platform::interrupted;
+use rkube_kubectl_core::resource;
+use rkube_kubectl_core::stream::{self, Streams};
+use serde_json::{Value, json};
+use std::convert::Infallible;
+
+/// Docker's exit code for an error of its own.
+pub const DOCKER_FAILED: u8 = 125;
+const NOT_EXECUTABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+
+/// `docker start`
+pub async fn start(host: &Host, args: &StartArgs) -> Result<()> {
+    let containers = Containers::current(host).await?;
+    if !args.attach && !args.interactive {
+        let start = async |selected: &[Known]| detached(&containers, selected).await;
+        return containers.for_each(&args.containers, |_| Ok(()), start).await;
+    }
+    let [typed] = &args.containers.typed[..] else {
+        return Err(Error::msg("only one container can be attached"));
+    };
+    let known = containers.get(typed)?;
+    let stdin = args.interactive && known.definition.compose.service["stdin_open"] == true;
+    check_terminal(&host.ctx, stdin, has_terminal(known))?;
+    let outcome = attached(&containers, known, stdin).await;
+    finish(&containers, known, outcome).await
+}
+
+fn has_terminal(known: &Known) -> bool {
+    known.definition.compose.service["tty"] == true
+}
+
+pub fn check_terminal(ctx: &Context, stdin: bool, tty: bool) -> Result<()> {
+    if stdin && tty && !ctx.io.stdin_is_terminal {
+        return Err(Error::msg("the input device is not a TTY; omit -t"));
+    }
+    Ok(())
+}
+
+/// Starts containers, and reports their published ports.
+pub async fn detached(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
+    for known in selected {
+        set_gate(containers, known, false).await?;
+    }
+    launch(containers, selected).await
+}
+
+/// Starts containers. One that fails to start is stopped, so that it does not start later unexpectedly.
+async fn launch(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
+    let Deployed { session, tracker, .. } = &containers.deployed;
+    obtain_ports(containers, selected).await?;
+    let names = names_of(selected);
+    if let Err(error) =
+        control::start_deployed(&containers.deployed, &names, WaitFlags::default()).await
+    {
+        let mut failed = Vec::new();
+        for known in selected {
+            let has_started = |container: &Container<'_>| {
+                matches!(container.state(), State::Running | State::Unknown)
+            };
+            if containers.examine(known, has_started)? == Some(false) {
+                failed.push(known.workload.clone());
+            }
+        }
+        let stopped = Lifecycle::new(session, tracker, Some(0)).stop_all(&failed, None).await;
+        return Error::collect([error].into_iter().chain(stopped.err()).collect());
+    }
+    ports::report(session, tracker, &workloads_of(selected)).await
+}
+
+/// Rejects the ports that another container of the project uses, and takes those of a container that has exited. Compose
+/// does neither, because no two services of a file have the same port.
+pub async fn obtain_ports(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
+    let Deployed { session, tracker, workloads, .. } = &containers.deployed;
+    let starting = workloads_of(selected);
+    for wanting in &starting {
+        for other in workloads.iter().filter(|other| other.name() != wanting.name()) {
+            let is_contested =
+                |port: &&PublishedPort| other.owner().ports.iter().any(|held| held.overlaps(port));
+            let Some(port) = wanting.owner().ports.iter().find(is_contested) else { continue };
+            let has_exited = tracker.read(|snapshot| {
+                snapshot.workload(other.name()).is_none_or(|live| snapshot.has_exited(live))
+            })?;
+            if !has_exited || other.is_among(&starting) {
+                return Err(Error::msg(format!(
+                    "failed to publish port {}/{} of {}: port is already allocated by the container {}",
+                    port.published,
+                    port.protocol,
+                    wanting.owner().name,
+                    other.owner().name
+                )));
+            }
+            ports::release(session, tracker, other.name()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Closes or opens the gate for the container's next run. Returns the UID of the pod whose gate is closed.
+pub async fn set_gate(
+    containers: &Containers<'_>,
+    known: &Known,
+    is_closed: bool,
+) -> Result<Option<String>> {
+    let pod = containers.examine(known, |container| container.active_pod().cloned())?.flatten();
+    let Some(pod) = pod.filter(attach::has_gate) else { return Ok(None) };
+    let may_be_closed = find_annotation(&pod, attach::GATE_REQUEST).is_some();
+    if is_closed || may_be_closed {
+        let patch = json!({"metadata": {"annotations": {attach::GATE_REQUEST: is_closed.then_some("closed")}}});
+        containers.deployed.session.patch(&pod, patch).await?;
+    }
+    Ok(is_closed.then(|| uid(&pod).to_owned()))
+}
+
+/// Starts a container, and copies its streams until it exits. The error has its exit code. An interrupt stops it.
+pub async fn attached(containers: &Containers<'_>, known: &Known, stdin: bool) -> Result<()> {
+    let Deployed { session, tracker, .. } = &containers.deployed;
+    let stop_on_interrupt = async {
+        interrupted().await;
+        up::stop(session, tracker, None, std::slice::from_ref(&known.workload)).await?;
+        // The rest of the output and the exit code follow.
+        std::future::pending::<Result<Infallible>>().await
+    };
+    tokio::select! {
+        result = start_and_copy(containers, known, stdin) => result,
+        Err(error) = stop_on_interrupt => Err(error),
+    }
+}
+
+async fn start_and_copy(containers: &Containers<'_>, known: &Known, stdin: bool) -> Result<()> {
+    let Deployed { session, tracker, .. } = &containers.deployed;
+    let was_running =
+        containers.examine(known, |container| container.state())? == Some(State::Running);
+    let mut gated_pod = None;
+    if !was_running {
+        gated_pod = set_gate(containers, known, true).await?;
+        let launched = launch(containers, std::slice::from_ref(known)).await;
+        // Only this run waits for a client. A restart must not.
+        let opened = set_gate(containers, known, false).await;
+        launched.and(opened)?;
+    }
+    let pod = containers.examine(known, |container| container.pod.cloned())?.flatten();
+    let pod = pod.ok_or_else(|| exit_unknown(known))?;
+    let is_at_gate = gated_pod.as_deref() == Some(uid(&pod));
+    let pod = resource::from_item(&session.ctx.resource("pods").await?, pod);
+    let container = known.workload.owner().container.clone();
+    let streams = Streams { container, stdin, tty: has_terminal(known), quiet: true };
+    let copy = async {
+        if is_at_gate {
+            attach::through_gate(session, &pod, &streams).await
+        } else if was_running {
+            stream::join(
+                session.ctx,
+                stream::start(session.ctx, &pod, None, &streams).await?,
+                &streams,
+            )
+            .await
+        } else {
+            attach::through_log(session, &pod, &streams).await
+        }
+    };
+    // The exit is awaited meanwhile, because another command may remove the container right after it.
+    let exit = tracker.until(|snapshot| match known.find_in(snapshot) {
+        Some(container) => exit_of_run(&container, was_running),
+        None => Some(None),
+    });
+    match tokio::try_join!(copy, exit)? {
+        ((), Some(0)) => Ok(()),
+        ((), Some(code)) => Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
+        ((), None) => Err(exit_unknown(known)),
+    }
+}
+
+/// `None` while the run continues, and then its exit code if that is known.
+fn exit_of_run(container: &Container<'_>, was_running: bool) -> Option<Option<i64>> {
+    match container.state() {
+        State::Exited(code) => Some(code),
+        State::Restarting(code) => Some(Some(code)),
+        // The container has been restarted. If it ran before the command, the exit may be that of an earlier run.
+        State::Running if !was_running => container.exit_code().map(Some),
+        State::Running => None,
+        State::Created | State::Unknown => Some(None),
+    }
+}
+
+fn exit_unknown(known: &Known) -> Error {
+    Error::msg(format!(
+        "the exit code of {} is unknown, because it was removed or restarted, or its node is unreachable",
+        known.name()
+    ))
+}
+
+/// The runtime's message, if it has failed to start the container's process.
+pub fn start_error(containers: &Containers<'_>, known: &Known) -> Result<Option<String>> {
+    let exit =
+        containers.examine(known, |container| container.exit().clone())?.unwrap_or(Value::Null);
+    Ok((exit["reason"] == "StartError").then(|| text(&exit["message"]).to_owned()))
+}
+
+/// Docker's exit code for a message of the runtime about a command that it cannot execute.
+pub fn exit_code_for(message: &str) -> Option<u8> {
+    let message = message.to_ascii_lowercase();
+    let is_about_command = message.contains("exec");
+    let has =
+        |parts: [&str; 2]| is_about_command && parts.iter().any(|part| message.contains(part));
+    if has(["not found in", "no such file or directory"]) {
+        Some(NOT_FOUND)
+    } else {
+        has(["permission denied", "is a directory"]).then_some(NOT_EXECUTABLE)
+    }
+}
+
+/// Cleans up after a container that has exited or failed to start, and gives the outcome Docker's exit code.
+pub async fn finish(containers: &Containers<'_>, known: &Known, outcome: Result<()>) -> Result<()> {
+    let Deployed { session, tracker, .. } = &containers.deployed;
+    let code = start_error(containers, known)?.as_deref().and_then(exit_code_for);
+    let outcome = match (outcome, code) {
+        (Err(error), Some(code)) => Err(exit_with(session.ctx, code, error)),
+        (outcome, _) => outcome,
+    };
+    let is_idle = containers.examine(known, |container| container.is_idle())? == Some(true);
+    let cleaned = if !is_idle {
+        Ok(())
+    } else if known.definition.is_temporary {
+        containers.remove(std::slice::from_ref(known), true).await
+    } else {
+        ports::release(session, tracker, known.workload.name()).await
+    };
+    if let Err(error) = cleaned {
+        session.ctx.io.warn(&format!(
+            "failed to clean up after {}: {}",
+            known.name(),
+            error.unprefixed()
+        ));
+    }
+    outcome
+}

@@ -1,0 +1,58 @@
+//! `--format` of the commands that list: a table, JSON lines, or a Go template for each row.
+
+use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::printers::gotemplate::GoTemplate;
+use rkube_kubectl_core::printers::tabwriter::{Layout, align};
+use serde::Serialize;
+use serde_json::json;
+
+/// The layout of the Docker client's tables.
+pub const DOCKER_LAYOUT: Layout = Layout { min_width: 10, padding: 3 };
+
+/// The table of one command.
+pub struct Columns {
+    /// What the format `table` stands for.
+    pub default_format: &'static str,
+    /// The titles that are not the name of their field in capitals.
+    pub titles: &'static [(&'static str, &'static str)],
+    pub layout: Layout,
+}
+
+impl Columns {
+    pub fn render<Row: Default + Serialize>(&self, rows: &[Row], format: &str) -> Result<String> {
+        let rows = rows.iter().map(|row| json!(row));
+        let format = match format {
+            "json" => return Ok(rows.map(|row| format!("{row}\n")).collect()),
+            "table" => self.default_format,
+            text if text.contains("{{") => text,
+            text => {
+                return Err(invalid(format!("expected table, json or a template, not {text:?}")));
+            }
+        };
+        let columns = format.strip_prefix("table ");
+        let template =
+            template(&columns.unwrap_or(format).replace("\\t", "\t").replace("\\n", "\n"))?;
+        let mut header = json!(Row::default());
+        for (field, title) in header.as_object_mut().into_iter().flatten() {
+            let special = self.titles.iter().find(|(name, _)| name == field);
+            *title = special.map_or_else(|| field.to_uppercase().into(), |(_, title)| json!(title));
+        }
+        let mut text = String::new();
+        for row in columns.is_some().then_some(header).into_iter().chain(rows) {
+            text += &template.render_with_integers(&row).map_err(invalid)?;
+            text.push('\n');
+        }
+        Ok(if columns.is_some() { align(&text, self.layout) } else { text })
+    }
+}
+
+/// Parses the value of `--format`. A field that does not exist is an error.
+pub fn template(text: &str) -> Result<GoTemplate> {
+    let mut template = GoTemplate::parse(text).map_err(invalid)?;
+    template.strict = true;
+    Ok(template)
+}
+
+pub fn invalid(cause: String) -> Error {
+    Error::msg(format!("invalid --format: {cause}"))
+}
