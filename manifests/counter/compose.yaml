@@ -17,7 +17,9 @@ configs:
   page:
     content: |
       #!/bin/sh
-      echo >>/data/visits
+      touch /data/visits
+      # `compose up` checks the site with OPTIONS.
+      [ "$$REQUEST_METHOD" != GET ] || echo >>/data/visits
       printf 'Content-Type: text/plain\r\n\r\nHello, visitor %s\n' $$(wc -l </data/visits)
 
 volumes:
