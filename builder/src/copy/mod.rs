@@ -13,11 +13,29 @@ pub use target::{Target, set_attributes};
 
 use crate::tree::{Attributes, Content, Item, Kind};
 use crate::users::Owner;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use rkube_dockerfile::Chmod;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread;
+use target::EmptyFile;
+
+/// Waking a thread for each file would cost much of the gain. Up to three batches of files are open at once.
+const ENTRIES_PER_BATCH: usize = 32;
+
+/// A copy that still lacks its content.
+struct PendingFile {
+    source: PathBuf,
+    copy: EmptyFile,
+}
+
+impl PendingFile {
+    fn fill(self) -> Result<()> {
+        self.copy.fill(File::open(self.source)?)
+    }
+}
 
 /// Executes one instruction.
 pub struct Copier {
@@ -72,9 +90,7 @@ impl Copier {
                 if !is_directory && self.chmod.is_some() {
                     set_attributes(&host, &self.attributes(&Item::directory()))?;
                 }
-                return selection.contents.iter().try_for_each(|(name, item)| {
-                    self.copy_item(&path.join(name), item).with_context(|| format!("{name:?}"))
-                });
+                return self.copy_contents(&path, &selection.contents);
             }
             Kind::File(Content::Cached { digest, .. }) if unpack => {
                 archive::open(&self.cached_files.join(digest))?
@@ -91,25 +107,61 @@ impl Copier {
         }
     }
 
+    /// Creates the entries in their order, while a second thread fills the files. Each takes about half of the time.
+    fn copy_contents(&mut self, directory: &Path, contents: &[(PathBuf, Item)]) -> Result<()> {
+        let (batches, queue) = mpsc::sync_channel::<Vec<(PathBuf, PendingFile)>>(1);
+        let create = move |entries: &[(PathBuf, Item)]| {
+            let mut batch = Vec::new();
+            for (name, item) in entries {
+                let created = self.create(&directory.join(name), item);
+                let pending = created.with_context(|| format!("{name:?}"))?;
+                batch.extend(pending.map(|file| (name.clone(), file)));
+            }
+            Ok(batches.send(batch)?)
+        };
+        let fill = || {
+            let mut files = queue.into_iter().flatten();
+            files.try_for_each(|(name, file)| file.fill().with_context(|| format!("{name:?}")))
+        };
+        thread::scope(|scope| {
+            let filling = thread::Builder::new().spawn_scoped(scope, fill)?;
+            // This drops the sender, which ends the queue.
+            let created = contents.chunks(ENTRIES_PER_BATCH).try_for_each(create);
+            filling.join().map_err(|_| anyhow!("the thread panicked"))?.and(created)
+        })
+    }
+
     fn copy_item(&mut self, path: &Path, item: &Item) -> Result<()> {
+        self.create(path, item)?.map_or(Ok(()), PendingFile::fill)
+    }
+
+    /// Creates an item. If its content is in another file, the caller must fill it.
+    fn create(&mut self, path: &Path, item: &Item) -> Result<Option<PendingFile>> {
         let attributes = &self.attributes(item);
         let target = &mut self.target;
+        let mut pending = None;
         match &item.kind {
-            Kind::Directory => target.directory(path, attributes),
-            Kind::Symlink(link) => target.symlink(path, attributes, link),
-            Kind::Special { format, device } => target.special(path, attributes, *format, *device),
-            Kind::File(Content::Inline(text)) => target.file(path, attributes, text.as_bytes()),
+            Kind::Directory => target.directory(path, attributes)?,
+            Kind::Symlink(link) => target.symlink(path, attributes, link)?,
+            Kind::Special { format, device } => {
+                target.special(path, attributes, *format, *device)?
+            }
+            Kind::File(Content::Inline(text)) => target.file(path, attributes, text.as_bytes())?,
             Kind::File(Content::Cached { digest, .. }) => {
-                target.file(path, attributes, File::open(self.cached_files.join(digest))?)
+                pending = Some(self.cached_files.join(digest));
             }
             Kind::File(Content::Mounted { path: source, inode }) => {
-                if let Some(first) = inode.and_then(|inode| self.links.get(&inode)) {
-                    return target.hard_link(path, first);
+                match inode.and_then(|inode| self.links.get(&inode)) {
+                    Some(first) => target.hard_link(path, first)?,
+                    None => {
+                        self.links.extend(inode.map(|inode| (inode, path.to_owned())));
+                        pending = Some(source.clone());
+                    }
                 }
-                self.links.extend(inode.map(|inode| (inode, path.to_owned())));
-                target.file(path, attributes, File::open(source)?)
             }
         }
+        let Some(source) = pending else { return Ok(None) };
+        Ok(Some(PendingFile { source, copy: target.empty_file(path, attributes)? }))
     }
 
     /// The attributes of a file's copy.

@@ -9,13 +9,14 @@ use crate::tree::{Attributes, Directory, Tree};
 use crate::users::Owner;
 use anyhow::{Context as _, Result, bail, ensure};
 use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, futimens, mknod, utimensat};
 use nix::sys::time::TimeSpec;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read};
-use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{PermissionsExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
+use xattr::FileExt;
 
 /// A root file system that is being written. Paths are relative to the root and have no `..` components.
 pub struct Target {
@@ -81,16 +82,19 @@ impl Target {
         Ok(())
     }
 
-    pub fn file(
-        &mut self,
-        path: &Path,
-        attributes: &Attributes,
-        mut content: impl Read,
-    ) -> Result<()> {
-        let host = self.vacate(path)?;
-        io::copy(&mut content, &mut File::create_new(&host)?)?;
-        set_attributes(&host, attributes)?;
-        set_time(&host, attributes.mtime)
+    pub fn file(&mut self, path: &Path, attributes: &Attributes, content: impl Read) -> Result<()> {
+        self.empty_file(path, attributes)?.fill(content)
+    }
+
+    /// Creates a file that gets its content and its attributes later.
+    pub fn empty_file(&mut self, path: &Path, attributes: &Attributes) -> Result<EmptyFile> {
+        let file = match File::create_new(self.locate(path)?) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                File::create_new(self.vacate(path)?)?
+            }
+            created => created?,
+        };
+        Ok(EmptyFile { file, attributes: attributes.clone(), cancel: self.cancel.clone() })
     }
 
     pub fn symlink(&mut self, path: &Path, attributes: &Attributes, target: &Path) -> Result<()> {
@@ -150,6 +154,29 @@ impl Target {
             Err(_) => {}
         }
         Ok(host)
+    }
+}
+
+/// A new, open file. Filling it uses no path, so the [`Target`] may change meanwhile.
+pub struct EmptyFile {
+    file: File,
+    attributes: Attributes,
+    cancel: CancellationToken,
+}
+
+impl EmptyFile {
+    /// Writes the content, and then the attributes in the order of [`set_attributes`].
+    pub fn fill(self, mut content: impl Read) -> Result<()> {
+        let Self { mut file, attributes, cancel } = self;
+        ensure!(!cancel.is_cancelled(), CANCELLED);
+        io::copy(&mut content, &mut file)?;
+        fchown(&file, Some(attributes.uid), Some(attributes.gid))?;
+        for (name, value) in &attributes.xattrs {
+            file.set_xattr(name, value).with_context(|| format!("failed to set {name}"))?;
+        }
+        file.set_permissions(Permissions::from_mode(attributes.mode))?;
+        let time = TimeSpec::new(attributes.mtime, 0);
+        Ok(futimens(&file, &time, &time)?)
     }
 }
 

@@ -72,6 +72,24 @@ fn conflicts_and_missing_sources_are_errors() {
 }
 
 #[test]
+fn every_batch_is_filled_or_the_copy_fails() {
+    let names = Vec::from_iter((0..10 * ENTRIES_PER_BATCH).map(|number| format!("{number:03}")));
+    let from = root(&[]);
+    names.iter().for_each(|name| fs::write(from.path().join(name), name).unwrap());
+    let selections = query("/").select(&Directory(from.path().into())).unwrap();
+    let to = root(&[]);
+    copier(&to, true).copy(&selections[0], "/", false).unwrap();
+    for name in &names {
+        assert_eq!(&fs::read_to_string(to.path().join(name)).unwrap(), name);
+    }
+    for name in [names.last().unwrap(), &names[0]] {
+        fs::remove_file(from.path().join(name)).unwrap();
+        let error = copier(&to, true).copy(&selections[0], "/", false).unwrap_err();
+        assert!(format!("{error:#}").contains(&format!("{name:?}: No such file")), "{error:#}");
+    }
+}
+
+#[test]
 fn parents_and_exclude_select_paths() {
     let parents =
         |path, pivot| copied(&[], Query { pivot: Some(pivot), ..query(path) }, "/").unwrap();
