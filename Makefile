@@ -324,10 +324,11 @@ vm: packages images
 vms: vms-image
 	tests/vms/run.sh play
 
-## Run the manual's commands and machine failure tests on three VMs
+## Run the manual's commands and machine failure tests on three VMs, and a site on one VM with 512 MB
 test-vms: vms-image
 	tests/vms/run.sh test
 	tests/vms/run.sh tutorial
+	tests/vms/run.sh small
 
 ## Test cgroup v2 and AppArmor on one VM with containerd 1.7 and 2, rkube-managed and stock. SETUPS selects a subset
 test-node: vms-image

@@ -33,7 +33,7 @@ wire() {
 power_on() {
     local ip
     ip=$(address "$1")
-    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -m 1536 -display none -nodefaults -daemonize \
+    qemu-system-"$(uname -m)" -accel "${VM_ACCEL:-tcg}" -m "${memory_mib:-1536}" -display none -nodefaults -daemonize \
         -pidfile "$work/$1.pid" -serial "file:$work/$1.console" -kernel "$image/kernel" -initrd "$image/initrd" \
         -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname=$1 ip=$ip::192.168.77.1:255.255.255.0::eth0:off" \
         -drive "file=$work/$1.disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \

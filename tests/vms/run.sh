@@ -5,6 +5,7 @@
 # run.sh standby          runs only the tests of standby volumes
 # run.sh disaster         runs only the backup of a site, and its recovery on new machines
 # run.sh tutorial         runs the tutorial and the other `rkubectl cluster` commands
+# run.sh small            runs the tutorial's site with a build and a backup on one VM with 512 MB
 # run.sh node [SETUP...]  runs node.sh on one VM with the given runtime setups (default: all)
 # Set VM_ACCEL=kvm for faster runs on a host that supports KVM.
 set -euo pipefail
@@ -13,7 +14,7 @@ image=$root/target/vms/image
 work=$root/target/vms/run
 static=$root/target/static/$(dpkg --print-architecture)
 laptop=192.168.77.1
-if [ "${1:?play, ssh, test, standby, disaster, tutorial or node}" = ssh ]; then
+if [ "${1:?play, ssh, test, standby, disaster, tutorial, small or node}" = ssh ]; then
     exec nsenter --net --target "$(pgrep -of "pidfile $work/")" ssh -F "$work/ssh" "${@:2}"
 fi
 # The VMs can reach only each other, and terminate with this process.
@@ -81,6 +82,14 @@ if [ "$1" = node ]; then
     within 600 on a systemctl is-system-running --wait
     scp -F "$work/ssh" -q "$root"/target/{package,vms/extras}/*.deb "$work/web.tar" "$root"/tests/vms/node.sh a:
     on a "$(declare -f log within); SECONDS=$SECONDS work=/tmp; . ./node.sh ${*:2}"
+    log "passed"
+    exit
+fi
+if [ "$1" = small ]; then
+    wire a
+    memory_mib=512 power_on a
+    within 600 on a systemctl is-system-running --wait
+    . "$root/tests/vms/small.sh"
     log "passed"
     exit
 fi

@@ -1,34 +1,14 @@
 # Runs the tutorial's second part from this namespace, which is the laptop, and then the other `cluster` commands.
-# Sourced by run.sh. The machines have no rkube yet. The laptop also stands for the CA, the bucket, Docker Hub and ntfy.
+# Sourced by run.sh. The machines have no rkube yet.
 
-cd "$work"
-mkdir -p home/.ssh store/bucket checkout/manifests
-cp -r "$root/manifests/counter" checkout/manifests
+. "$root/tests/vms/laptop.sh"
 # The packages of the next version have the same code, and name another commit.
 cp -r "$static" binaries
 LC_ALL=C sed -i "s/$("$static/rkube" --version | grep -Eo '[0-9a-f]{12}')/abcabcabcabc/g" binaries/rkube
 "$root/packaging/build.sh" next binaries "$(uname -m)-unknown-linux-gnu"
-ip link set lo up
-openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=ca -addext subjectAltName=IP:$laptop -out ca.pem -keyout ca.key 2>/dev/null
-jq -n --arg at $laptop '{pebble: {listenAddress: "\($at):14000", managementListenAddress: "\($at):15000",
-    certificate: "ca.pem", privateKey: "ca.key", httpPort: 80}}' >pebble.json
-echo "{version: 0.1, storage: {filesystem: {rootdirectory: $work/hub}}, http: {addr: '$laptop:5000'}}" >hub.yaml
-{
-    pebble-challtestsrv -dns01 $laptop:53 -management $laptop:8055 -http01= -https01= -tlsalpn01= -defaultIPv4="$(address a)" -defaultIPv6= &
-    PEBBLE_VA_NOSLEEP=1 pebble -config pebble.json -dnsserver $laptop:53 &
-    "$root/target/s3/bin/rclone" serve s3 store --auth-key KEY,SECRET --addr $laptop:9000 &
-    docker-registry serve hub.yaml &
-    python3 "$root/tests/common/hook.py" $laptop 8090 requests &
-} >services.log 2>&1
-become_laptop "$work/ssh_config"
-within 30 skopeo copy -q --dest-tls-verify=false "oci:$root/target/images/web_1" docker://$laptop:5000/library/busybox
-within 30 curl -sf --cacert ca.pem -o root.pem https://$laptop:15000/roots/0
 
 # a admits root. b needs sudo with a password, and greets on stdout. c is behind a jump host.
-for machine in a b c; do
-    on $machine "rm *.deb web.tar; echo nameserver $laptop >/etc/resolv.conf; mkdir /etc/rkube
-        echo 'registry-mirror: [docker.io=http://$laptop:5000]' >/etc/rkube/config.yaml"
-done
+for machine in a b c; do use_laptop $machine; done
 on b "useradd -mG sudo -s /bin/bash ann && echo 'ann:open sesame' | chpasswd && cp -r .ssh ~ann && chown -R ann ~ann &&
     echo 'printf Welcome' >~ann/.bashrc"
 printf '%s\n' 'Host b' 'User ann' 'Host c' 'ProxyJump a' 'Host *' | cat - ssh >ssh_config
@@ -58,7 +38,6 @@ rkubectl cluster create a b c >created &
 within 600 grep 'b: starting' created
 kill -KILL $! || true
 
-curl() { command curl --cacert "$work/root.pem" --resolve "shop.example.com:443:$(address "${survivor:-a}")" "$@"; }
 cd checkout
 run_on_laptop tutorial '1,/^## Switch off/'
 rkubectl config get-contexts other
