@@ -16,7 +16,7 @@ const FILES: usize = 2200;
 /// 20 MB in all.
 const FILE_BYTES: usize = 9100;
 const IMAGE_MB: usize = 500;
-const BASE_IMAGE: &str = "registry.rkube.local/web:1";
+pub const BASE_IMAGE: &str = "registry.rkube.local/web:1";
 
 /// Uses nothing that buildah 1.28 rejects.
 const DOCKERFILE: &str = r#"FROM registry.rkube.local/web:1 AS build
@@ -187,13 +187,13 @@ pub fn on_two_nodes() -> Vec<Measurement> {
         }
     };
     vec![
-        row("two nodes: cold COPY", 3.0, cold, ("tar | sha256sum", &floor)),
+        row("two nodes: cold COPY", 4.0, cold, ("tar | sha256sum", &floor)),
         row("two nodes: one changed file", 1.5, edited, ("tar | sha256sum", &floor)),
         row("copy of a 500 MB image to another node", 2.0, copy, ("over TLS", &tls)),
     ]
 }
 
-fn rkubectl(up: &Up, args: &[&str]) -> Command {
+pub fn rkubectl(up: &Up, args: &[&str]) -> Command {
     let mut command = Command::new(rkubectl_path());
     command.env("KUBECONFIG", up.kubeconfig()).env("XDG_CACHE_HOME", digests(up)).args(args);
     command

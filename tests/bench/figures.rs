@@ -8,6 +8,7 @@
 //! `kv-failover`.
 
 mod api;
+mod beside_build;
 mod builds;
 mod calibration;
 mod connection;
@@ -138,6 +139,7 @@ const GROUPS: &[Group] = &[
     group("standby", true, || show(standby::postgres())),
     group("builds", true, || show(builds::all())),
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
+    group("builds-beside-site", true, || show(beside_build::latency())),
     group("idle", true, || show(node::idle())),
 ];
 

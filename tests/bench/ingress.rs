@@ -89,7 +89,7 @@ pub fn requests() -> Vec<Measurement> {
 }
 
 /// Returns the node's address and the address at which the node reaches this host.
-async fn addresses(up: &Up) -> (IpAddr, IpAddr) {
+pub async fn addresses(up: &Up) -> (IpAddr, IpAddr) {
     let (_, node) = connection(up).await.get("/api/v1/nodes/node-1").await.expect("the node");
     let node: Value = serde_json::from_slice(&node).expect("JSON");
     let mut addresses = node["status"]["addresses"].as_array().expect("addresses").iter();
@@ -146,7 +146,7 @@ async fn publish(up: &Up, application: IpAddr) {
     }
 }
 
-fn until_served(url: &str) {
+pub fn until_served(url: &str) {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         let status = Command::new("curl").args(["-sf", "-m", "2", "-o", "/dev/null", url]).status();
