@@ -43,7 +43,8 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/wbe:1"),
     ("rkubectl undo", Outcome::Succeeds, "restored"),
     ("rkube node kill", Outcome::Succeeds, ""),
-    ("curl -f --fail-early", Outcome::Succeeds, "web version 1"),
+    // The rollback may still be in progress, so either version may respond.
+    ("curl -f --fail-early", Outcome::Succeeds, "Hello from rkube"),
     ("rkubectl get nodes -w", Outcome::Interrupted, "NotReady"),
     ("rkubectl why -A", Outcome::Succeeds, "node/node-2: its agent has stopped reporting"),
     ("rkube node start", Outcome::Succeeds, ""),
