@@ -1,11 +1,13 @@
 # Runs the tutorial's second part from this namespace, which is the laptop, and then the other `cluster` commands.
 # Sourced by run.sh. The machines have no rkube yet.
 
-. "$root/tests/vms/laptop.sh"
+cd "$work"
 # The packages of the next version have the same code, and name another commit.
 cp -r "$static" binaries
 LC_ALL=C sed -i "s/$("$static/rkube" --version | grep -Eo '[0-9a-f]{12}')/abcabcabcabc/g" binaries/rkube
 "$root/packaging/build.sh" next binaries "$(uname -m)-unknown-linux-gnu"
+# This changes HOME, in which the packaging finds its Rust toolchain.
+. "$root/tests/vms/laptop.sh"
 
 # a admits root. b needs sudo with a password, and greets on stdout. c is behind a jump host.
 for machine in a b c; do use_laptop $machine; done
