@@ -1,6 +1,6 @@
-#!/bin/sh
+#!/bin/bash
 # Prints the licences of all third-party code in the binaries for the given target.
-set -eu
+set -euo pipefail
 target=${1:?usage: licenses.sh TARGET}
 used=$(cargo tree --locked --package rkube --target "$target" --edges normal,no-proc-macro --prefix none |
     cut -d' ' -f1,2)
