@@ -30,6 +30,8 @@ pub trait Node: Send + Sync + 'static {
     fn check_command(&self, network: Network, uid: u32) -> Result<()>;
     /// Starts a sandbox in the pod network or in the node's.
     async fn start_sandbox(&self, host_network: bool) -> Result<Sandbox>;
+    /// How many processes of a sandbox the OOM killer has terminated, as far as the kernel counts them.
+    fn oom_kills(&self, sandbox: &Sandbox) -> u64;
     /// Removes a sandbox with its containers.
     async fn remove_sandbox(&self, sandbox: Sandbox);
     /// Waits until the node needs the build's resources for its pods, and returns the reason.

@@ -112,6 +112,15 @@ impl Node for BuildNode {
         }
     }
 
+    fn oom_kills(&self, sandbox: &Sandbox) -> u64 {
+        let Some(metadata) = &sandbox.config.metadata else { return 0 };
+        let cgroup = self.context.config.cgroup_of(&metadata.uid);
+        if cgroup.is_empty() {
+            return 0;
+        }
+        self.context.cgroups.memory_peak(&cgroup).map_or(0, |peak| peak.kills)
+    }
+
     async fn remove_sandbox(&self, sandbox: Sandbox) {
         if self.tenant_pod.is_none() {
             build_sandbox::remove(&self.context, sandbox).await;

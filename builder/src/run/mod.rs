@@ -50,13 +50,16 @@ impl Build {
         let permit = self.progress.until_cancelled(self.shared.steps.acquire()).await??;
         let sandbox = self.sandboxes.take(&self.node, run.network).await?;
         let config = container_config(run, user, &mounts, &sandbox);
+        let earlier_kills = self.node.oom_kills(&sandbox);
         let exited = self.run_container(config, &sandbox, (snapshot, run.network), number).await;
+        // The runtime can miss a kill that immediately precedes the exit.
+        let has_new_kill = self.node.oom_kills(&sandbox) > earlier_kills;
         let memory_limit = sandbox.memory_limit;
         self.sandboxes.give_back(sandbox, run.network);
         drop((permit, mounts));
         match exited? {
             // A shell may succeed although one of its children was killed. Such a result must not be cached.
-            Container { reason, .. } if reason == "OOMKilled" => {
+            Container { reason, .. } if has_new_kill || reason == "OOMKilled" => {
                 return Err(out_of_memory(memory_limit));
             }
             Container { exit_code: 0, .. } => {}

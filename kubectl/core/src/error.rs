@@ -9,6 +9,7 @@ pub use rkube_wire::status::Status;
 pub const INTERRUPTED: u8 = 130;
 
 const NO_PLANS: &str = "the server does not support plans";
+const OLD_AGENT: &str = "the node's agent is too old for this command; upgrade rkube there";
 
 /// A command's failure. `Display` is the text for stderr, as kubectl prints it, without a trailing newline.
 #[derive(Debug, thiserror::Error)]
@@ -25,6 +26,9 @@ pub enum Error {
     /// The server has no plan API.
     #[error("error: {NO_PLANS}")]
     NoPlans,
+    /// A node's agent lacks a route.
+    #[error("error: {OLD_AGENT}")]
+    OldAgent,
     /// A message that is printed without a prefix.
     #[error("{0}")]
     Plain(String),
@@ -116,6 +120,7 @@ impl Error {
             Error::Status(s) => s.message.clone(),
             Error::Message(m) => m.clone(),
             Error::NoPlans => NO_PLANS.into(),
+            Error::OldAgent => OLD_AGENT.into(),
             other => other.to_string(),
         }
     }

@@ -3,15 +3,14 @@
 //! The API server authorizes a request by its method, and monitoring roles may `get` `nodes/proxy`. A GET request
 //! therefore changes nothing.
 
-use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
+use super::handler::{Body, Query, Shared, json, read_json, streamed, text, with_type};
 use crate::build_node::BuildNode;
 use crate::tenants::{BuildPod, Tenant};
 use futures::{StreamExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rkube_builder::protocol::{BuildRequest, Event, MAX_REQUEST_BYTES};
-use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -64,23 +63,12 @@ fn reject((status, message): Rejection) -> Response<Body> {
     text(status, message + "\n")
 }
 
-async fn read<T: DeserializeOwned + Send + 'static>(body: Incoming) -> Result<T, Rejection> {
-    let body = Limited::new(body, MAX_REQUEST_BYTES).collect().await.map_err(|error| {
-        invalid(format!(
-            "failed to read the build request of at most {MAX_REQUEST_BYTES} bytes: {error}"
-        ))
-    })?;
-    let parse = move || serde_json::from_slice(&body.to_bytes());
-    let request = tokio::task::spawn_blocking(parse).await.map_err(failed)?;
-    request.map_err(|error| invalid(format!("invalid build request: {error}")))
-}
-
 async fn export(
     shared: &Shared,
     tenant: Option<&Tenant>,
     body: Incoming,
 ) -> Result<Response<Body>, Rejection> {
-    let diff_ids: Vec<String> = read(body).await?;
+    let diff_ids: Vec<String> = read_json(body, MAX_REQUEST_BYTES).await.map_err(invalid)?;
     let tenants = &shared.context.builds.tenants;
     if tenant.is_some_and(|tenant| !tenants.has_built_layers(tenant, &diff_ids)) {
         return Err((StatusCode::FORBIDDEN, "the namespace has not just built this image".into()));
@@ -95,14 +83,16 @@ async fn start(
     body: Incoming,
 ) -> Result<Response<Body>, Rejection> {
     let context = shared.context.clone();
-    let request: BuildRequest = read(body).await?;
+    let request: BuildRequest = read_json(body, MAX_REQUEST_BYTES).await.map_err(invalid)?;
     let tenant = pod.as_ref().map(|pod| pod.tenant.clone());
     let owner = tenant.as_ref().map(|tenant| tenant.uid.as_str());
     let node = BuildNode::new(context.clone(), &request, pod).map_err(invalid)?;
     let builder = &shared.context.builds.builder;
     let events = builder.build(owner, request, Arc::new(node)).await.map_err(failed)?;
     let lines = events.map(move |event| {
-        if let (Event::Built(built), Some(tenant)) = (&event, &tenant) {
+        if let Event::Built(built) = &event
+            && let Some(tenant) = &tenant
+        {
             context.builds.tenants.remember(tenant, built);
         }
         Ok((serde_json::to_string(&event)? + "\n").into())

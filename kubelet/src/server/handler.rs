@@ -7,9 +7,10 @@ use crate::usage::day::Day;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
-use hyper::body::Frame;
+use http_body_util::{BodyExt, Full, Limited, StreamBody, combinators::UnsyncBoxBody};
+use hyper::body::{Frame, Incoming};
 use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::io;
@@ -61,6 +62,20 @@ impl Query {
 /// Decodes percent-encoding.
 pub fn decode(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
+}
+
+/// Reads a request's JSON body of at most `limit` bytes. The error is a message for the client.
+pub async fn read_json<T: DeserializeOwned + Send + 'static>(
+    body: Incoming,
+    limit: usize,
+) -> Result<T, String> {
+    let body = Limited::new(body, limit).collect().await;
+    let body = body
+        .map_err(|error| format!("failed to read the request of at most {limit} bytes: {error}"))?;
+    // The list of a large build context takes long to parse.
+    let parsed =
+        tokio::task::spawn_blocking(move || serde_json::from_slice(&body.to_bytes())).await;
+    parsed.map_err(|error| error.to_string())?.map_err(|error| format!("invalid request: {error}"))
 }
 
 pub fn full(data: impl Into<Bytes>) -> Body {

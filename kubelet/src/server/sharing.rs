@@ -1,12 +1,11 @@
 //! The routes below `/images/`, which [`rkube_api::extensions::images`] describes.
 
-use super::handler::{Body, Query, Shared, json, streamed, text, with_type};
+use super::handler::{Body, Query, Shared, json, read_json, streamed, text, with_type};
 use crate::egress::Egress;
 use crate::images::pull::Images;
 use crate::images::sharing::{Error, Result};
 use crate::images::{credentials, push};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use rkube_api::extensions::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
 use rkube_cri::config::AuthConfig;
@@ -117,9 +116,6 @@ fn credentials_for(image: &str, docker_config: Option<&str>) -> Result<Vec<AuthC
     Ok(credentials::for_image(all.unwrap_or_default(), image))
 }
 
-pub async fn read<T: DeserializeOwned>(request: Request<Incoming>) -> Result<T> {
-    let body = Limited::new(request.into_body(), MAX_REQUEST_BYTES).collect().await;
-    let body = body.map_err(|error| Error(format!("failed to read the request: {error}")))?;
-    serde_json::from_slice(&body.to_bytes())
-        .map_err(|error| Error(format!("invalid request: {error}")))
+pub async fn read<T: DeserializeOwned + Send + 'static>(request: Request<Incoming>) -> Result<T> {
+    read_json(request.into_body(), MAX_REQUEST_BYTES).await.map_err(Error)
 }

@@ -260,7 +260,7 @@ fn attached(cluster: &Cluster) {
         (shell.ok("docker inspect -f '{{.State.ExitCode}}' again") == "3").then_some(())
     });
     assert_eq!(shell.ok("echo input | docker run -i --rm shell cat"), "input");
-    assert_has(&shell.ok("docker run -t --rm shell sh -c 'sleep 0.5; tty'"), &["/dev/pts/"]);
+    assert_has(&shell.ok("docker run -t --rm shell tty"), &["/dev/pts/"]);
     shell.fails("docker run -it shell", 125, "not a TTY");
     shell.fails("docker run --unknown shell", 125, "unknown flag");
     shell.fails("docker run --name again shell", 125, "already in use");

@@ -90,7 +90,7 @@ fn builds_and_eviction() {
 
 fn build_is_limited_to_the_spare_memory(site: &Site) {
     // The shell succeeds although `dd` is killed.
-    let error = site.failed_build("dd if=/dev/zero of=/dev/null bs=400M count=1; sleep 1");
+    let error = site.failed_build("dd if=/dev/zero of=/dev/null bs=400M count=1; true");
     let expected = "Dockerfile:2: the command ran out of memory: the node could spare 180 MiB";
     assert!(error.contains(expected), "{error}");
 }

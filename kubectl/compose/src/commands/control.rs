@@ -92,13 +92,23 @@ pub async fn stop(
 
 /// As in Docker, only SIGKILL suspends the restart policy.
 pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Result<()> {
-    let signal = match signal_number(&args.signal) {
-        None => return Err(Error::msg(format!("invalid value {:?} for --signal", args.signal))),
-        Some(SIGKILL) => return stop(ctx, flags, &args.services, Some(0)).await,
-        Some(signal) => signal.to_string(),
-    };
-    let deployed = Deployed::find(ctx, flags, &args.services.names).await?;
-    let running = deployed.running(&args.services.names, None)?;
+    let signal = parse_signal(&args.signal)?;
+    if signal == SIGKILL {
+        return stop(ctx, flags, &args.services, Some(0)).await;
+    }
+    let names = &args.services.names;
+    send_signal(&Deployed::find(ctx, flags, names).await?, names, signal).await
+}
+
+pub fn parse_signal(name: &str) -> Result<u8> {
+    signal_number(name).ok_or_else(|| Error::msg(format!("invalid value {name:?} for --signal")))
+}
+
+/// Sends a signal to the running containers of the named services, or else of all.
+pub async fn send_signal(deployed: &Deployed<'_>, names: &[String], signal: u8) -> Result<()> {
+    let ctx = deployed.session.ctx;
+    let signal = signal.to_string();
+    let running = deployed.running(names, None)?;
     let sends = running.iter().map(async |target| {
         let route = Route::processes(target, &["signal"]).with_query("number", &signal);
         let route = route.scoped(ctx, &deployed.session.namespace).await?;
@@ -110,8 +120,11 @@ pub async fn kill(ctx: &Context, flags: &ProjectFlags, args: &KillArgs) -> Resul
 }
 
 pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) -> Result<()> {
+    restart_deployed(&Deployed::find(ctx, flags, &args.services.names).await?, args).await
+}
+
+pub async fn restart_deployed(deployed: &Deployed<'_>, args: &RestartArgs) -> Result<()> {
     let names = &args.services.names;
-    let deployed = Deployed::find(ctx, flags, names).await?;
     let mut selected = deployed.select(names);
     if !args.no_deps {
         selected = closure(selected, &deployed.workloads, |member, candidate| {
@@ -121,12 +134,12 @@ pub async fn restart(ctx: &Context, flags: &ProjectFlags, args: &RestartArgs) ->
     let dependents = selected.iter().filter(|workload| !workload.runs_any(names));
     let mut services = services_of(&selected, names);
     services.extend(dependents.map(|workload| workload.owner().name.clone()));
-    let mut steps = resume(&deployed, &selected, &services)?;
+    let mut steps = resume(deployed, &selected, &services)?;
     for step in &mut steps {
         step.action = Action::Restart;
     }
-    check_ports(&deployed, &steps).await?;
-    reread(&deployed, &steps).await?;
+    check_ports(deployed, &steps).await?;
+    reread(deployed, &steps).await?;
     Lifecycle::new(&deployed.session, &deployed.tracker, args.timeout.seconds).launch(&steps).await
 }
 

@@ -15,6 +15,13 @@ pub fn remote(text: &str) -> Option<(&str, &str)> {
 }
 
 pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()> {
+    let services = [&args.source, &args.destination].into_iter().filter_map(|path| remote(path));
+    let names = Vec::from_iter(services.map(|(service, _)| service.to_owned()));
+    copy(&Deployed::find(ctx, flags, &names).await?, args).await
+}
+
+pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
+    let ctx = deployed.session.ctx;
     let from = args.source.as_str();
     let to = args.destination.as_str();
     if from == "-" || to == "-" {
@@ -28,7 +35,6 @@ pub async fn cp(ctx: &Context, flags: &ProjectFlags, args: &CpArgs) -> Result<()
         _ => return Err(Error::msg("exactly one of the paths must have the form SERVICE:PATH")),
     };
     let names = [service.to_owned()];
-    let deployed = Deployed::find(ctx, flags, &names).await?;
     // As in Docker, the path is relative to the container's root.
     let path = format!("/{}", path.trim_start_matches('/'));
     let pods = ctx.resource("pods").await?;

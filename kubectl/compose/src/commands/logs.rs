@@ -30,6 +30,11 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 const COLORS: [u8; 5] = [36, 33, 32, 35, 34];
 
 pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Result<()> {
+    logs_of(&Deployed::find(ctx, flags, &args.services.names).await?, args).await
+}
+
+pub async fn logs_of(deployed: &Deployed<'_>, args: &LogsArgs) -> Result<()> {
+    let ctx = deployed.session.ctx;
     let names = &args.services.names;
     if args.index.is_some() && names.len() != 1 {
         return Err(Error::msg("--index requires exactly one service"));
@@ -39,7 +44,6 @@ pub async fn logs(ctx: &Context, flags: &ProjectFlags, args: &LogsArgs) -> Resul
         |text: &Option<String>| text.as_deref().map(|text| parse_time(text, ctx.now())).transpose();
     let since = time(&args.log.since)?;
     let until = time(&args.log.until)?;
-    let deployed = Deployed::find(ctx, flags, names).await?;
     let workloads = deployed.select(names);
     let services = services_of(&workloads, names);
     if let Some(index) = args.index

@@ -10,19 +10,19 @@ use crate::commands;
 use crate::lifecycle::Lifecycle;
 use crate::project::Deployed;
 use crate::state::State;
-use rkube_compose_planner::signal_number;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::stream::Streams;
 
 pub async fn logs(host: &Host, args: &LogsArgs) -> Result<()> {
-    let name = Containers::current(host).await?.get(&args.container)?.name().to_owned();
+    let containers = Containers::current(host).await?;
+    let name = containers.get(&args.container)?.name().to_owned();
     let args = compose::LogsArgs {
         services: Services { names: vec![name] },
         log: args.log.clone(),
         prefix: PrefixFlags { no_color: true, no_log_prefix: true },
         ..compose::LogsArgs::default()
     };
-    commands::logs::logs(&host.ctx, &host.flags, &args).await
+    commands::logs::logs_of(&containers.deployed, &args).await
 }
 
 pub async fn exec(host: &Host, args: &ExecArgs) -> Result<()> {
@@ -79,7 +79,7 @@ pub async fn cp(host: &Host, args: &CpArgs) -> Result<()> {
         destination: with_name(&args.destination)?,
         index: None,
     };
-    commands::cp::cp(&host.ctx, &host.flags, &args).await
+    commands::cp::copy(&containers.deployed, &args).await
 }
 
 pub async fn stop(host: &Host, selection: &Selection, timeout: Option<u32>) -> Result<()> {
@@ -102,6 +102,7 @@ async fn stop_all(
 }
 
 pub async fn kill(host: &Host, args: &KillArgs) -> Result<()> {
+    let signal = commands::control::parse_signal(&args.signal)?;
     let containers = Containers::current(host).await?;
     let check = |known: &Known| {
         if containers.is_active(known)? {
@@ -110,14 +111,10 @@ pub async fn kill(host: &Host, args: &KillArgs) -> Result<()> {
         Err(Error::msg(format!("cannot kill the container {}: it is not running", known.name())))
     };
     let kill = async |selected: &[Known]| {
-        if signal_number(&args.signal) == Some(commands::control::SIGKILL) {
+        if signal == commands::control::SIGKILL {
             return stop_all(&containers, selected, Some(0)).await;
         }
-        let args = compose::KillArgs {
-            services: Services { names: names_of(selected) },
-            signal: args.signal.clone(),
-        };
-        commands::control::kill(&host.ctx, &host.flags, &args).await
+        commands::control::send_signal(&containers.deployed, &names_of(selected), signal).await
     };
     containers.for_each(&args.containers, check, kill).await
 }
@@ -135,7 +132,7 @@ pub async fn restart(host: &Host, args: &StopArgs) -> Result<()> {
             no_deps: true,
             timeout: Timeout { seconds: args.timeout },
         };
-        commands::control::restart(&host.ctx, &host.flags, &args).await
+        commands::control::restart_deployed(&containers.deployed, &args).await
     };
     containers.for_each(&args.containers, |_| Ok(()), restart).await
 }

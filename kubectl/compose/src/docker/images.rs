@@ -58,7 +58,10 @@ pub async fn obtain(ctx: &Context, service: &mut Value, is_quiet: bool) -> Resul
         Err(_) if build::is_simulated(ctx).await => return Ok(None),
         node => node?,
     };
-    if policy != "always" {
+    let mut before = None;
+    if policy == "always" {
+        before = images::find(ctx, &node, &typed).await?;
+    } else {
         if let Some((name, image)) = inventory::lookup(ctx, &node, &typed).await? {
             service["image"] = familiar(&name).into();
             return Ok(Some(image));
@@ -70,16 +73,20 @@ pub async fn obtain(ctx: &Context, service: &mut Value, is_quiet: bool) -> Resul
             ctx.io.note(format!("Unable to find image '{}' locally", familiar(&qualified(&typed))));
         }
     }
-    let (image, report) = download(ctx, &node, &typed).await?;
+    let (image, report) = download(ctx, &node, &typed, before).await?;
     if !is_quiet {
         ctx.io.note(report);
     }
     Ok(Some(image))
 }
 
-/// Pulls an image. Also returns the lines with which Docker reports that.
-async fn download(ctx: &Context, node: &str, name: &str) -> Result<(Image, String)> {
-    let before = images::find(ctx, node, name).await?;
+/// Pulls an image, which replaces `before`. Also returns the lines with which Docker reports that.
+async fn download(
+    ctx: &Context,
+    node: &str,
+    name: &str,
+    before: Option<Image>,
+) -> Result<(Image, String)> {
     let image = images::resolve(ctx, node, name, PullPolicy::Always).await?;
     let is_unchanged = before.is_some_and(|before| before.id == image.id);
     let status =
@@ -97,7 +104,9 @@ fn report_default_tag(ctx: &Context, args: &TransferArgs) {
 
 pub async fn pull(ctx: &Context, args: &TransferArgs) -> Result<()> {
     report_default_tag(ctx, args);
-    let (_, report) = download(ctx, &choose_node(ctx).await?, &args.image).await?;
+    let node = choose_node(ctx).await?;
+    let before = images::find(ctx, &node, &args.image).await?;
+    let (_, report) = download(ctx, &node, &args.image, before).await?;
     if !args.quiet {
         ctx.io.line(report);
     }
@@ -179,15 +188,14 @@ pub async fn list(ctx: &Context, args: &ImagesArgs) -> Result<()> {
 }
 
 pub async fn inspect(ctx: &Context, args: &InspectArgs) -> Result<()> {
-    print_documents(ctx, args, async |typed| {
-        describe(ctx, typed).await?.ok_or_else(|| no_such_image(typed))
-    })
-    .await
+    let listed = inventory::list(ctx, &args.names).await?;
+    let document =
+        async |typed: &str| describe(&listed, typed)?.ok_or_else(|| no_such_image(typed));
+    print_documents(ctx, args, document).await
 }
 
-pub async fn describe(ctx: &Context, typed: &str) -> Result<Option<Value>> {
-    let listed = inventory::list(ctx, &[typed.to_owned()]).await?;
-    let Some(Named { image, size, .. }) = inventory::select(&listed, typed)?.first() else {
+pub fn describe(listed: &[Named], typed: &str) -> Result<Option<Value>> {
+    let Some(Named { image, size, .. }) = inventory::select(listed, typed)?.first() else {
         return Ok(None);
     };
     let names =

@@ -7,14 +7,13 @@ use super::output::print_documents;
 use super::{images, networks, volumes};
 use crate::ports::Forwarded;
 use crate::state::{Container, Snapshot, State};
-
 use jiff::Timestamp;
 use rkube_api::object::{find_annotation, list, name, text};
 use rkube_compose_planner::labels;
-
 use rkube_kubectl_core::error::{Error, Result};
-
+use rkube_kubectl_core::images::inventory;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 /// What Docker prints for a time that has not come.
 const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -22,6 +21,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Tries each name as a container, a network, a volume and an image.
 pub async fn any(host: &Host, args: &InspectArgs) -> Result<()> {
     let containers = Containers::current(host).await?;
+    let listed_images = OnceCell::new();
     let describe = async |typed: &str| {
         if let Some(known) = containers.lookup(typed)? {
             return container(&containers, known).await;
@@ -32,7 +32,9 @@ pub async fn any(host: &Host, args: &InspectArgs) -> Result<()> {
         if let Some(volume) = volumes::describe(&containers.deployed.session, typed).await? {
             return Ok(volume);
         }
-        let image = images::describe(&host.ctx, typed).await?;
+        let listed =
+            listed_images.get_or_try_init(|| inventory::list(&host.ctx, &args.names)).await?;
+        let image = images::describe(listed, typed)?;
         image.ok_or_else(|| Error::msg(format!("No such object: {typed}")))
     };
     print_documents(&host.ctx, args, describe).await

@@ -17,7 +17,7 @@ mod upload;
 pub use agent::Agent;
 pub use display::size;
 pub use inputs::read_ignore;
-pub use nodes::{builders, choose_node, is_simulated};
+pub use nodes::{builders, choose_node, is_simulated, unready_agents};
 pub use options::{BuildOptions, ContextSource, DockerfileSource, Output, Progress, SecretSource};
 
 use crate::build_pod::{Placement, PodNetwork};

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const SIMULATED: &str = "is simulated";
+const NOT_READY: &str = "is not Ready";
 /// Exceeds the time for which the API server tries to connect to an agent.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -89,6 +90,13 @@ pub async fn builders(ctx: &Context, name: Option<&str>) -> Result<Vec<Node>> {
     rank(nodes).map_err(Error::Message)
 }
 
+/// The nodes that could build if they were Ready.
+pub async fn unready_agents(ctx: &Context) -> Result<Vec<String>> {
+    let mut nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await?;
+    nodes.retain(|node| platform(node).err() == Some(NOT_READY));
+    Ok(nodes.into_iter().filter_map(|node| node.metadata.name).collect())
+}
+
 /// Prefers healthy nodes, then the oldest, so that a new node does not change the choice.
 fn rank(mut nodes: Vec<core::Node>) -> Result<Vec<Node>, String> {
     nodes.sort_by_cached_key(|node| {
@@ -120,7 +128,7 @@ fn platform(node: &core::Node) -> Result<Platform, &'static str> {
         Some(info) if !info.kubelet_version.contains("+rkube") => Err("does not run rkube's agent"),
         Some(info) if info.container_runtime_version.starts_with("hollow:") => Err(SIMULATED),
         Some(info) if is_node_ready(node) => Ok(Platform::linux(&info.architecture)),
-        _ => Err("is not Ready"),
+        _ => Err(NOT_READY),
     }
 }
 

@@ -2,7 +2,9 @@
 //! builds has pulled. A tenant cannot list the latter, but finds them by name.
 
 use super::{Image, call, catalog, decode, find, publish, unpublish};
-use crate::build::{self, BuildOptions, DockerfileSource, Progress, builders, choose_node};
+use crate::build::{
+    self, BuildOptions, DockerfileSource, Progress, builders, choose_node, unready_agents,
+};
 use crate::client::escape;
 use crate::context::Context;
 use crate::error::{Error, Result};
@@ -29,7 +31,7 @@ pub struct Named {
 }
 
 /// All names that the user can list, and those of `typed` that exist, in their order. An image that the node fails to
-/// read is left out with a warning.
+/// read is left out with a warning, unless one of `typed` may mean it.
 pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
     let node = choose_node(ctx).await?;
     let shared = catalog::stored_catalog(catalog::read(ctx).await?.as_ref())?;
@@ -52,10 +54,21 @@ pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
             }
             // It was only typed, or another command has removed it.
             Ok(None) => {}
+            Err(error) if may_mean(typed, &name) => {
+                return Err(Error::msg(format!(
+                    "failed to read the image {name}: {}",
+                    error.unprefixed()
+                )));
+            }
             Err(error) => ctx.io.warn(&format!("{name} is not listed: {}", error.unprefixed())),
         }
     }
     Ok(listed)
+}
+
+/// Whether one of the texts is that name, or could be the ID of its image.
+fn may_mean(typed: &[String], name: &str) -> bool {
+    typed.iter().any(|typed| qualified(typed) == name || id_prefix(typed).is_some())
 }
 
 async fn sizes(ctx: &Context, node: &str) -> Result<BTreeMap<String, u64>> {
@@ -98,7 +111,7 @@ pub async fn lookup(ctx: &Context, node: &str, typed: &str) -> Result<Option<(St
     if id_prefix(typed).is_none() {
         return Ok(None);
     }
-    let listed = list(ctx, &[]).await?;
+    let listed = list(ctx, &[typed.to_owned()]).await?;
     Ok(select(&listed, typed)?.first().map(|entry| (entry.name.clone(), entry.image.clone())))
 }
 
@@ -145,6 +158,12 @@ pub async fn remove(ctx: &Context, listed: &[Named], removed: &Named) -> Result<
         listed.iter().any(|other| other.image.id == removed.image.id && other.name != removed.name);
     let route = if has_other_name { "/tags" } else { "" };
     let mut errors = Vec::new();
+    for node in unready_agents(ctx).await? {
+        ctx.io.warn(&format!(
+            "node {node} is not Ready, so it keeps {} if it has pulled it",
+            removed.name
+        ));
+    }
     for node in builders(ctx, None).await? {
         let path = format!(
             "{}{route}?name={}",
@@ -172,6 +191,12 @@ mod tests {
             shared: true,
         };
         Named { name: qualified(name), size: None, image }
+    }
+
+    #[test]
+    fn unreadable_image_matters_for_its_name_and_for_any_id() {
+        let matters = |typed: &str| may_mean(&[typed.to_owned()], "docker.io/library/app:latest");
+        assert_eq!(["app", "cafe1", "app:2", "db"].map(matters), [true, true, false, false]);
     }
 
     #[test]

@@ -102,9 +102,7 @@ async fn call(
     let status = Status::parse(head.status.as_u16(), &body);
     Err(match head.status {
         _ if status.is_status_object => Error::Status(Box::new(status)),
-        StatusCode::NOT_FOUND => {
-            Error::msg("the node's agent cannot share images; upgrade rkube there")
-        }
+        StatusCode::NOT_FOUND => Error::OldAgent,
         // The text may come from a registry.
         _ => Error::msg(String::from_utf8_lossy(&body).trim().replace(char::is_control, " ")),
     })
