@@ -52,7 +52,7 @@ impl Leaf {
 
     /// Whether the certificate is valid for a host.
     pub fn covers(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        let wildcard = crate::ingress::wildcard_of(host);
         self.names.iter().any(|name| name == host || Some(name) == wildcard.as_ref())
     }
 

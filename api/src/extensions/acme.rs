@@ -5,10 +5,13 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// The ConfigMap with the [`Settings`].
 pub const SETTINGS: (&str, &str) = ("kube-system", "acme");
-/// The ConfigMap with a [`Host`] in JSON for each host name that has an automatic certificate.
+/// The Secret with the credentials with which the leader changes DNS records.
+pub const DNS_CREDENTIALS: (&str, &str) = ("kube-system", "acme-dns");
+/// The ConfigMap with a [`Host`] in JSON under the [`host_key`] of each host that has an automatic certificate.
 pub const HOSTS: (&str, &str) = ("kube-system", "rkube-acme-hosts");
 /// On an Ingress or a Gateway: `"true"` requests certificates, and `"false"` overrides cert-manager's annotations.
 pub const REQUEST: &str = "rkube.dev/acme";
@@ -19,9 +22,22 @@ pub const FAILED_REASON: &str = "CertificateFailed";
 /// The path below which a CA requests the tokens of HTTP-01 challenges.
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
+/// The port of name servers.
+pub const DNS_PORT: u16 = 53;
+
 /// Whether `host` is `domain` or a name below it.
 pub fn is_within(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// The key of a host in [`HOSTS`]. No key can have `*`, and no host `_`.
+pub fn host_key(host: &str) -> String {
+    host.replace('*', "_")
+}
+
+/// The host or the wildcard that a key of [`HOSTS`] stands for.
+pub fn host_of_key(key: &str) -> String {
+    key.replace('_', "*")
 }
 
 /// Whether a host gets its certificate from the cluster's local CA.
@@ -42,9 +58,23 @@ pub struct Settings {
     pub domains: Option<Vec<String>>,
     /// The names of cert-manager's issuers that mean this CA.
     pub issuers: Vec<String>,
+    /// The domains whose hosts are validated through DNS-01 challenges.
+    pub dns_domains: Vec<String>,
+    /// The resolver that finds their zones, in place of the leader's own.
+    pub dns_resolver: Option<SocketAddr>,
+}
+
+/// Parses the address of a name server, whose port is optional.
+pub fn name_server(text: &str) -> Option<SocketAddr> {
+    text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse().ok()?, DNS_PORT)))
 }
 
 impl Settings {
+    /// Whether a host is validated through DNS, and not through HTTP.
+    pub fn uses_dns(&self, host: &str) -> bool {
+        self.dns_domains.iter().any(|domain| is_within(host, domain))
+    }
+
     /// Reads the data of the ConfigMap [`SETTINGS`].
     ///
     /// # Errors
@@ -72,6 +102,11 @@ impl Settings {
                 "profile" => settings.profile = non_empty,
                 "domains" => settings.domains = Some(words.collect()),
                 "issuers" => settings.issuers = words.collect(),
+                "dns-domains" => settings.dns_domains = words.collect(),
+                "dns-resolver" if name_server(value).is_some() => {
+                    settings.dns_resolver = name_server(value)
+                }
+                "dns-resolver" => return invalid("has a dns-resolver that is not an IP address"),
                 _ => return invalid(&format!("has the unknown key {key:?}")),
             }
         }
@@ -146,6 +181,10 @@ pub enum Cause {
     /// The user has provided the Secret.
     ForeignSecret,
     Dns,
+    /// The Secret [`DNS_CREDENTIALS`] is missing or invalid, or the provider rejects it.
+    DnsCredentials,
+    /// The record of a challenge belongs to a zone that the provider does not have, or does not publish.
+    DnsZone,
     PortClosed,
     Caa,
     RateLimited,
@@ -181,6 +220,7 @@ mod tests {
             ("directory", ""),
             ("directory", "http://ca"),
             ("ca", "ca.pem"),
+            ("dns-resolver", "dns.example"),
         ] {
             assert!(read(key, value).unwrap_err().message.contains(key));
         }

@@ -83,6 +83,14 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/closed-ingress-ports",   "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/ports-in-use",           "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/unreachable-nodes",      "Node",                                    &[Agent],             Status),
+    // Routes
+    row("rkube.dev/request-headers",        "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/response-headers",       "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/redirects",              "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/rewrites",               "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/rate-limit",             "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/compress",               "Ingress",                                 &[User, Rkubectl],    Setting),
+    row("rkube.dev/forward-auth",           "Ingress",                                 &[User, Rkubectl],    Setting),
     // Certificates
     row("rkube.dev/acme",                   "Ingress, Gateway",                        &[User],              Setting),
     row("rkube.dev/retry",                  "Ingress, Gateway",                        &[User],              Setting),

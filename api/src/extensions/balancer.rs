@@ -63,6 +63,16 @@ pub fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     balancer.and_then(|b| b.ingress.as_deref()).unwrap_or_default()
 }
 
+/// Whether the Ingress proxy may take a port of the Service, and pass the connections for unknown hosts on to it. That
+/// hides the client's address, so it is ruled out if the Service depends on the address.
+pub fn can_share_ports(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        let keeps_address = spec.external_traffic_policy.as_deref() == Some("Local");
+        let checks_address = spec.load_balancer_source_ranges.iter().flatten().next().is_some();
+        spec.type_.as_deref() == Some("LoadBalancer") && !keeps_address && !checks_address
+    })
+}
+
 /// The Service's [`CONDITION`].
 pub fn condition(service: &Service) -> Option<&Condition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;

@@ -5,7 +5,7 @@
 //! events, `rkubectl why` and docs/ingress-annotations.md all follow these two tables.
 
 use super::nginx::{Options, PREFIX, SUPPORTED};
-use super::{Pattern, rules};
+use super::{Pattern, extensions, rules};
 use k8s_openapi::api::networking::v1::Ingress;
 use regex::Regex;
 use serde::Deserialize;
@@ -207,6 +207,9 @@ impl Annotations {
         let namespace = ingress.metadata.namespace.as_deref().unwrap_or("");
         let get = |name: &str| all.get(&format!("{PREFIX}{name}"));
         for (key, value) in all {
+            if let Err(why) = extensions::apply(&mut found.options, key, value.trim()) {
+                found.report(extensions::scope(key), format!("{key} ({why})"));
+            }
             let Some(name) = controller_name(key) else { continue };
             let supported = SUPPORTED.iter().find_map(|feature| {
                 let (_, apply) = feature.annotations.iter().find(|(known, _)| *known == name)?;
@@ -244,6 +247,13 @@ impl Annotations {
         }
         found.check_expressions(ingress);
         found
+    }
+
+    /// Whether the annotations can deny a request.
+    pub fn restrict_access(&self) -> bool {
+        self.blocked.is_some()
+            || self.options.access.restricts()
+            || self.options.client_auth.is_enabled()
     }
 
     /// Reads the annotations of an Ingress in JSON. None if the value is not an Ingress.

@@ -2,6 +2,7 @@
 //! host and path.
 
 pub mod annotations;
+pub mod extensions;
 pub mod htpasswd;
 pub mod identity;
 pub mod nginx;
@@ -67,6 +68,21 @@ pub fn annotation<'a>(ingress: &'a Ingress, name: &str) -> Option<&'a str> {
     let has_name = |key: &str| controller_name(key).is_some_and(|own| own == name);
     let mut all = ingress.metadata.annotations.iter().flatten();
     all.find_map(|(key, value)| has_name(key).then_some(value.as_str()))
+}
+
+/// Whether an annotation configures an ingress controller, be it the built-in proxy or another.
+pub fn is_proxy_setting(key: &str) -> bool {
+    controller_name(key).is_some() || extensions::is_extension(key)
+}
+
+/// The wildcard that matches a host. It stands for one label.
+pub fn wildcard_of(host: &str) -> Option<String> {
+    host.split_once('.').map(|(_, domain)| format!("*.{domain}"))
+}
+
+/// Whether an Ingress has a rule or a default backend for all hosts.
+pub fn serves_all_hosts(ingress: &Ingress) -> bool {
+    rules(ingress).iter().any(|rule| rule.host.is_empty())
 }
 
 /// Whether a Boolean option of ingress-nginx or Traefik is true, in Go's notation.

@@ -18,7 +18,8 @@ pub struct Pattern {
 impl Pattern {
     /// None if the expression is invalid or too large, or has lookaround or backreferences.
     pub fn new(expression: &str) -> Option<Self> {
-        let literal = expression.replacen("(?-i)", "", 1);
+        // The routes of Compose projects begin with one of these flags.
+        let literal = expression.replacen("(?-i)", "", 1).replacen("(?is)", "", 1);
         let literal_len = literal.find(|c| r"\.+*?()|[]{}^$".contains(c));
         Some(Pattern {
             regex: crate::regexp::compile(&format!("(?is)^(?:{expression})"), MAX_REGEX_SIZE)

@@ -46,8 +46,14 @@ impl RouteTest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type")]
 pub enum RouteOutcome {
-    /// The backend has responded.
-    Served { status: u16 },
+    /// The backend has responded, or the route redirects all requests.
+    #[serde(rename_all = "camelCase")]
+    Served {
+        status: u16,
+        /// Whether the proxy implements [`rkube_api::ingress::extensions`]. That of release 4c84ab52 ignores them.
+        #[serde(default)]
+        has_extensions: bool,
+    },
     /// The proxy does not listen on the port for the URL's scheme.
     PortClosed { cause: String },
     /// The proxy does not have the route, or has an earlier version of it.

@@ -1,5 +1,6 @@
 //! The ACME controller: builds the reconciler's view from the caches, executes its actions, and owns the jobs.
 
+use super::dns::Provider;
 use super::http::CaClient;
 use super::job::{Attempt, Shared};
 use super::reachability::Reachability;
@@ -46,6 +47,7 @@ struct Certificates {
     ingresses: Store<Ingress>,
     classes: Store<IngressClass>,
     settings: Store<ConfigMap>,
+    dns_credentials: Store<Secret>,
     hosts: Store<ConfigMap>,
     addresses: Addresses,
     extensions: Arc<Mutex<Extensions>>,
@@ -91,9 +93,10 @@ async fn synced<K: Stored>(queue: &WorkQueue<()>, store: Store<K>) -> Store<K> {
 }
 
 async fn run(ctx: Context, queue: WorkQueue<()>, extensions: Arc<Mutex<Extensions>>) {
-    let config_map = |(namespace, name)| {
-        ctx.caches.selected(&format!("metadata.namespace={namespace},metadata.name={name}"))
+    let named = |(namespace, name): (&str, &str)| {
+        format!("metadata.namespace={namespace},metadata.name={name}")
     };
+    let config_map = |key| ctx.caches.selected(&named(key));
     let ingresses = synced(&queue, ctx.caches.store::<Ingress>()).await;
     let hosts = synced(&queue, config_map(acme::HOSTS)).await;
     // Until a certificate is requested, no Secret is cached.
@@ -123,6 +126,7 @@ async fn run(ctx: Context, queue: WorkQueue<()>, extensions: Arc<Mutex<Extension
         ingresses,
         classes: synced(&queue, ctx.caches.store()).await,
         settings: synced(&queue, config_map(acme::SETTINGS)).await,
+        dns_credentials: synced(&queue, ctx.caches.selected(&named(acme::DNS_CREDENTIALS))).await,
         hosts,
         addresses: Addresses::follow(&ctx, &queue, || false).await,
         extensions,
@@ -141,14 +145,16 @@ impl Drop for Certificates {
 }
 
 impl Certificates {
-    fn spawn(&self, Job { record, leaf, is_order }: Job, settings: Settings) {
+    fn spawn(&self, Job { record, leaf, is_order }: Job, view: &View) {
+        let settings = view.settings.clone().unwrap_or_default();
+        let provider = Provider::read(view.dns_credentials.as_deref());
         let request = record.request.clone();
         let published = self.addresses.now().iter().flat_map(|address| address.parse()).collect();
         let reachability =
             Reachability { nodes: self.addresses.internal(), published, ..Reachability::default() };
         let http = CaClient::new(settings.ca.clone());
         let mut attempt =
-            Attempt { shared: self.shared.clone(), settings, http, reachability, record };
+            Attempt { shared: self.shared.clone(), settings, provider, http, reachability, record };
         let work = async move {
             match &leaf {
                 Some(leaf) if !is_order => attempt.fetch_advice(leaf).await,
@@ -268,8 +274,8 @@ impl Controller for Certificates {
             None => Err(Cause::NotEnabled.with("no administrator has enabled ACME")),
         };
         let mut hosts = BTreeMap::new();
-        for (name, json) in data_of(&self.hosts).unwrap_or_default() {
-            hosts.insert(name, serde_json::from_str(&json).unwrap_or_default());
+        for (key, json) in data_of(&self.hosts).unwrap_or_default() {
+            hosts.insert(acme::host_of_key(&key), serde_json::from_str(&json).unwrap_or_default());
         }
         let mut classes = Classes::default();
         for class in self.classes.list() {
@@ -282,6 +288,7 @@ impl Controller for Certificates {
             gateways: gateways?,
             has_cert_manager: has_cert_manager?,
             settings,
+            dns_credentials: self.dns_credentials.list().pop(),
             secrets: self.shared.secrets.certificates.clone(),
             records: self.shared.secrets.records(),
             hosts,
@@ -295,12 +302,14 @@ impl Controller for Certificates {
             Action::PublishHosts(hosts) => {
                 let key = ObjectKey::new(acme::HOSTS.0, acme::HOSTS.1);
                 let data = Value::from_iter(
-                    hosts.into_iter().map(|(name, host)| (name, json!(host).to_string())),
+                    hosts
+                        .into_iter()
+                        .map(|(name, host)| (acme::host_key(&name), json!(host).to_string())),
                 );
                 let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": key.name}, "data": data});
                 self.hosts.apply(client.patch(&key, Patch::Apply(map)).await?);
             }
-            Action::Start(job) => self.spawn(*job, view.settings.clone().unwrap_or_default()),
+            Action::Start(job) => self.spawn(*job, view),
             Action::Cancel(id) => {
                 self.jobs.lock().remove(&id);
                 self.queue.add(());

@@ -1,5 +1,6 @@
 //! Executes a job: orders a certificate, or fetches its renewal information.
 
+use super::dns::{Provider, Resolver};
 use super::http::CaClient;
 use super::reachability::{Reachability, kind};
 use super::record::{Advice, Failure, HOUR, IssuanceRecord, PendingOrder};
@@ -38,6 +39,7 @@ pub struct Shared {
 pub struct Attempt {
     pub shared: Arc<Shared>,
     pub settings: Settings,
+    pub provider: Result<Provider, Problem>,
     pub http: CaClient,
     pub reachability: Reachability,
     pub record: IssuanceRecord,
@@ -102,11 +104,27 @@ impl Attempt {
     /// Tries to fill the Secret, and updates the record with the outcome.
     pub async fn obtain(&mut self, current: Option<&Leaf>) {
         let failure = match self.issue(current).await {
-            Ok(leaf) => return self.record.succeed(&leaf, self.shared.clock.now()),
+            Ok(leaf) => {
+                self.remove_txt_records().await;
+                return self.record.succeed(&leaf, self.shared.clock.now());
+            }
             Err(error) => self.classify(error).await,
         };
+        if matches!(failure, Failure::Rejected(_)) {
+            self.remove_txt_records().await;
+        }
         tracing::warn!(%failure, hosts = ?self.record.request.hosts, "failed to obtain a certificate");
         self.record.fail(failure, self.http.retry_after(), self.shared.clock.now());
+    }
+
+    /// Removes the records of an order that has ended. One that remains does no harm.
+    async fn remove_txt_records(&self) {
+        let Ok(provider) = &self.provider else { return };
+        for record in self.record.order.iter().flat_map(|order| &order.txt_records) {
+            if let Err(problem) = provider.remove(record).await {
+                tracing::warn!(%problem, name = record.name, "failed to remove the record of a challenge");
+            }
+        }
     }
 
     /// Decides whether an error ends the order. An account that the CA no longer knows is removed with its order.
@@ -123,6 +141,7 @@ impl Attempt {
                 if forgotten.is_err() {
                     return Failure::Rejected(problem);
                 }
+                self.remove_txt_records().await;
                 self.record.order = None;
                 Failure::Interrupted(problem)
             }
@@ -139,7 +158,9 @@ impl Attempt {
             let _setup = shared.setup.lock().await;
             local_ca::issue(&shared.secrets.client, &request, shared.clock.now()).await?
         } else {
-            self.reachability.resolve(&request.hosts).await?;
+            let mut reached_hosts = request.hosts.clone();
+            reached_hosts.retain(|host| !self.settings.uses_dns(host));
+            self.reachability.resolve(&reached_hosts).await?;
             self.order(current).await?
         };
         let has_key = tls_secret::from_pem(issued.chain.as_bytes(), issued.key.as_bytes()).is_ok();
@@ -212,14 +233,20 @@ impl Attempt {
         }
         let mut authorizations = order.authorizations();
         let mut last_challenge = None;
+        let mut dns_values = Vec::new();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let challenge = authorization
-                .challenge(ChallengeType::Http01)
-                .context("the CA offers no HTTP-01 challenge")?;
-            let host = challenge.identifier().to_string();
+            let host = authorization.identifier().to_string();
+            let (kind, kind_name) = self.challenge_type(&host);
+            let challenge = authorization.challenge(kind);
+            let challenge =
+                challenge.with_context(|| format!("the CA offers no {kind_name} challenge"))?;
+            if self.settings.uses_dns(&host) {
+                dns_values.push((host, challenge.key_authorization().dns_value()));
+                continue;
+            }
             let token = challenge.token.clone();
             let response = challenge.key_authorization().as_str().to_owned();
             let pending = self.record.order.get_or_insert_default();
@@ -231,16 +258,50 @@ impl Attempt {
             self.save().await?;
             self.reachability.await_nodes(&host, &token, &response).await?;
         }
+        if !dns_values.is_empty() {
+            self.publish_txt_records(dns_values).await?;
+        }
         let mut authorizations = order.authorizations();
         while let Some(mut authorization) = authorizations.next().await.transpose()? {
+            let (kind, _) = self.challenge_type(&authorization.identifier().to_string());
             if authorization.status == AuthorizationStatus::Pending
-                && let Some(mut challenge) = authorization.challenge(ChallengeType::Http01)
+                && let Some(mut challenge) = authorization.challenge(kind)
                 && challenge.status == ChallengeStatus::Pending
             {
                 challenge.set_ready().await?;
             }
         }
         order.poll_ready(&POLLING).await?;
+        Ok(())
+    }
+
+    /// The type of a host's challenge, and its name.
+    fn challenge_type(&self, host: &str) -> (ChallengeType, &'static str) {
+        if self.settings.uses_dns(host) {
+            (ChallengeType::Dns01, "DNS-01")
+        } else {
+            (ChallengeType::Http01, "HTTP-01")
+        }
+    }
+
+    /// Publishes a value for each host, and waits until the CA can see them all.
+    async fn publish_txt_records(&mut self, values: Vec<(String, String)>) -> Result<()> {
+        let provider = self.provider.clone()?;
+        let resolver = Resolver::new(&self.settings).await?;
+        let mut records = Vec::new();
+        for (host, value) in values {
+            records.push(resolver.place(&host, value).await?);
+        }
+        // The next leader must know what to remove.
+        self.record.order.get_or_insert_default().txt_records.extend(records.iter().cloned());
+        self.save().await?;
+        for record in &records {
+            provider.add(record).await?;
+        }
+        for record in &records {
+            resolver.await_servers(record).await?;
+        }
+        tokio::time::sleep(provider.anycast_delay()).await;
         Ok(())
     }
 
@@ -252,7 +313,13 @@ impl Attempt {
                 authorization.challenges.iter().find_map(|challenge| challenge.error.as_ref());
             if let Some(error) = error {
                 let host = authorization.identifier().to_string();
-                return Ok(self.reachability.explain(error, Some(&host)));
+                let mut problem = self.reachability.explain(error, Some(&host));
+                let is_about_record =
+                    ["dns", "unauthorized", "incorrectResponse"].contains(&kind(error));
+                if is_about_record && self.settings.uses_dns(&host) {
+                    problem.cause = Cause::DnsZone;
+                }
+                return Ok(problem);
             }
         }
         match &order.state().error {

@@ -1,5 +1,5 @@
-//! Obtains and renews the certificates of Ingresses and Gateways: through ACME (RFC 8555) with HTTP-01 challenges, or
-//! from a local CA for names below `.localhost`.
+//! Obtains and renews the certificates of Ingresses and Gateways: through ACME (RFC 8555) with HTTP-01 or DNS-01
+//! challenges, or from a local CA for names below `.localhost`.
 //!
 //! The reconciler decides for all certificates at once, because they compete for hosts and rate limits. An order takes
 //! seconds to minutes, so it runs as a [`Job`] beside the reconciler. A job writes its progress to its
@@ -9,7 +9,8 @@
 //! # Guarantees
 //!
 //! - No job for an ACME directory starts without valid [`Settings`], in which an administrator accepts the terms.
-//! - A certificate is requested only for hosts that the Secret's namespace owns ([`Owners::owns`]).
+//! - A certificate is requested only for hosts that the Secret's namespace owns ([`Owners::owns`]), and a
+//!   wildcard only if no other namespace owns a host that it covers.
 //! - An existing Secret is replaced only if it is a TLS Secret with the annotation [`secrets::ISSUER`]. The controller
 //!   checks that with a live read, and the write requires the version that it has read.
 //! - A certificate is stored only if it matches its key and covers all hosts.
@@ -22,10 +23,12 @@
 //! - One instance of the controller runs at a time: the running jobs are known only in its memory.
 //! - Tenants cannot read or write the Secrets and ConfigMaps of `kube-system`, which hold the accounts, the records and
 //!   the owners of hosts.
-//! - The nodes serve the challenges in [`acme::HOSTS`], and the CA reaches the nodes on port 80.
+//! - The nodes serve the challenges in [`acme::HOSTS`], and the CA reaches the nodes on port 80, unless a host is
+//!   validated through [`dns`].
 
 mod account;
 mod controller;
+mod dns;
 mod http;
 mod job;
 mod local_ca;
@@ -66,6 +69,8 @@ struct View {
     gateways: Objects,
     has_cert_manager: bool,
     settings: Result<Settings, Problem>,
+    /// The Secret [`acme::DNS_CREDENTIALS`].
+    dns_credentials: Option<Arc<Secret>>,
     /// The TLS Secrets.
     secrets: Store<Secret>,
     /// By the ID of their requests.
@@ -200,7 +205,7 @@ impl Round<'_> {
         let leaf = if is_from_same_ca { leaf } else { None };
 
         let mut record = self.register(request);
-        let version = desired.version(self.view.settings.as_ref().ok());
+        let version = desired.version(self.view);
         // The user's change may have corrected the problem.
         if record.version != version {
             record.version = version;

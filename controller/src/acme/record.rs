@@ -3,13 +3,14 @@
 //! A record is a Secret in `kube-system`. It holds the key of a pending order, and no tenant can reset its limits.
 
 use super::digest;
+use super::dns::TxtRecord;
 use super::requests::Request;
 use crate::common::{after, fnv32};
 use jiff::{SignedDuration, Timestamp};
 use rkube_api::extensions::acme::{Cause, Problem};
 use rkube_api::tls_secret::Leaf;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The delays after the CA has rejected an order.
 const REJECTION_DELAY_MINUTES: [i64; 4] = [1, 10, 100, 24 * 60];
@@ -48,8 +49,11 @@ pub struct PendingOrder {
     pub url: String,
     /// The certificate's private key, in PEM.
     pub key: String,
-    /// The token and the response of each host's challenge.
+    /// The token and the response of each host's HTTP-01 challenge.
     pub challenges: BTreeMap<String, (String, String)>,
+    /// The records of DNS-01 challenges that may have been published.
+    #[serde(default, rename = "txtRecords", skip_serializing_if = "BTreeSet::is_empty")]
+    pub txt_records: BTreeSet<TxtRecord>,
 }
 
 impl std::fmt::Debug for PendingOrder {

@@ -1,5 +1,6 @@
 //! Which certificates the Ingresses and Gateways request, and which of those they may have. Pure.
 
+use super::dns::Provider;
 use super::{View, digest};
 use crate::common::namespace;
 use instant_acme::LetsEncrypt;
@@ -8,7 +9,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use rkube_api::extensions::acme::{self, Cause, Problem, Settings, is_local, is_within};
 use rkube_api::gateway::{self, Gateway, Kind, Object};
-use rkube_api::ingress::seniority;
+use rkube_api::ingress::{seniority, wildcard_of};
 use rkube_api::object::typed::find_annotation;
 use rkube_api::object::{list, text};
 use rkube_runtime::{ObjectKey, event::reference};
@@ -180,13 +181,21 @@ impl<'a> Owners<'a> {
     /// it. Otherwise a tenant could take any host by adding it to an old Ingress.
     pub fn owns(&self, namespace: &str, host: &str) -> bool {
         let claimants = self.claimants(host);
-        if let Some(owner) = self.previous.get(host) {
+        let covering = wildcard_of(host).and_then(|wildcard| self.previous.get(&wildcard));
+        for owner in self.previous.get(host).into_iter().chain(covering) {
             let is_still_claimed = claimants.iter().any(|site| site.claims_for(&owner.namespace));
             if is_still_claimed {
                 return owner.namespace == namespace;
             }
         }
         claimants.first().is_some_and(|oldest| oldest.claims_for(namespace))
+    }
+
+    /// A host of another namespace for which the certificate of a wildcard would be valid.
+    fn foreign_host_within(&self, namespace: &str, wildcard: &str) -> Option<&'a str> {
+        let covered =
+            self.claims.keys().filter(|host| wildcard_of(host).is_some_and(|own| own == wildcard));
+        covered.copied().filter(|host| !self.owns(namespace, host)).min()
     }
 
     /// The sites that name a host or a wildcard above it, oldest first.
@@ -221,14 +230,16 @@ impl<'a> DesiredCertificate<'a> {
         by_secret
     }
 
-    /// Changes whenever a user changes one of the sites, or the settings.
-    pub fn version(&self, settings: Option<&Settings>) -> String {
+    /// Changes whenever a user changes one of the sites, the settings or the credentials for DNS.
+    pub fn version(&self, view: &View) -> String {
         let versions = self.sites.iter().map(|metadata| {
             let annotations =
                 metadata.annotations.iter().flatten().filter(|(key, _)| *key != acme::STATUS);
             (&metadata.uid, metadata.generation, Vec::from_iter(annotations))
         });
-        digest(&(Vec::from_iter(versions), settings))
+        let credentials =
+            view.dns_credentials.as_ref().map(|secret| &secret.metadata.resource_version);
+        digest(&(Vec::from_iter(versions), view.settings.as_ref().ok(), credentials))
     }
 
     /// Checks that the namespace may have the certificate, and selects its issuer.
@@ -253,10 +264,21 @@ impl<'a> DesiredCertificate<'a> {
         if let Some(host) = hosts.iter().find(|host| !owners.owns(&secret.namespace, host)) {
             return Err(Cause::HostTaken.with(format!("{host} belongs to another namespace")));
         }
+        for wildcard in hosts.iter().filter(|host| host.starts_with('*')) {
+            if let Some(host) = owners.foreign_host_within(&secret.namespace, wildcard) {
+                return Err(Cause::HostTaken.with(format!(
+                    "{wildcard} covers {host}, which belongs to another namespace"
+                )));
+            }
+        }
         let local_hosts = hosts.iter().filter(|host| is_local(host)).count();
         let issuer = if local_hosts == 0 {
             let settings = view.settings.as_ref().map_err(Problem::clone)?;
-            self.directory(settings)?
+            let directory = self.directory(settings)?;
+            if hosts.iter().any(|host| settings.uses_dns(host)) {
+                Provider::read(view.dns_credentials.as_deref())?;
+            }
+            directory
         } else if local_hosts == hosts.len() {
             LOCAL_CA
         } else {
@@ -274,7 +296,7 @@ impl<'a> DesiredCertificate<'a> {
             )))
         };
         for host in &self.hosts {
-            if host.starts_with('*') {
+            if host.starts_with('*') && !settings.uses_dns(host) {
                 return Err(Cause::Wildcard
                     .with(format!("{host} is a wildcard, which needs a DNS-01 challenge")));
             }

@@ -37,6 +37,7 @@ fn view(ingresses: impl Into<Vec<Arc<Ingress>>>) -> View {
         gateways,
         has_cert_manager: false,
         settings,
+        dns_credentials: None,
         secrets,
         records,
         hosts,
@@ -103,6 +104,37 @@ fn annotations_and_hosts_select_the_issuer() {
     ] {
         assert_eq!(outcome(&mut view([requesting("a", hosts)])), expected, "{hosts}");
     }
+}
+
+fn with_dns(mut view: View) -> View {
+    view.settings.as_mut().unwrap().dns_domains = vec!["shop.example".into()];
+    let secret = json!({"data": {"cloudflare-token": "dG9rZW4="}});
+    View { dns_credentials: Some(Arc::new(serde_json::from_value(secret).unwrap())), ..view }
+}
+
+#[test]
+fn wildcard_needs_credentials_and_covers_no_host_of_another_namespace() {
+    let wildcard = "*.shop.example";
+    let host = "www.shop.example";
+    let without_secret =
+        View { dns_credentials: None, ..with_dns(view([requesting("a", wildcard)])) };
+    assert_eq!(outcome(&mut { without_secret }), "DnsCredentials");
+    for (older, younger, expected) in [
+        (host, wildcard, "a acme, HostTaken"),
+        (wildcard, host, "a acme, HostTaken"),
+        (wildcard, "*.eu.shop.example", "a acme, HostTaken"),
+        ("shop.example", wildcard, "a acme, bb acme"),
+        ("www.eu.shop.example", wildcard, "a acme, bb acme"),
+    ] {
+        let mut view = with_dns(view([requesting("a", older), requesting("bb", younger)]));
+        assert_eq!(outcome(&mut view), expected, "{older} {younger}");
+    }
+
+    // An older Ingress cannot take a host from a wildcard that has been ordered.
+    let mut view = with_dns(view([requesting("bb", wildcard)]));
+    assert_eq!(outcome(&mut view), "bb acme");
+    view.ingresses.push(requesting("a", host));
+    assert_eq!(outcome(&mut view), "bb acme, HostTaken");
 }
 
 #[test]

@@ -16,9 +16,11 @@ use k8s_openapi::api::{
     networking::v1::{Ingress, IngressClass},
 };
 use kube::api::Patch;
-use rkube_api::extensions::balancer::{CONDITION, SETTINGS, Settings, ingress, own_addresses};
+use rkube_api::extensions::balancer::{
+    CONDITION, SETTINGS, Settings, can_share_ports, ingress, own_addresses,
+};
 use rkube_api::family::Dual;
-use rkube_api::ingress::{Classes, class_of};
+use rkube_api::ingress::{Classes, class_of, serves_all_hosts};
 use rkube_runtime::{
     ActError, Change, Controller, EventType, Index, ObjectKey, Recorder, Store, WorkQueue,
 };
@@ -54,7 +56,8 @@ pub(crate) async fn start(ctx: Context) {
     let all = services.clone();
     queue.feed(&ingresses, move |change: &Change<Ingress>| {
         let state = |ingress: &Ingress| {
-            (class_of(ingress).map(str::to_owned), ingress.metadata.deletion_timestamp.is_some())
+            let is_terminating = ingress.metadata.deletion_timestamp.is_some();
+            (class_of(ingress).map(str::to_owned), is_terminating, serves_all_hosts(ingress))
         };
         let is_same = change.old.as_deref().map(state) == change.new.as_deref().map(state);
         if is_same { Vec::new() } else { keys(&balanced(&all)) }
@@ -159,14 +162,17 @@ impl Balancers {
         agents.chain(servers).collect()
     }
 
-    fn oldest_ingress(&self) -> Option<(Timestamp, ObjectKey)> {
+    /// The oldest Ingress with which a Service cannot share the ports of the nodes.
+    fn oldest_ingress(&self, service: &Service) -> Option<(Timestamp, ObjectKey)> {
         let mut classes = Classes::default();
         self.classes.list().iter().for_each(|class| classes.insert(class));
         let is_served = |ingress: &Arc<Ingress>| {
             classes.serve(ingress) && ingress.metadata.deletion_timestamp.is_none()
         };
+        let can_share = can_share_ports(service);
         let served = self.ingresses.list().into_iter().filter(is_served);
         served
+            .filter(|ingress| !can_share || serves_all_hosts(ingress))
             .filter_map(|i| {
                 Some((i.metadata.creation_timestamp.as_ref()?.0, ObjectKey::of(&i.metadata)))
             })
@@ -213,7 +219,7 @@ impl Controller for Balancers {
         let nodes = self.nodes.list();
         let reserved = self.reserved(&nodes);
         let pool = settings(&self.settings).pool;
-        let oldest_ingress = self.oldest_ingress();
+        let oldest_ingress = self.oldest_ingress(&service);
         Some(View { service, others, nodes, with_endpoints, reserved, oldest_ingress, pool })
     }
 

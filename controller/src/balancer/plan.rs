@@ -31,7 +31,8 @@ pub struct View {
     pub with_endpoints: BTreeSet<String>,
     /// The TCP ports that the cluster's own components use, with the component's name.
     pub reserved: BTreeMap<i32, &'static str>,
-    /// The creation time and key of the oldest Ingress that the nodes serve.
+    /// The creation time and key of the oldest Ingress that the nodes serve and that cannot share a port with the
+    /// Service.
     pub oldest_ingress: Option<(Timestamp, ObjectKey)>,
     /// The load balancer address pool, or why it is invalid; `None` if there is none.
     pub pool: Option<Result<Pool, String>>,

@@ -34,6 +34,11 @@ impl Verdict {
         matches!(self, Verdict::Tested(RouteOutcome::Served { .. }))
     }
 
+    /// Whether the node serves the route, but is too old for rkube's annotations.
+    pub fn ignores_extensions(&self) -> bool {
+        matches!(self, Verdict::Tested(RouteOutcome::Served { has_extensions: false, .. }))
+    }
+
     fn is_final(&self) -> bool {
         self.is_served() || matches!(self, Verdict::Untestable(_))
     }
@@ -43,7 +48,7 @@ impl Verdict {
         match self {
             Verdict::Pending => "the service has not responded".into(),
             Verdict::Failed(cause) | Verdict::Untestable(cause) => cause.clone(),
-            Verdict::Tested(RouteOutcome::Served { status }) => format!("it returns {status}"),
+            Verdict::Tested(RouteOutcome::Served { status, .. }) => format!("it returns {status}"),
             Verdict::Tested(RouteOutcome::PortClosed { cause }) => {
                 format!("the proxy cannot listen ({cause})")
             }

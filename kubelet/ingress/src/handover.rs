@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rustix::process::{
     Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
@@ -132,10 +132,15 @@ impl Handover {
         pid.parse().ok().and_then(Pid::from_raw).ok_or_else(|| ErrorKind::NotFound.into())
     }
 
+    /// The ports that an earlier agent has left open, unless their time has run out.
+    pub fn held_ports(&self) -> BTreeSet<u16> {
+        let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        files.filter_map(|file| file.file_name().to_str()?.parse().ok()).collect()
+    }
+
     /// Closes the ports that an earlier agent has left open.
     pub fn release(&self) {
-        let files = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        for port in files.filter_map(|file| file.file_name().to_str()?.parse().ok()) {
+        for port in self.held_ports() {
             drop(self.take(port));
         }
     }

@@ -98,6 +98,14 @@ impl Listeners {
         self.all.matching(host).next()
     }
 
+    /// Whether a listener or one of its routes names a host or its wildcard.
+    pub(crate) fn knows(&self, host: &str) -> bool {
+        let Some((of_listener, listener)) = self.of(host) else { return false };
+        let mut of_routes = listener.entries.matching(host).map(|(specificity, _)| specificity);
+        of_listener > Specificity::Any
+            || of_routes.any(|specificity| specificity > Specificity::Any)
+    }
+
     /// The Secrets of the listener that terminates TLS for a server name.
     pub(crate) fn certificates(&self, server: &str) -> Option<(Specificity, &[Name])> {
         self.of(server).map(|(specificity, listener)| (specificity, &listener.certificates[..]))

@@ -77,6 +77,11 @@ impl Proxy {
         errors
     }
 
+    /// Whether the proxy listens on a socket.
+    pub fn is_open(&self, socket: Socket) -> bool {
+        self.ports.contains_key(&socket)
+    }
+
     /// A tester for the current routes, and for the ports as [`Proxy::open`] has left them.
     pub fn tester(&self) -> RouteTester {
         let worker = &self.workers.all[0];

@@ -9,7 +9,7 @@ use crate::routing::{Found, Routing, Running};
 use crate::service::Core;
 use crate::table::{Backend, Port};
 use http::header::USER_AGENT;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, StatusCode};
 use rkube_wire::routes::{RESPONSE_TIMEOUT, RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -44,6 +44,11 @@ impl RouteTester {
             return RouteOutcome::PortClosed { cause: format!("port {}: {cause}", socket.port) };
         }
         let routing = self.core.routing.read().clone();
+        if routing.fallback(socket, &test.host).is_some() {
+            let cause =
+                format!("port {}: a load balancer gets the hosts that no rule names", socket.port);
+            return RouteOutcome::PortClosed { cause };
+        }
         match backend(&routing, socket, namespace, test) {
             Ok(running) => self.request(running, test).await,
             Err(outcome) => outcome,
@@ -61,7 +66,7 @@ impl RouteTester {
         let response =
             forward(&self.core.pool, running, &mut delivery, Request::from_parts(head, body));
         match tokio::time::timeout(RESPONSE_TIMEOUT, response).await {
-            Ok(Ok(response)) => RouteOutcome::Served { status: response.status().as_u16() },
+            Ok(Ok(response)) => served(response.status()),
             Ok(Err(ForwardError::NoEndpoints)) => RouteOutcome::NoEndpoints,
             Ok(Err(ForwardError::Unreachable(cause) | ForwardError::Broken(cause))) => {
                 RouteOutcome::Unanswered { cause }
@@ -73,7 +78,12 @@ impl RouteTester {
     }
 }
 
-/// The endpoints to which the routing sends the URL, if that is the backend that the test expects.
+fn served(status: StatusCode) -> RouteOutcome {
+    RouteOutcome::Served { status: status.as_u16(), has_extensions: true }
+}
+
+/// The endpoints to which the routing sends the URL, if that is the backend that the test expects. The error is the
+/// outcome of a test that needs no request.
 fn backend<'r>(
     routing: &'r Routing,
     socket: Socket,
@@ -94,13 +104,18 @@ fn backend<'r>(
     }
     let index = route.backend.ok_or(RouteOutcome::NotRouted)?;
     let has_expected_backend = match &routing.table.backends[index] {
-        Backend::Service((_, service), port) | Backend::Https((_, service), port) => {
+        Backend::Service((_, service), port)
+        | Backend::Https((_, service), port)
+        | Backend::Grpc((_, service), port) => {
             *service == test.service && *port == Port::Number(test.port)
         }
-        Backend::Grpc(..) | Backend::Grpcs(..) | Backend::Other => false,
+        Backend::Grpcs(..) | Backend::Other => false,
     };
     if *owner != test.ingress || !has_expected_backend {
         return Err(RouteOutcome::NotRouted);
     }
-    Ok(&routing.running[index])
+    match routing.table.options[route.ingress].redirects.of_all_requests() {
+        Some((_, status)) => Err(served(status)),
+        None => Ok(&routing.running[index]),
+    }
 }

@@ -40,7 +40,7 @@ pub struct Routing {
     /// The sockets on which Ingresses are served.
     ingress_sockets: Vec<Socket>,
     /// The certificate for Ingress hosts that have none.
-    fallback: Certificate,
+    default_certificate: Certificate,
 }
 
 /// The current routing, shared by all threads.
@@ -82,7 +82,7 @@ impl Routing {
             running,
             certificates,
             ingress_sockets: of_ingresses,
-            fallback: own,
+            default_certificate: own,
         }
     }
 
@@ -102,14 +102,14 @@ impl Routing {
         let pairs = table.backends.iter().cloned().zip(upstreams);
         let running = pairs.map(|(backend, upstream)| Running::new(backend, upstream)).collect();
         let of_ingresses = self.ingress_sockets.clone();
-        let own = self.fallback.clone();
+        let own = self.default_certificate.clone();
         Routing {
             table,
             running,
             counts,
             certificates,
             ingress_sockets: of_ingresses,
-            fallback: own,
+            default_certificate: own,
         }
     }
 
@@ -164,9 +164,16 @@ impl Routing {
         )
     }
 
-    /// Whether a connection may belong to a TLSRoute.
+    /// Whether a connection may belong to a TLSRoute or to a load balancer.
     pub fn has_passthrough(&self, socket: Socket) -> bool {
-        self.table.listeners.get(&socket).is_some_and(|listeners| listeners.has_passthrough)
+        self.table.shares(socket)
+            || self.table.listeners.get(&socket).is_some_and(|listeners| listeners.has_passthrough)
+    }
+
+    /// The load balancer that shares the socket, if the proxy does not know the host.
+    pub fn fallback(&self, socket: Socket, host: &str) -> Option<&Running> {
+        let backend = *self.table.fallbacks.get(&socket)?;
+        (!self.table.knows(socket, host)).then(|| &self.running[backend])
     }
 
     /// The rule of the TLSRoute for a server name.
@@ -183,8 +190,11 @@ impl Routing {
         let of_gateway = named.and_then(|(specificity, secrets)| {
             Some((specificity, self.certificates.best_of(secrets, hello)?))
         });
-        let of_host =
-            || self.certificates.of_host(&server).unwrap_or((Specificity::Any, &self.fallback));
+        let of_host = || {
+            self.certificates
+                .of_host(&server)
+                .unwrap_or((Specificity::Any, &self.default_certificate))
+        };
         closer(of_gateway, self.has_ingresses(socket).then(of_host))
     }
 

@@ -92,14 +92,22 @@ impl ClientConnection {
             Ok(host) => host,
             Err(why) => return rejected(StatusCode::BAD_REQUEST, why),
         };
-        let found = {
+        let (found, fallback) = {
             let name = headers::name(client.host.to_str().unwrap_or_default());
             let found = routing.find(self.socket, self.server.as_deref(), &name, &head);
             if let Some(reply) = challenge(&routing.table, &name, head.uri.path(), found.as_ref()) {
                 return (None, reply);
             }
-            found
+            (found, routing.fallback(self.socket, &name))
         };
+        if let Some(balancer) = fallback {
+            // Boxed, so that the future for Ingress requests stays small.
+            return (
+                None,
+                Box::pin(self.pass_unknown(balancer, client, Request::from_parts(head, body)))
+                    .await,
+            );
+        }
         if normalize(&mut head.uri, found.as_ref().map_or(0, Found::path_len)).is_err() {
             return rejected(
                 StatusCode::URI_TOO_LONG,
@@ -131,10 +139,22 @@ impl ClientConnection {
                     Box::pin(self.apply_route(routing, entry, client, head, body)).await,
                 )
             }
-            Some(Found::Gateway(Err(Misdirected))) => {
-                rejected(StatusCode::MISDIRECTED_REQUEST, "this host needs a separate connection")
-            }
+            Some(Found::Gateway(Err(Misdirected))) => (None, misdirected()),
         }
+    }
+
+    /// Forwards a request for an unknown host to the load balancer that shares the port.
+    async fn pass_unknown(
+        &self,
+        balancer: &Running,
+        client: &Client,
+        request: Request<Incoming>,
+    ) -> Reply {
+        // The client has reused the connection of a known host. The load balancer must terminate TLS itself.
+        if self.socket.is_secure {
+            return misdirected();
+        }
+        self.pass(balancer, client, &mut Delivery::new(client.ip), request, |_, _| Ok(())).await
     }
 
     /// Applies the rule of a route.
@@ -253,7 +273,7 @@ impl ClientConnection {
 /// Responds to an ACME challenge for a host with an automatic certificate, unless its own namespace may do that.
 fn challenge(table: &Table, host: &str, path: &str, found: Option<&Found>) -> Option<Reply> {
     let token = path.strip_prefix(CHALLENGE_PATH)?;
-    let host = table.acme_hosts.get(host)?;
+    let host = table.acme_host(host)?;
     if let Some(response) = host.responses.get(token) {
         return Some(Response::new(ResponseBody::Whole(Some(response.clone().into()))));
     }
@@ -301,6 +321,10 @@ pub fn blocked() -> Box<Reply> {
     let text =
         "the Ingress requires access control that this proxy does not support; see `rkubectl why`";
     Box::new(text_reply(StatusCode::SERVICE_UNAVAILABLE, text))
+}
+
+fn misdirected() -> Reply {
+    text_reply(StatusCode::MISDIRECTED_REQUEST, "this host needs a separate connection")
 }
 
 pub fn empty(status: StatusCode) -> Reply {

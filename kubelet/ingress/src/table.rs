@@ -7,7 +7,7 @@ use rkube_api::extensions::acme;
 use rkube_api::gateway::hostname::Specificity;
 use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::nginx::Options;
-use rkube_api::ingress::{Path, Pattern, canonical};
+use rkube_api::ingress::{Path, Pattern, canonical, wildcard_of};
 use rkube_net::services::Name;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -41,6 +41,8 @@ pub struct Table {
     routes: Vec<Name>,
     /// The hosts with automatic certificates.
     pub acme_hosts: HashMap<String, acme::Host>,
+    /// For each socket that the proxy shares with a load balancer, the backend that gets the unknown hosts.
+    pub(crate) fallbacks: BTreeMap<Socket, usize>,
 }
 
 /// A backend of an Ingress or a route.
@@ -56,6 +58,19 @@ pub enum Backend {
     Grpcs(Name, Port),
     /// A resource backend, which is not supported.
     Other,
+}
+
+impl Backend {
+    /// The namespace of the Service.
+    pub(crate) fn namespace(&self) -> Option<&String> {
+        match self {
+            Backend::Service(name, _)
+            | Backend::Grpc(name, _)
+            | Backend::Https(name, _)
+            | Backend::Grpcs(name, _) => Some(&name.0),
+            Backend::Other => None,
+        }
+    }
 }
 
 /// A Service port, as an Ingress references it.
@@ -106,6 +121,33 @@ impl Table {
             }
         }
         self
+    }
+
+    /// Passes the requests and connections for unknown hosts on a socket to the same port of a Service.
+    pub fn add_fallback(&mut self, socket: Socket, service: Name) {
+        let backend = self.backend_index(Backend::Service(service, Port::Number(socket.port)));
+        self.fallbacks.insert(socket, backend);
+    }
+
+    /// Whether an Ingress names a host or a wildcard.
+    pub fn has_hosts(&self) -> bool {
+        !self.hosts.is_empty() || !self.wildcards.is_empty()
+    }
+
+    /// Whether a socket has a fallback.
+    pub fn shares(&self, socket: Socket) -> bool {
+        self.fallbacks.contains_key(&socket)
+    }
+
+    /// Whether an Ingress, or a listener or a route on the socket, names a host or its wildcard.
+    pub(crate) fn knows(&self, socket: Socket, host: &str) -> bool {
+        self.specificity(host) > Specificity::Any
+            || self.listeners.get(&socket).is_some_and(|listeners| listeners.knows(host))
+    }
+
+    /// The owner and the challenges of a host with an automatic certificate, which may be a wildcard.
+    pub(crate) fn acme_host(&self, host: &str) -> Option<&acme::Host> {
+        self.acme_hosts.get(host).or_else(|| self.acme_hosts.get(&wildcard_of(host)?))
     }
 
     fn add_route(&mut self, route: &gateway::Route) -> Vec<Entry> {
@@ -195,7 +237,7 @@ impl Table {
 
     /// Whether `spec.tls` of an Ingress covers a host.
     pub(crate) fn has_certificate(&self, host: &str) -> bool {
-        let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        let wildcard = wildcard_of(host);
         [host, "", wildcard.as_deref().unwrap_or("")]
             .iter()
             .any(|name| self.certificates.contains_key(*name))

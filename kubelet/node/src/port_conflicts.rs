@@ -9,7 +9,7 @@ use rkube_net::listeners;
 use rkube_net::nft::Protocol;
 use rkube_net::services::Name;
 use rkube_runtime::EventType;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -37,13 +37,22 @@ impl PortConflicts {
         Self { node: node.into(), events, conflicts: BTreeMap::new(), annotation }
     }
 
-    /// Checks the ports that load balancers have at the node's `addresses`. Returns the delay until the next check.
-    pub async fn check(&mut self, ports: &BTreeMap<Port, Name>, addresses: &[IpAddr]) -> Duration {
+    /// Checks the ports that load balancers have at the node's `addresses`. The Ingress proxy's listeners on
+    /// the `shared` ones are no conflict. Returns the delay until the next check.
+    pub async fn check(
+        &mut self,
+        ports: &BTreeMap<Port, Name>,
+        shared: &BTreeSet<(Name, Port)>,
+        addresses: &[IpAddr],
+    ) -> Duration {
         // A conflict removes the node from its load balancer, and so the port from `ports`.
         let watched = ports.keys().chain(self.conflicts.keys()).copied().collect();
         let in_use = listeners::taken(&watched, addresses);
         for port in watched {
-            if !in_use.contains(&port) {
+            let service = ports.get(&port).or_else(|| Some(&self.conflicts.get(&port)?.0));
+            let is_shared =
+                service.is_some_and(|service| shared.contains(&(service.clone(), port)));
+            if !in_use.contains(&port) || is_shared {
                 if let Some((service, _)) = self.conflicts.remove(&port) {
                     self.record(&service, port, false).await;
                 }

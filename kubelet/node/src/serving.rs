@@ -13,7 +13,7 @@ use rkube_net::nft::HostPortList;
 use rkube_net::notices::Guard;
 use rkube_net::route_notices::RouteNotices;
 use rkube_net::services::frontends::Frontends;
-use rkube_net::services::node_ports::{balanced, forwards};
+use rkube_net::services::node_ports::{balanced, forwards, shared};
 use rkube_net::services::proxy::{self, Proxy, Ranges};
 use rkube_net::services::unreachable::Withdrawn;
 use rkube_net::services::{NodeInfo, Services};
@@ -90,11 +90,11 @@ impl Serving {
             self.routed = Some(further);
         }
         // These read all Services, so they come after the rules.
-        let (fronts, ways, ports, health) = {
+        let (fronts, ways, ports, shared_ports, health) = {
             let services = services.read();
             let fronts = Frontends::new(&services, here, host_ports);
             let ways = joined(to_pods(host_ports), forwards(&services, here));
-            (fronts, ways, balanced(&services, here), health(&services))
+            (fronts, ways, balanced(&services, here), shared(&services), health(&services))
         };
         let withdrawn = services.read().withdrawn();
         self.clear_stale_conntrack(fronts, withdrawn, here).await;
@@ -102,7 +102,7 @@ impl Serving {
         if let Err(error) = self.loopback.set(ways).await {
             tracing::warn!(%error, "failed to serve host ports and Service ports on this node's 127.0.0.1");
         }
-        Ok(self.conflicts.check(&ports, &here.addresses).await)
+        Ok(self.conflicts.check(&ports, &shared_ports, &here.addresses).await)
     }
 
     /// Waits until another process removes rules or routes. The next `apply` restores them.

@@ -312,16 +312,26 @@ fn datagrams(cluster: &Cluster) {
 fn behind_ingress(cluster: &Cluster) {
     let namespace = cluster.namespace("behind-ingress");
     let ns = namespace.name.as_str();
-    cluster.rkubectl(&["-n", ns, "create", "ingress", "site", "--rule", "a.test/*=web:80"]).ok();
+    cluster.rkubectl(&["-n", ns, "create", "ingress", "site", "--rule", "/*=web:80"]).ok();
     serve(cluster, ns, "web", 80, "");
     eventually("the Service names the Ingress", 30, || {
         let report = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).stdout;
         report.contains(&format!("including the older {ns}/site")).then_some(())
     });
     addresses(cluster, ns, "web", 0);
-    cluster.rkubectl(&["-n", ns, "delete", "ingress", "site"]).ok();
+
+    // An Ingress that names its host shares the port.
+    let host = r#"[{"op": "add", "path": "/spec/rules/0/host", "value": "a.test"}]"#;
+    cluster.rkubectl(&["-n", ns, "patch", "ingress", "site", "--type=json", "-p", host]).ok();
     let ip = &addresses(cluster, ns, "web", 3)[0];
     until_page("the load balancer", "Hello from ", || page(&format!("{ip}:80")));
+    cluster.rkubectl(&["-n", ns, "create", "ingress", "all", "--rule", "/*=web:80"]).ok();
+    eventually("the rule without a host is reported", 30, || {
+        let report = cluster.rkubectl(&["-n", ns, "why", "ingress/all"]).stdout;
+        report.contains("HostsGoToLoadBalancer").then_some(())
+    });
+    cluster.rkubectl(&["-n", ns, "delete", "ingress", "site", "all"]).ok();
+    until_page("the load balancer alone", "Hello from ", || page(&format!("{ip}:80")));
 }
 
 fn dead_node(cluster: &Cluster) {

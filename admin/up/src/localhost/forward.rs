@@ -1,6 +1,6 @@
 //! Listens on the host's ports, and forwards their traffic to a [`Target`].
 
-use super::{Target, Targets, published, udp};
+use super::{Claim, Target, Targets, published, udp};
 use crate::outside::Outside;
 use rkube_api::extensions::docker::localhost_key;
 use rkube_net::netns;
@@ -101,7 +101,16 @@ pub fn relay_udp(at: SocketAddr, to: Vec<SocketAddr>) -> Result<Task, Error> {
 /// A target that never changes.
 fn fixed(transport: Transport, nodes: Vec<SocketAddr>) -> watch::Receiver<Target> {
     let description = String::new();
-    watch::channel(Target { description, transport, scheme: "", since: None, nodes, netns: None }).1
+    watch::channel(Target {
+        description,
+        transport,
+        scheme: "",
+        since: None,
+        claim: Claim::Exclusive,
+        nodes,
+        netns: None,
+    })
+    .1
 }
 
 /// The open forwarders, by the protocol and port on the nodes.

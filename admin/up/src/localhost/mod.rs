@@ -39,10 +39,20 @@ struct Target {
     scheme: &'static str,
     /// The creation time of the object.
     since: Option<Time>,
+    claim: Claim,
     /// The node addresses to forward to. Empty for a node port, until [`targets`] adds all nodes.
     nodes: Vec<SocketAddr>,
     /// For a port on a node's loopback address: the node's network namespace, from which alone it is reachable.
     netns: Option<PathBuf>,
+}
+
+/// How a target holds its port on the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Claim {
+    Exclusive,
+    /// A load balancer that lets the Ingress proxy listen in its place.
+    Shareable,
+    IngressProxy,
 }
 
 /// Targets by protocol and port.
@@ -84,12 +94,14 @@ pub async fn serve(client: Client, names: Names, publisher: Publisher) -> Infall
     }
 }
 
-/// Chooses each port's target as the nodes do: the oldest object wins, and ties go to the first in `all`.
+/// Chooses each port's target as the nodes do: the oldest object wins, unless it shares the port with the Ingress
+/// proxy. Ties go to the first in `all`, which starts with the proxy's targets.
 fn targets<'a>(all: impl Iterator<Item = &'a (u16, Target)>, nodes: &[IpAddr]) -> Targets {
     let mut targets = Targets::new();
     for (port, target) in all {
         let first = targets.entry((target.transport, *port)).or_insert_with(|| target.clone());
-        if target.since < first.since {
+        let is_shared = (first.claim, target.claim) == (Claim::IngressProxy, Claim::Shareable);
+        if target.since < first.since && !is_shared {
             *first = target.clone();
         }
     }
@@ -136,6 +148,8 @@ fn of_service(service: &Service) -> Vec<(u16, Target)> {
     let ip = |entry: &LoadBalancerIngress| entry.ip.as_ref()?.parse().ok();
     let nodes: Vec<IpAddr> = balancer::ingress(service).iter().filter_map(ip).collect();
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    let claim =
+        if balancer::can_share_ports(service) { Claim::Shareable } else { Claim::Exclusive };
     let target = |port: &ServicePort, number: i32, nodes: &[IpAddr]| {
         let what = format!("the service {}", name(service));
         let transport = transport(port.protocol.as_deref())?;
@@ -149,6 +163,7 @@ fn of_service(service: &Service) -> Vec<(u16, Target)> {
                 transport,
                 scheme: scheme(port),
                 since,
+                claim,
                 nodes,
                 netns: None,
             },
@@ -184,6 +199,7 @@ fn of_pod(pod: &Pod, names: &Names) -> Vec<(u16, Target)> {
                 transport,
                 scheme: "",
                 since,
+                claim: Claim::Exclusive,
                 nodes: at(&[ip], number),
                 netns,
             },
@@ -233,6 +249,7 @@ fn of_ingress(ingress: &Ingress) -> Vec<(u16, Target)> {
                 transport: Transport::Tcp,
                 scheme,
                 since,
+                claim: Claim::IngressProxy,
                 nodes: at(&nodes, port),
                 netns: None,
             },
@@ -263,6 +280,7 @@ fn of_gateway(gateway: &Gateway) -> Vec<(u16, Target)> {
                 transport: Transport::Tcp,
                 scheme,
                 since,
+                claim: Claim::Exclusive,
                 nodes: at(&nodes, listener.port),
                 netns: None,
             },
@@ -333,7 +351,7 @@ mod tests {
 
     #[test]
     fn the_oldest_object_gets_the_port() {
-        let target = |what: &str, since: &str| {
+        let target = |what: &str, since: &str, claim: Claim| {
             let since = Some(Time(since.parse().unwrap()));
             (
                 80,
@@ -342,19 +360,21 @@ mod tests {
                     transport: Transport::Tcp,
                     scheme: "http",
                     since,
+                    claim,
                     nodes: Vec::new(),
                     netns: None,
                 },
             )
         };
-        let ingress = target("ingress", "2026-01-02T00:00:00Z");
-        let first = |service: &str| {
-            let service = target("service", service);
+        let ingress = target("ingress", "2026-01-02T00:00:00Z", Claim::IngressProxy);
+        let first = |since: &str, claim: Claim| {
+            let service = target("service", since, claim);
             targets([&ingress, &service].into_iter(), &[])[&(Transport::Tcp, 80)]
                 .description
                 .clone()
         };
-        assert_eq!(first("2026-01-01T00:00:00Z"), "service");
-        assert_eq!(first("2026-01-02T00:00:00Z"), "ingress");
+        assert_eq!(first("2026-01-01T00:00:00Z", Claim::Exclusive), "service");
+        assert_eq!(first("2026-01-01T00:00:00Z", Claim::Shareable), "ingress");
+        assert_eq!(first("2026-01-02T00:00:00Z", Claim::Exclusive), "ingress");
     }
 }

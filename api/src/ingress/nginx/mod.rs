@@ -8,7 +8,9 @@ pub use supported::PREFIX;
 pub(super) use supported::SUPPORTED;
 pub use template::{Template, Variables};
 pub use values::{AuthUrl, Expression, range};
+pub(super) use values::{Parsed, boolean};
 
+use super::extensions::Extensions;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
 use std::time::Duration;
@@ -42,6 +44,8 @@ pub struct Options {
     pub affinity: Affinity,
     /// The Ingress's share of another Ingress's requests.
     pub canary: Canary,
+    /// The result of rkube's own annotations.
+    pub extensions: Extensions,
 }
 
 impl Options {
@@ -100,6 +104,19 @@ pub struct Redirects {
     pub temporary: Option<Template>,
     /// The status of `temporary`.
     pub temporary_status: Option<StatusCode>,
+}
+
+impl Redirects {
+    /// The target and the status, if every request is redirected.
+    pub fn of_all_requests(&self) -> Option<(&Template, StatusCode)> {
+        match (&self.temporary, &self.permanent) {
+            (Some(target), _) => Some((target, self.temporary_status.unwrap_or(StatusCode::FOUND))),
+            (_, Some(target)) => {
+                Some((target, self.permanent_status.unwrap_or(StatusCode::MOVED_PERMANENTLY)))
+            }
+            (None, None) => None,
+        }
+    }
 }
 
 /// The checks that a request must pass.

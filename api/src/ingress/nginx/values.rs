@@ -11,10 +11,10 @@ use std::time::Duration;
 /// The maximum size of a compiled expression, in bytes.
 const MAX_REGEX_SIZE: usize = 64 << 10;
 
-pub(super) type Parsed<T> = Result<T, String>;
+pub(crate) type Parsed<T> = Result<T, String>;
 
 /// Parses the spellings of Go's `strconv.ParseBool`, case-insensitively.
-pub(super) fn boolean(value: &str) -> Parsed<bool> {
+pub(crate) fn boolean(value: &str) -> Parsed<bool> {
     match value.to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Ok(true),
         "false" | "f" | "0" => Ok(false),
@@ -117,7 +117,7 @@ pub(super) fn secret(value: &str, namespace: &str) -> Parsed<String> {
 pub struct Expression(pub Regex);
 
 impl Expression {
-    pub(super) fn parse(value: &str) -> Parsed<Self> {
+    pub(crate) fn parse(value: &str) -> Parsed<Self> {
         let regex = crate::regexp::compile(value, MAX_REGEX_SIZE);
         regex.map(Expression).map_err(|_| "it must be a regular expression in RE2 syntax".into())
     }

@@ -1,13 +1,16 @@
 //! External authentication: a subrequest without a body, whose status allows or denies the request.
 
 use super::{Edits, Exchange, Step, redirect, reject};
-use crate::body::{AnyError, Upload};
+use crate::body::{AnyError, ResponseBody, Upload};
 use crate::connect::connect_by_name;
 use crate::forward::{Delivery, forward};
 use crate::headers;
 use crate::routing::Running;
-use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, TRANSFER_ENCODING, WWW_AUTHENTICATE};
-use http::{HeaderName, Request, StatusCode, Uri, request::Parts, response};
+use crate::service::{Reply, empty};
+use http::header::{
+    CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE, TRANSFER_ENCODING, WWW_AUTHENTICATE,
+};
+use http::{HeaderName, Request, StatusCode, Uri, request::Parts};
 use rkube_api::ingress::nginx::{AuthUrl, ExternalAuth};
 use rkube_api::uri::escape;
 use std::time::Duration;
@@ -32,6 +35,12 @@ impl Exchange<'_> {
         let response = self.subrequest(ingress, url, auth, head, edits);
         let response = tokio::time::timeout(AUTH_TIMEOUT, response).await;
         let response = response.map_err(|error| failed(&error))?.map_err(|error| failed(&error))?;
+        if !response.status().is_success()
+            && self.routing.table.options[ingress].extensions.relays_denials
+        {
+            return Err(Box::new(self.relayed(ingress, response)));
+        }
+        let (response, _) = response.into_parts();
         let all =
             |name: &HeaderName| Vec::from_iter(response.headers.get_all(name).iter().cloned());
         let mut reply = match response.status {
@@ -59,6 +68,28 @@ impl Exchange<'_> {
         Err(reply)
     }
 
+    /// The response of the authentication service for the client. That of a server outside the Ingress's namespace loses
+    /// its body and most headers, or the annotation would reveal the pages of any server that the node can reach.
+    fn relayed(&self, ingress: usize, response: Reply) -> Reply {
+        let table = &self.routing.table;
+        let is_own = table.auth_backends.get(&ingress).is_some_and(|backend| {
+            self.routing.running[*backend].upstream.exists
+                && table.backends[*backend].namespace() == Some(&table.ingresses[ingress].0)
+        });
+        let (mut head, body) = response.into_parts();
+        if is_own {
+            headers::prepare_response(&mut head);
+            return Reply::from_parts(head, body);
+        }
+        let mut reply = empty(head.status);
+        for name in [LOCATION, SET_COOKIE, WWW_AUTHENTICATE] {
+            for value in head.headers.get_all(&name) {
+                reply.headers_mut().append(&name, value.clone());
+            }
+        }
+        reply
+    }
+
     /// The sign-in page, with the request's URL as a parameter unless the annotation has that parameter.
     fn signin_url(&self, auth: &ExternalAuth) -> Option<String> {
         let page = auth.signin.as_ref()?;
@@ -78,7 +109,7 @@ impl Exchange<'_> {
         auth: &ExternalAuth,
         original: &Parts,
         edits: &Edits,
-    ) -> Result<response::Parts, AnyError> {
+    ) -> Result<Reply, AnyError> {
         let (mut head, ()) = Request::new(()).into_parts();
         head.method = auth.method.clone();
         head.headers = original.headers.clone();
@@ -108,16 +139,12 @@ impl Exchange<'_> {
         let request = Request::from_parts(head, Upload::none());
         let Some(running) = backend else {
             let mut sender = connect_by_name(host, url.port, url.is_secure).await?;
-            return Ok(sender
-                .send(request)
-                .await
-                .map_err(|error| error.into_error())?
-                .into_parts()
-                .0);
+            let response = sender.send(request).await.map_err(|error| error.into_error())?;
+            return Ok(response.map(|_| ResponseBody::Whole(None)));
         };
         let mut delivery = Delivery::new(self.client.ip);
         let response = forward(&self.connection.core.pool, running, &mut delivery, request).await;
-        Ok(response.map_err(|failure| format!("{failure:?}"))?.into_parts().0)
+        Ok(response.map_err(|failure| format!("{failure:?}"))?)
     }
 
     /// The Service that the URL names, or the backend of the Ingress that serves the URL. None for other URLs.
@@ -146,7 +173,8 @@ impl Exchange<'_> {
             backend.ok_or("the Ingress that serves auth-url must not have access control")?;
         if let Some(rule) = route.annotated.map(|index| &table.annotated[index]) {
             let exchange = Exchange { route, rule, options, ..*self };
-            *uri = exchange.rewritten(uri).map_err(|_| "failed to rewrite auth-url")?;
+            let rewritten = exchange.rewritten(uri).and_then(|uri| exchange.substituted(uri));
+            *uri = rewritten.map_err(|_| "failed to rewrite auth-url")?;
         }
         Ok(Some(&routing.running[backend]))
     }

@@ -4,6 +4,7 @@
 
 use crate::client::is_in;
 use parking_lot::Mutex;
+use rkube_api::ingress::extensions::RateLimit;
 use rkube_api::ingress::nginx::Limits;
 use rkube_net::services::Name;
 use std::collections::HashMap;
@@ -27,7 +28,17 @@ pub struct Limiter {
 struct Usage {
     /// For each rate, the time at which the client's burst is fully available again.
     drained: [Instant; 2],
+    /// The same for `rkube.dev/rate-limit`.
+    refilled: Instant,
     in_progress: u32,
+}
+
+/// The usage of a client; `None` if it is new, and too many are tracked.
+fn usage_of(clients: &mut HashMap<u64, Usage>, key: u64, now: Instant) -> Option<&mut Usage> {
+    let has_room = clients.len() < MAX_CLIENTS || clients.contains_key(&key);
+    has_room.then(|| {
+        clients.entry(key).or_insert(Usage { drained: [now; 2], refilled: now, in_progress: 0 })
+    })
 }
 
 /// Counts a request as in progress until it is dropped.
@@ -51,10 +62,7 @@ impl Limiter {
 
     fn admit_at(self: &Arc<Self>, key: u64, limits: &Limits, now: Instant) -> Option<Permit> {
         let mut clients = self.clients.lock();
-        if clients.len() >= MAX_CLIENTS && !clients.contains_key(&key) {
-            return None;
-        }
-        let usage = clients.entry(key).or_insert(Usage { drained: [now; 2], in_progress: 0 });
+        let usage = usage_of(&mut clients, key, now)?;
         let mut drained = usage.drained;
         for ((rate, seconds), drained) in
             [(limits.per_second, 1), (limits.per_minute, 60)].into_iter().zip(&mut drained)
@@ -70,16 +78,43 @@ impl Limiter {
         if limits.concurrent > 0 && usage.in_progress >= limits.concurrent {
             return None;
         }
-        *usage = Usage { drained, in_progress: usage.in_progress + 1 };
+        usage.drained = drained;
+        usage.in_progress += 1;
         Some(Permit(Some((self.clone(), key))))
+    }
+
+    /// Counts a request against `rkube.dev/rate-limit`. The error is the time until the next one is admitted.
+    pub fn take_token(
+        &self,
+        ingress: &Name,
+        client: IpAddr,
+        limit: RateLimit,
+    ) -> Result<(), Duration> {
+        self.take_token_at(self.hasher.hash_one((ingress, client)), limit, Instant::now())
+    }
+
+    fn take_token_at(&self, key: u64, limit: RateLimit, now: Instant) -> Result<(), Duration> {
+        let interval = Duration::from_secs(limit.seconds.get().into()) / limit.requests.get();
+        let mut clients = self.clients.lock();
+        let usage = usage_of(&mut clients, key, now).ok_or(interval)?;
+        let tolerance = interval.saturating_mul(limit.burst.get() - 1);
+        let delay = usage.refilled.saturating_duration_since(now).saturating_sub(tolerance);
+        if !delay.is_zero() {
+            return Err(delay);
+        }
+        usage.refilled = now.max(usage.refilled).checked_add(interval).ok_or(interval)?;
+        Ok(())
     }
 
     /// Removes the clients that no limit currently affects.
     pub fn sweep(&self) {
         let mut clients = self.clients.lock();
         let now = Instant::now();
-        clients
-            .retain(|_, usage| usage.in_progress > 0 || usage.drained.iter().any(|at| *at > now));
+        clients.retain(|_, usage| {
+            usage.in_progress > 0
+                || usage.refilled > now
+                || usage.drained.iter().any(|at| *at > now)
+        });
         clients.shrink_to_fit();
     }
 }
@@ -112,6 +147,19 @@ mod tests {
             [11, 0, 2, 11]
         );
         assert_eq!(admitted(1, 60_000), 11);
+    }
+
+    #[test]
+    fn token_bucket_admits_its_burst_and_then_its_average() {
+        let limiter = Limiter::default();
+        let start = Instant::now();
+        let limit = serde_json::from_str(r#"{"requests": 6, "seconds": 60, "burst": 3}"#).unwrap();
+        let take = |seconds| limiter.take_token_at(1, limit, start + Duration::from_secs(seconds));
+        let wait = |seconds| Err(Duration::from_secs(seconds));
+        assert_eq!(
+            [0, 0, 0, 0, 4, 10, 10].map(take),
+            [Ok(()), Ok(()), Ok(()), wait(10), wait(6), Ok(()), wait(10)]
+        );
     }
 
     #[test]

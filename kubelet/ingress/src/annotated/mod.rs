@@ -1,4 +1,4 @@
-//! Serves requests for rules with ingress-nginx annotations.
+//! Serves requests for rules with the annotations of ingress-nginx, and with rkube's extensions of them.
 //!
 //! The steps run in nginx's order: client certificate, redirects and CORS preflight, limits, access control, and then
 //! the rewrite and endpoint selection. A step that ends the request returns its response as the error.
@@ -6,6 +6,7 @@
 mod access;
 mod balancing;
 mod client_auth;
+mod compression;
 mod cors;
 mod external_auth;
 mod limits;
@@ -21,7 +22,9 @@ use crate::routing::{Routing, Running};
 use crate::rules::AnnotatedRule;
 use crate::service::{ClientConnection, Reply, blocked, empty, set_target, text_reply};
 use crate::table::Route;
-use http::header::{CONTENT_LENGTH, HOST, LOCATION, SET_COOKIE};
+use http::header::{
+    CONTENT_LENGTH, HOST, LOCATION, RETRY_AFTER, SET_COOKIE, STRICT_TRANSPORT_SECURITY,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts};
 use hyper::body::Incoming;
 use rkube_api::extensions::acme::CHALLENGE_PATH;
@@ -77,9 +80,11 @@ pub async fn serve(
     let exchange = Exchange { connection, routing, route, rule, options, client, variables };
     let cors = cors::headers(&options.cors, request.headers());
     let is_preflight = cors.is_some() && request.method() == Method::OPTIONS;
+    let accepts_gzip = options.extensions.compresses && compression::is_accepted(&request);
     let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);
     cors::apply(&options.cors, cors, reply.headers_mut());
-    reply
+    exchange.edit_response(reply.headers_mut());
+    if options.extensions.compresses { compression::apply(reply, accepts_gzip) } else { reply }
 }
 
 impl Exchange<'_> {
@@ -89,6 +94,7 @@ impl Exchange<'_> {
         self.check_host()?;
         self.check_certificate(&mut edits)?;
         self.check_redirects()?;
+        self.check_url_redirects(&head.method)?;
         if is_preflight {
             return Ok(empty(StatusCode::NO_CONTENT));
         }
@@ -96,6 +102,7 @@ impl Exchange<'_> {
         let permit = self.connection.core.limiter.admit(name, self.client.ip, &self.options.limits);
         let permit =
             permit.ok_or_else(|| reject(StatusCode::SERVICE_UNAVAILABLE, "rate limit exceeded"))?;
+        self.check_rate()?;
         self.check_size(&head.headers)?;
         self.check_access(self.route.ingress, &head, &mut edits).await?;
         let route = self.choose_route(&head.headers);
@@ -103,7 +110,7 @@ impl Exchange<'_> {
         if !self.has_same_access(route.ingress) {
             self.check_access(route.ingress, &head, &mut edits).await?;
         }
-        head.uri = self.rewritten(&head.uri)?;
+        head.uri = self.substituted(self.rewritten(&head.uri)?)?;
         let Options { upstream_host, forwarded_prefix, .. } = self.options;
         for (name, template) in [(HOST, upstream_host), (FORWARDED_PREFIX, forwarded_prefix)] {
             let text = template.as_ref().map(|template| self.expand(template, self.path()));
@@ -126,8 +133,10 @@ impl Exchange<'_> {
             Delivery { endpoint: pinned, connect_timeout, ..Delivery::new(self.client.ip) };
         let progress = Progress::default();
         let edit = |head: &mut Parts, body: &mut Upload| {
-            body.reserved = edits.request.iter().map(|(name, _)| name.clone()).collect();
+            let own = &self.options.extensions.request_headers;
+            body.reserved = edits.request.iter().chain(own).map(|(name, _)| name.clone()).collect();
             headers::replace(&mut head.headers, edits.request);
+            headers::replace(&mut head.headers, own.clone());
             headers::replace(&mut head.headers, edits.certificate);
             progress.observe(body, self.options.max_body_size);
             Ok(())
@@ -143,6 +152,17 @@ impl Exchange<'_> {
             reply.headers_mut().append(SET_COOKIE, cookie);
         }
         Ok(reply)
+    }
+
+    fn edit_response(&self, headers: &mut HeaderMap) {
+        for (name, value) in &self.options.extensions.response_headers {
+            match value {
+                // RFC 6797 forbids this header without TLS.
+                Some(_) if name == STRICT_TRANSPORT_SECURITY && !self.client.is_secure => {}
+                Some(value) => _ = headers.insert(name, value.clone()),
+                None => _ = headers.remove(name),
+            }
+        }
     }
 
     /// The request's path before any rewrite.
@@ -184,21 +204,42 @@ impl Exchange<'_> {
             .app_root
             .as_ref()
             .filter(|root| canonical(self.path()) == "/" && root.as_str() != "/");
-        let (target, status) = match (app_root, &redirects.temporary, &redirects.permanent) {
-            (Some(root), ..) => {
-                let Variables { scheme, authority, .. } = self.variables;
-                let root = root.expand(&self.variables, &[]);
-                return Err(redirect(StatusCode::FOUND, &format!("{scheme}://{authority}{root}")));
-            }
-            (_, Some(target), _) => {
-                (target, redirects.temporary_status.unwrap_or(StatusCode::FOUND))
-            }
-            (.., Some(target)) => {
-                (target, redirects.permanent_status.unwrap_or(StatusCode::MOVED_PERMANENTLY))
-            }
-            _ => return Ok(()),
-        };
+        if let Some(root) = app_root {
+            let Variables { scheme, authority, .. } = self.variables;
+            let root = root.expand(&self.variables, &[]);
+            return Err(redirect(StatusCode::FOUND, &format!("{scheme}://{authority}{root}")));
+        }
+        let Some((target, status)) = redirects.of_all_requests() else { return Ok(()) };
         Err(redirect(status, &self.expand(target, self.path())))
+    }
+
+    /// Applies `rkube.dev/redirects`. Only the statuses 307 and 308 make a client repeat another method than `GET`.
+    fn check_url_redirects(&self, method: &Method) -> Step {
+        for substitution in &self.options.extensions.redirects {
+            let url = self.variables.url();
+            let Some(target) = substitution.apply(&url).filter(|target| *target != url) else {
+                continue;
+            };
+            let status = match (substitution.permanent, method == Method::GET) {
+                (true, true) => StatusCode::MOVED_PERMANENTLY,
+                (true, false) => StatusCode::PERMANENT_REDIRECT,
+                (false, true) => StatusCode::FOUND,
+                (false, false) => StatusCode::TEMPORARY_REDIRECT,
+            };
+            return Err(redirect(status, &target));
+        }
+        Ok(())
+    }
+
+    fn check_rate(&self) -> Step {
+        let Some(limit) = self.options.extensions.rate_limit else { return Ok(()) };
+        let name = &self.routing.table.ingresses[self.route.ingress];
+        self.connection.core.limiter.take_token(name, self.client.ip, limit).map_err(|delay| {
+            let mut reply = reject(StatusCode::TOO_MANY_REQUESTS, "rate limit exceeded");
+            let seconds = delay.as_secs() + u64::from(delay.subsec_nanos() > 0);
+            reply.headers_mut().insert(RETRY_AFTER, seconds.into());
+            reply
+        })
     }
 
     fn redirect_to_https(&self) -> Box<Reply> {
@@ -238,18 +279,32 @@ impl Exchange<'_> {
         if template.is_url() {
             return Err(redirect(StatusCode::FOUND, &target));
         }
-        if !target.starts_with('/') {
-            target.insert(0, '/');
+        with_target(uri.clone(), target)
+    }
+
+    /// A URI after `rkube.dev/rewrites`.
+    fn substituted(&self, mut uri: Uri) -> Step<Uri> {
+        for substitution in &self.options.extensions.rewrites {
+            let Some(mut target) = substitution.apply(uri.path()) else { continue };
+            target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+            uri = with_target(uri, target)?;
         }
-        // With the path `/app(.*)` and the target `/static/$1`, a request for `/app../x` would leave `/static`.
-        if has_dot_segment(target.split('?').next().unwrap_or_default()) {
-            return Err(reject(StatusCode::BAD_REQUEST, "the rewritten path has a dot segment"));
-        }
-        let mut uri = uri.clone();
-        set_target(&mut uri, target)
-            .map_err(|_| reject(StatusCode::URI_TOO_LONG, "the rewritten path is too long"))?;
         Ok(uri)
     }
+}
+
+/// A URI with a rewritten path and query.
+fn with_target(mut uri: Uri, mut target: String) -> Step<Uri> {
+    if !target.starts_with('/') {
+        target.insert(0, '/');
+    }
+    // With the path `/app(.*)` and the target `/static/$1`, a request for `/app../x` would leave `/static`.
+    if has_dot_segment(target.split('?').next().unwrap_or_default()) {
+        return Err(reject(StatusCode::BAD_REQUEST, "the rewritten path has a dot segment"));
+    }
+    set_target(&mut uri, target)
+        .map_err(|_| reject(StatusCode::URI_TOO_LONG, "the rewritten path is too long"))?;
+    Ok(uri)
 }
 
 fn reject(status: StatusCode, text: &str) -> Box<Reply> {

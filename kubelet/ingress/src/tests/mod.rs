@@ -2,9 +2,11 @@
 
 mod annotated;
 mod client_auth;
+mod extensions;
 mod gateway;
 mod harness;
 mod http1;
 mod http2;
 mod route_test;
+mod shared_ports;
 mod tls;

@@ -1,14 +1,15 @@
 //! The equivalent of Docker's embedded DNS server: one for each pod with Docker networks, at [`RESOLVER`] in the pod's
 //! network namespace.
 //!
-//! It resolves the pod's [`aliases`](super::aliases) and cluster names itself. It forwards all other queries from the
-//! pod's namespace, so that they are subject to the pod's NetworkPolicies and reach nothing that the pod cannot.
+//! It resolves the pod's [`aliases`](super::aliases), cluster names and the sites of the pod's namespace itself. It
+//! forwards all other queries from the pod's network namespace, so that they are subject to the pod's NetworkPolicies and
+//! reach nothing that the pod cannot.
 //!
 //! The sockets are bound to ephemeral ports, so that a server in the pod can bind port 53 on all addresses. Stateless
 //! nftables rules in the pod's namespace translate the ports, and disappear with it.
 
 use super::aliases::Client;
-use super::message::{Code, Question, Reply};
+use super::message::{Code, Question, Reply, kind};
 use super::names::{Data, ResourceRecord, address_of};
 use super::resolver::{Outcome, Resolver, TTL};
 use super::server::{Responder, serve};
@@ -135,6 +136,9 @@ impl PodResolver {
         if self.cluster.resolver.is_cluster_name(question) {
             return Step::Cluster;
         }
+        if let Some(step) = self.of_own_site(question) {
+            return step;
+        }
         let is_single_label = !question.name.is_empty() && !question.name.contains('.');
         let is_local = is_single_label || reversed(&question.name).is_some_and(is_private);
         if is_single_label && !self.cluster.resolver.services().read().are_complete() {
@@ -159,6 +163,17 @@ impl PodResolver {
             (true, true) => Step::Wait(Code::NameError),
             (true, false) => Step::Respond(Code::NoError, records),
         })
+    }
+
+    /// The step for the addresses of a site of the pod's namespace. Its other records, such as MX, are the public ones.
+    fn of_own_site(&self, question: &Question) -> Option<Step> {
+        if ![kind::A, kind::AAAA].contains(&question.kind) {
+            return None;
+        }
+        let services = self.cluster.resolver.services().read();
+        let addresses =
+            services.local_proxy.addresses_of(&self.pod.client.namespace, &question.name)?;
+        Some(Step::Respond(Code::NoError, addresses.iter().copied().map(Data::Address).collect()))
     }
 
     /// The response for a step; `None` if it needs upstream servers.
@@ -255,7 +270,6 @@ fn is_private(ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::aliases::tests::{add, client};
-    use super::super::message::kind;
     use super::*;
     use crate::services::Services;
     use crate::services::testing::services;
@@ -303,6 +317,31 @@ mod tests {
             resolver.pod.has_own_upstreams = true;
             assert_eq!(step(&resolver, name), Step::Forward);
         }
+    }
+
+    #[test]
+    fn only_the_addresses_of_the_namespaces_own_sites_lead_to_the_proxy() {
+        let mut known = services(&[]);
+        let proxy: IpAddr = [10, 42, 1, 1].into();
+        known.local_proxy.addresses = vec![proxy];
+        for (namespace, host) in
+            [("shop", "shop.example"), ("shop", "*.shop.example"), ("other", "bank.example")]
+        {
+            known.local_proxy.sites.entry(namespace.into()).or_default().insert(host.into());
+        }
+        let resolver = resolver(known);
+        for name in ["Shop.example", "www.shop.example"] {
+            assert_eq!(
+                step(&resolver, name),
+                Step::Respond(Code::NoError, vec![Data::Address(proxy)]),
+                "{name}"
+            );
+        }
+        for name in ["bank.example", "a.b.shop.example"] {
+            assert_eq!(step(&resolver, name), Step::Forward, "{name}");
+        }
+        let other_record = Question::read(&Question::build("shop.example", kind::SRV)).unwrap();
+        assert_eq!(resolver.step(&other_record), Step::Forward);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 mod chains;
 pub mod departure;
 pub mod frontends;
+mod local_proxy;
 pub mod node_ports;
 mod object;
 pub mod proxy;
@@ -14,6 +15,8 @@ mod selection;
 mod slots;
 mod table;
 pub mod unreachable;
+
+pub use local_proxy::LocalProxy;
 
 use crate::nft::Protocol;
 use ipnet::IpNet;
@@ -94,6 +97,8 @@ pub struct Service {
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`
     pub external_local: bool,
+    /// See [`rkube_api::extensions::balancer::can_share_ports`].
+    pub can_share_ports: bool,
     /// `publishNotReadyAddresses`
     pub publishes_unready: bool,
     /// Another service proxy implements this Service.
@@ -202,6 +207,7 @@ pub struct Services {
     /// The Services that were written, or whose slices were, since [`Services::take_changed`].
     changed: BTreeSet<Name>,
     unreachable: Unreachable,
+    pub local_proxy: LocalProxy,
 }
 
 impl Services {

@@ -2,11 +2,10 @@
 //! [`crate::loopback`].
 
 use super::selection::select_endpoints;
-use super::{Name, NodeInfo, Services, Target};
+use super::{Name, NodeInfo, Service, Services, Target};
 use crate::loopback::{Forward, Forwards};
 use crate::nft::Protocol;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// This node's load balancer ports, with their Services.
@@ -18,9 +17,21 @@ pub fn balanced(services: &Services, here: &NodeInfo) -> BTreeMap<(Protocol, u16
     ports.collect()
 }
 
+/// The Services on whose behalf the node's Ingress proxy may listen, each with the port. They need not list this node,
+/// because a conflict removes it from them.
+pub fn shared(services: &Services) -> BTreeSet<(Name, (Protocol, u16))> {
+    let mut shared = BTreeSet::new();
+    for (name, service) in services.iter().filter(|(_, service)| service.can_share_ports) {
+        let ports = service.ports.iter().filter(|port| port.protocol == Protocol::Tcp);
+        let ports = ports.filter(|port| services.local_proxy.shared_ports.contains(&port.port));
+        shared.extend(ports.map(|port| (name.clone(), (port.protocol, port.port))));
+    }
+    shared
+}
+
 /// The virtual IPs that this node may claim, with their Services.
 pub fn own_addresses(services: &Services, here: &NodeInfo) -> BTreeMap<IpAddr, Name> {
-    let serves = |name: &Name, service: &super::Service| {
+    let serves = |name: &Name, service: &Service| {
         !here.is_excluded && (!service.external_local || services.local_endpoints(name) > 0)
     };
     let all = services.iter().filter(|(name, service)| serves(name, service));
@@ -28,28 +39,23 @@ pub fn own_addresses(services: &Services, here: &NodeInfo) -> BTreeMap<IpAddr, N
     own.flat_map(|(ips, name)| ips.iter().map(|ip| (ip, name.clone()))).collect()
 }
 
-/// The LoadBalancer Service that uses this TCP port of the node and was created before `moment`.
-pub fn balanced_since<'a>(
+/// The LoadBalancer Service that uses this TCP port of the node.
+pub fn balancer_of<'a>(
     services: &'a Services,
     here: &NodeInfo,
     port: u16,
-    moment: Option<&Time>,
-) -> Option<&'a Name> {
-    let has = |service: &super::Service| {
-        let mut ports = service.ports.iter();
-        service.since.as_ref() < moment
-            && service.is_balanced_by(here)
-            && ports.any(|p| (p.protocol, p.port) == (Protocol::Tcp, port))
-    };
-    services.iter().find_map(|(name, service)| has(service).then_some(name))
+) -> Option<(&'a Name, &'a Service)> {
+    services.iter().find(|(_, service)| {
+        service.is_balanced_by(here)
+            && service.ports.iter().any(|p| (p.protocol, p.port) == (Protocol::Tcp, port))
+    })
 }
 
 /// The forwarding rules for node ports and load balancer ports.
 pub fn forwards(services: &Services, here: &NodeInfo) -> Forwards {
     let mut all = Forwards::new();
-    let own = |service: &&super::Service| {
-        matches!(service.target, Target::Address(_)) && !service.foreign_proxy
-    };
+    let own =
+        |service: &&Service| matches!(service.target, Target::Address(_)) && !service.foreign_proxy;
     for (name, service) in services.iter().filter(|(_, service)| own(service)) {
         let is_balanced = service.is_balanced_by(here);
         for port in &service.ports {

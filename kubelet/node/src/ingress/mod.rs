@@ -21,8 +21,8 @@ use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::nginx::range;
 use rkube_api::ingress::{Classes, name_of};
-use rkube_ingress::{Handover, Metrics, RouteTester, Table};
-use rkube_net::services::{Name, NodeInfo, Services};
+use rkube_ingress::{Handover, Metrics, RouteTester, Socket, Table};
+use rkube_net::services::{LocalProxy, Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
@@ -93,12 +93,17 @@ pub async fn follow(
     let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
     let metrics = Metrics::default();
     let mut wanted = Wanted::default();
+    // Until the proxy takes these ports over, their holder must not count as a conflict with a load balancer.
+    known.services.write().local_proxy.shared_ports = known.handover.held_ports();
     loop {
         // Classes and settings are not watched while there is nothing to serve.
         wanted.classes = None;
         wanted.address = None;
         wanted.acme_hosts = None;
         while wanted.is_empty() {
+            if wanted.are_listed {
+                known.services.write().local_proxy = LocalProxy::default();
+            }
             watches.next(&mut wanted).await;
         }
         let shown = metrics.clone();
@@ -161,6 +166,7 @@ async fn serve(
         // Batch the events that have arrived meanwhile.
         while watches.next(wanted).now_or_never().is_some() {}
         wanted.take_here(&known.here.borrow_and_update());
+        wanted.take_balancers(runner.balancers(&known.services.read(), &known.here.borrow()));
         let Some(table) = wanted.table() else { continue };
         secrets.follow(&table);
         let is_read = secrets.are_read()
@@ -172,15 +178,14 @@ async fn serve(
         if waits && !runner.is_open() {
             continue;
         }
-        let is_ok = {
+        let (is_ok, local_proxy) = {
             let services = known.services.read();
             let here = known.here.borrow();
-            runner.serve(
-                &table,
-                &secrets,
-                &ClusterView { ingresses: &wanted.ingresses, services: &services, here: &here },
-            )
+            let around =
+                ClusterView { ingresses: &wanted.ingresses, services: &services, here: &here };
+            (runner.serve(&table, &secrets, &around), runner.local_proxy(&table, &around))
         };
+        known.services.write().local_proxy = local_proxy;
         known.route_tester.send_replace(runner.tester());
         let served_address = if runner.is_open() { wanted.address } else { None };
         publish_address(known.address, served_address);
@@ -209,6 +214,8 @@ struct Wanted {
     address: Option<Dual<IpAddr>>,
     /// The hosts with automatic certificates; `None` before the initial list.
     acme_hosts: Option<HashMap<String, acme::Host>>,
+    /// The load balancers that get the hosts which no rule names.
+    balancers: BTreeMap<Socket, Name>,
     /// The cached routing table, cleared on each change.
     table: Option<Arc<Table>>,
 }
@@ -274,10 +281,18 @@ impl Wanted {
             Ok(maps) => maps.into_iter().flat_map(|map| map.data).flatten(),
             Err(error) => return tracing::warn!(%error, "failed to watch the ACME challenges"),
         };
-        let hosts =
-            entries.map(|(name, text)| (name, serde_json::from_str(&text).unwrap_or_default()));
+        let hosts = entries.map(|(key, text)| {
+            (acme::host_of_key(&key), serde_json::from_str(&text).unwrap_or_default())
+        });
         self.acme_hosts = Some(hosts.collect());
         self.table = None;
+    }
+
+    fn take_balancers(&mut self, balancers: BTreeMap<Socket, Name>) {
+        if self.balancers != balancers {
+            self.balancers = balancers;
+            self.table = None;
+        }
     }
 
     fn take_here(&mut self, here: &NodeInfo) {
@@ -294,6 +309,12 @@ impl Wanted {
         let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
         let make = || {
             let mut table = Table::new(self.ingresses.values().filter(ours));
+            // Without a rule for a certain host, the proxy would pass everything on.
+            if table.has_hosts() {
+                for (socket, service) in &self.balancers {
+                    table.add_fallback(*socket, service.clone());
+                }
+            }
             table.acme_hosts = self.acme_hosts.clone().unwrap_or_default();
             Arc::new(match &self.gateways {
                 Some(objects) if is_entrance => table.with_gateways(objects),

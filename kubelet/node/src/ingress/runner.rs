@@ -6,11 +6,13 @@ use super::certificates::Secrets;
 use crate::annotate::Annotation;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
+use rkube_api::extensions::acme;
 use rkube_api::gateway::Object;
 use rkube_api::ingress::CLOSED_PORTS;
+
 use rkube_ingress::{Handover, Metrics, Proxy, RouteTester, Settings, Socket, Table, Upstream};
-use rkube_net::services::node_ports::balanced_since;
-use rkube_net::services::{Name, NodeInfo, Services};
+use rkube_net::services::node_ports::balancer_of;
+use rkube_net::services::{LocalProxy, Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::event::reference;
 use rkube_runtime::{EventType, Recorder};
@@ -21,6 +23,9 @@ use std::sync::Arc;
 /// How many objects of each kind get an event about a port that cannot be opened. The limit is low because every node
 /// emits them.
 const MAX_NOTIFIED: usize = 10;
+
+/// The port of URLs with `https`.
+const HTTPS_PORT: u16 = 443;
 
 /// The cluster state that decides who owns a port and which objects get events.
 pub struct ClusterView<'a> {
@@ -37,16 +42,19 @@ struct Users<'a> {
 }
 
 impl ClusterView<'_> {
-    /// If a LoadBalancer Service wants the same port as `users`, the oldest object gets it on every node.
+    /// If a LoadBalancer Service wants the same port as `users` and does not share it, the oldest object gets it on
+    /// every node.
     fn may_open(&self, users: &Users, port: u16) -> Result<(), Error> {
         let ingresses = users.ingresses.iter().map(|ingress| &ingress.metadata);
         let all = ingresses.chain(users.gateways.iter().map(|gateway| &gateway.metadata));
         let first = all.filter_map(|metadata| metadata.creation_timestamp.as_ref()).min();
-        match balanced_since(self.services, self.here, port, first) {
-            Some((namespace, name)) => Err(Error::other(format!(
-                "the port is in use by the older LoadBalancer Service {namespace}/{name}"
-            ))),
-            None => Ok(()),
+        match balancer_of(self.services, self.here, port) {
+            Some(((namespace, name), service)) if service.since.as_ref() < first => {
+                Err(Error::other(format!(
+                    "the port is in use by the older LoadBalancer Service {namespace}/{name}"
+                )))
+            }
+            _ => Ok(()),
         }
     }
 }
@@ -118,6 +126,41 @@ impl ProxyRunner {
         self.proxy.as_ref().map(Proxy::tester)
     }
 
+    /// The load balancers that can share the sockets of Ingresses.
+    pub fn balancers(&self, services: &Services, here: &NodeInfo) -> BTreeMap<Socket, Name> {
+        let sharing = |socket: Socket| {
+            let (name, service) = balancer_of(services, here, socket.port)?;
+            service.can_share_ports.then(|| (socket, name.clone()))
+        };
+        self.settings.sockets().into_iter().filter_map(sharing).collect()
+    }
+
+    /// What the rest of the node must know about the proxy, after [`ProxyRunner::serve`].
+    pub fn local_proxy(&self, table: &Table, around: &ClusterView) -> LocalProxy {
+        let Some(proxy) = self.proxy.as_ref().filter(|_| table.has_hosts()) else {
+            return LocalProxy::default();
+        };
+        let mut sockets = self.settings.sockets();
+        sockets.retain(|socket| proxy.is_open(*socket));
+        let mut local = LocalProxy {
+            shared_ports: sockets.iter().map(|socket| socket.port).collect(),
+            ..LocalProxy::default()
+        };
+        if sockets.contains(&Socket { port: HTTPS_PORT, is_secure: true }) {
+            local.addresses =
+                around.here.proxy_sources.iter().map(|(_, gateway)| *gateway).collect();
+        }
+        for (host, (namespace, _)) in &table.certificates {
+            // Any other certificate may be one that only a proxy in front of the nodes trusts.
+            let is_automatic =
+                table.acme_hosts.get(host).is_some_and(|owner| owner.namespace == *namespace);
+            if is_automatic || acme::is_local(host) {
+                local.sites.entry(namespace.clone()).or_default().insert(host.clone());
+            }
+        }
+        local
+    }
+
     /// Serves this table, or stops the proxy if the table is empty. Returns false if a retry is needed.
     pub fn serve(&mut self, table: &Arc<Table>, secrets: &Secrets, around: &ClusterView) -> bool {
         let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
@@ -147,7 +190,13 @@ impl ProxyRunner {
             proxy.update(table.clone(), next.1.clone(), secrets.of(table));
             self.applied = Some(next);
         }
-        let errors = proxy.open(|at| around.may_open(&self.users(at, table, around), at.port));
+        let errors = proxy.open(|at| {
+            if table.shares(at) {
+                Ok(())
+            } else {
+                around.may_open(&self.users(at, table, around), at.port)
+            }
+        });
         self.proxy = Some(proxy);
         self.notified.retain(|(socket, _)| errors.iter().any(|(closed, _)| closed == socket));
         for (socket, error) in &errors {

@@ -4,7 +4,9 @@ use super::{policy, selection};
 use crate::cluster::{Cluster, Read};
 use crate::nearest::nearest;
 use crate::object::{counted, joined, plain, shown};
+use crate::rules::compose;
 use crate::{Diagnosis, Finding, Remedy};
+use rkube_api::ingress::Annotations;
 use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, text};
 use serde_json::{Value, json};
@@ -22,8 +24,16 @@ pub struct Backend<'a> {
     pointers: Vec<String>,
 }
 
-/// The distinct backends in the object's own namespace. The conditions of a route cover the others.
+/// The distinct backends in the object's own namespace. The conditions of a route cover the others. An
+/// Ingress that redirects all requests uses none.
 pub fn backends<'a>(owner: &'a Value) -> Vec<Backend<'a>> {
+    let annotations =
+        (owner["kind"] == kinds::INGRESS.name).then(|| Annotations::of_json(owner)).flatten();
+    if annotations
+        .is_some_and(|annotations| annotations.options.redirects.of_all_requests().is_some())
+    {
+        return Vec::new();
+    }
     let mut found: Vec<Backend<'a>> = Vec::new();
     let mut add = |reference: &'a Value, requests: String, pointer: String| {
         let Some(service) = reference["name"].as_str() else { return };
@@ -156,6 +166,8 @@ impl<'a> Backend<'a> {
             let value = if is_ingress { json!({"number": number}) } else { number.clone() };
             self.change(format!("route to the Service's port {number}"), "port", &value)
         });
+        let change =
+            compose::open_port(service, &plain(self.port)).filter(|_| ports.is_empty()).or(change);
         let existing = joined(ports.iter().map(|port| match port["name"].as_str() {
             Some(name) => format!("{} ({name})", port["port"]),
             None => port["port"].to_string(),

@@ -116,13 +116,20 @@ fn failure(object: &Value, status: &Status, problem: &Problem, now: Timestamp) -
             Remedy::new("correct the request").run(namespace(object), "edit {}", &[&shown(object)])
         }
         Cause::Wildcard => {
-            Remedy::new("list each host, or install cert-manager, which supports DNS-01")
+            Remedy::new("list each host, or have an administrator add the domain to dns-domains")
+                .run(system, "edit configmap {}", &[settings])
         }
         Cause::HostTaken => {
             Remedy::new("use another host, or have it removed from the other namespace")
         }
         Cause::Dns => Remedy::new(
             "point all A and AAAA records at the nodes; if the address is that of their router or cloud VM, open port 80 there",
+        ),
+        Cause::DnsCredentials => Remedy::new(
+            "have an administrator correct the Secret kube-system/acme-dns, or the key's permissions at the DNS provider",
+        ),
+        Cause::DnsZone => Remedy::new(
+            "give the host a CNAME record _acme-challenge that leads into a zone of the DNS provider, and check the NS records of that zone",
         ),
         Cause::PortClosed => {
             Remedy::new("free port 80 on the nodes, and open it to the internet in all firewalls")

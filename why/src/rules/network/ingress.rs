@@ -11,13 +11,14 @@ use crate::rules::status;
 use crate::{Diagnosis, Finding, Remedy};
 use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::extensions::acme;
+use rkube_api::extensions::balancer::INGRESS_PORTS;
 use rkube_api::ingress::annotations::{BLOCKED_REASON, IGNORED_REASON, Scope};
 use rkube_api::ingress::{
     Annotations, CLOSED_PORTS, CONTROLLER, IMPLICIT_CLASSES, OLD_CLASS, class_of, is_canary, lost,
-    name_of, rules,
+    name_of, rules, serves_all_hosts,
 };
 use rkube_api::kinds;
-use rkube_api::object::{list, name, namespace, text};
+use rkube_api::object::{list, name, namespace, number, text};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -48,6 +49,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         diagnosis.findings.extend(annotations(object, &ingress, &neighbors));
         diagnosis.findings.extend(ingress_secrets::credentials(cluster, object, &ingress));
         diagnosis.findings.extend(unserved_paths(object, &ingress, &neighbors));
+        diagnosis.findings.extend(hosts_of_balancer(cluster, object, &ingress));
     } else {
         class(cluster, object, &ingress, &mut diagnosis);
     }
@@ -171,18 +173,50 @@ fn unserved_paths(object: &Value, ingress: &Ingress, neighbors: &[Ingress]) -> V
     findings
 }
 
+/// Reports a rule for all hosts if a load balancer shares the proxy's ports, and gets the hosts that no rule names.
+fn hosts_of_balancer(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress) -> Option<Finding> {
+    if !serves_all_hosts(ingress) || has_closed_port(cluster) {
+        return None;
+    }
+    let nodes = cluster.quietly(|| cluster.metadata(kinds::NODE, ""))?;
+    let proxy_ports = BTreeSet::from_iter(nodes.iter().flat_map(|node| {
+        let ports = node["metadata"]["annotations"][INGRESS_PORTS].as_str().unwrap_or("80,443");
+        ports.split(',').filter_map(|port| port.parse::<i64>().ok())
+    }));
+    let shares_port = |service: &&Value| {
+        let is_at_nodes = list(&service["status"]["loadBalancer"]["ingress"])
+            .iter()
+            .any(|entry| entry["ipMode"] == "Proxy");
+        let mut tcp_ports =
+            list(&service["spec"]["ports"]).iter().filter(|port| port["protocol"] == "TCP");
+        is_at_nodes && tcp_ports.any(|port| proxy_ports.contains(&number(&port["port"])))
+    };
+    let balancer =
+        cluster.quietly(|| cluster.list(kinds::SERVICE, ""))?.iter().find(shares_port)?;
+    let cause = format!(
+        "its rules without a host get no requests, because the LoadBalancer Service {}/{} gets the hosts that no rule names",
+        namespace(balancer),
+        name(balancer)
+    );
+    let remedy = Remedy::new("name the hosts").run(namespace(object), "edit {}", &[&shown(object)]);
+    Some(Finding::error("HostsGoToLoadBalancer", object, cause).remedy(remedy))
+}
+
+/// Whether the proxy of some node may be unable to open a port.
+fn has_closed_port(cluster: &Cluster<'_>) -> bool {
+    let is_closed = |node: &Value| !text(&node["metadata"]["annotations"][CLOSED_PORTS]).is_empty();
+    let nodes = cluster.quietly(|| cluster.metadata(kinds::NODE, ""));
+    nodes.is_none_or(|nodes| nodes.iter().any(is_closed))
+}
+
 /// Reports the Warning events that no other rule covers, such as a port that a node cannot open.
 fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
     // The event outlasts the fault, but the node's annotation does not.
-    let has_closed_port = || {
-        let is_closed =
-            |node: &Value| !text(&node["metadata"]["annotations"][CLOSED_PORTS]).is_empty();
-        let nodes = cluster.quietly(|| cluster.metadata(kinds::NODE, ""));
-        nodes.is_none_or(|nodes| nodes.iter().any(is_closed))
-    };
     let is_current = |event: &&Value| match text(&event["reason"]) {
         BLOCKED_REASON | IGNORED_REASON | acme::FAILED_REASON => false,
-        reason => addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port()),
+        reason => {
+            addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port(cluster))
+        }
     };
     let finding = |event: &Value| {
         let reason = text(&event["reason"]);

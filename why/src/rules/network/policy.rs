@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::collection::Item;
 use crate::object::{counted, joined, shown};
 use crate::remedy::Workload;
+use crate::rules::compose;
 use crate::rules::labels::{Correction, labels_text, of_pods, workloads};
 use crate::{Diagnosis, Finding, Remedy, Severity};
 use rkube_api::kinds;
@@ -249,9 +250,11 @@ pub(super) fn of_proxy<'a>(
         port.number,
         shown(service)
     );
+    let add_rule = || denied.allow("add a rule for the proxy".into(), Some(proxy));
+    let remedy = compose::open_port(pod, &port.number.to_string()).unwrap_or_else(add_rule);
     let finding = Finding::error("PolicyBlocksProxy", denied.policy(), cause)
         .part(format!("{} port {}", shown(service), port.number))
-        .remedy(denied.allow("add a rule for the proxy".into(), Some(proxy)));
+        .remedy(remedy);
     diagnosis.findings = denied.explain(cluster, finding);
     diagnosis
 }
