@@ -20,11 +20,11 @@ NEEDED := gcc:gcc /usr/include/stdio.h:libc6-dev containerd:containerd ctr:conta
 ROOTLESS_NEEDED := newuidmap:uidmap slirp4netns:slirp4netns
 ROOT_NEEDED := mkfs.ext4:e2fsprogs
 NEEDED += $(if $(filter-out 0,$(shell id -u)),$(ROOTLESS_NEEDED),$(ROOT_NEEDED))
-# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA,
+# Test dependencies: a browser, a tool to edit its trust store, WireGuard on any kernel, a fake clock, an ACME CA, dig,
 # restic with a database to back up, btrfs for standby copies, xz to write archives, and rsync for the cache of CI.
 TEST_NEEDED := chromium-headless-shell:chromium-headless-shell certutil:libnss3-tools \
 	wg:wireguard-tools wireguard-go:wireguard-go faketime:faketime pebble:pebble openssl:openssl restic:restic sqlite3:sqlite3 \
-	btrfs:btrfs-progs jq:jq xz:xz-utils rsync:rsync
+	btrfs:btrfs-progs jq:jq xz:xz-utils rsync:rsync dig:bind9-dnsutils
 # The baselines that the benchmarks compare against, a browser and a load generator.
 BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell etcd:etcd-server haproxy:haproxy wrk:wrk \
 	restic:restic btrfs:btrfs-progs jq:jq
@@ -419,6 +419,18 @@ e2e-tools: target/openssh/bin/sshd
 target/openssh/bin/sshd:
 	micromamba create -qy -p $(CURDIR)/target/openssh -c conda-forge openssh \
 		|| { echo 'install micromamba, or put ssh, ssh-keygen and sshd into $(@D)' >&2; exit 1; }
+
+# The proxies that Compose projects bring.
+e2e-tools: target/proxies/bin/traefik
+target/proxies/bin/traefik:
+	micromamba create -qy -p $(CURDIR)/target/proxies -c conda-forge traefik=3 caddy=2 \
+		|| { echo 'install micromamba, or put static builds of traefik 3 and caddy 2 into $(@D)' >&2; exit 1; }
+
+# BIND is only unpacked, because its package would start a server too. The package of dig brings its dependencies.
+e2e-tools: target/bind/usr/sbin/named
+target/bind/usr/sbin/named: | test-packages clients
+	mkdir -p target/bind && cd target/bind && apt-get download -qq -o APT::Sandbox::User=root bind9 bind9-libs
+	for deb in target/bind/*.deb; do dpkg-deb -x $$deb target/bind && rm $$deb || exit; done
 
 ## Test backups of the cluster's objects to a bucket of `rclone serve s3`
 test-s3: $(S3_TOOLS)

@@ -35,7 +35,7 @@ mkdir -p "$share/man/man1"
 $emulator "$root/usr/bin/rkube" man-pages "$share/man/man1"
 # Keep the repository's layout, so that relative links between the pages work.
 install -D -m 644 -t "$share/doc/rkube" LICENSE CHANGELOG.md SECURITY.md
-install -D -m 644 -t "$share/doc/rkube/docs" docs/*.md
+install -D -m 644 -t "$share/doc/rkube/docs" docs/*.md docs/*.json
 install -D -m 644 -t "$share/doc/rkube/docs/reference" docs/reference/*.md
 packaging/licenses.sh "$target" >"$share/doc/rkube/LICENSES-OF-OTHERS"
 gzip -9n "$share"/man/man1/* "$share/doc/rkube/LICENSES-OF-OTHERS"

@@ -16,8 +16,8 @@ mod tools;
 use administration::{cleanup, host_changes, operations, operators, site_restore};
 use docker::{
     builds, compose, compose_commands, compose_containers, compose_domains, compose_faults,
-    compose_sites, compose_updates, docker_commands, docker_pods, docker_volumes, random_compose,
-    shared_images, tenants,
+    compose_routes, compose_schedules, compose_sites, compose_updates, docker_commands,
+    docker_pods, docker_volumes, random_compose, shared_images, tenants,
 };
 use libtest_mimic::Arguments;
 use network::{
@@ -57,6 +57,7 @@ const SHARDS: &[Shard] = &[
             ("compose_containers", OnCluster(compose_containers::TESTS)),
             ("compose_updates", OnCluster(compose_updates::TESTS)),
             ("compose_domains", OnCluster(compose_domains::TESTS)),
+            ("compose_schedules", OnCluster(compose_schedules::TESTS)),
             ("shared_images", OnCluster(shared_images::TESTS)),
             ("tenants", OnCluster(tenants::TESTS)),
         ],
@@ -164,6 +165,7 @@ const SHARDS: &[Shard] = &[
             ("compose_faults", OnCluster(compose_faults::TESTS)),
             ("docker_commands", OnCluster(docker_commands::FAULTS)),
             ("compose_sites", OnCluster(compose_sites::TESTS)),
+            ("compose_routes", OnCluster(compose_routes::TESTS)),
             ("failures", OnCluster(failures::TESTS)),
         ],
     },

@@ -13,6 +13,8 @@ pub struct Inputs {
     /// The services to plan, from [`Model::select`](crate::Model::select); all of them if `None`. Images and contents
     /// are needed only for these.
     pub services: Option<BTreeSet<String>>,
+    /// By default, one that is named after the project.
+    pub namespace: Option<String>,
     /// By service. Without an entry, the pod names the image as the file does, and lacks the image's health check and
     /// volumes.
     pub images: BTreeMap<String, Image>,

@@ -28,6 +28,7 @@ mod ports;
 mod report;
 mod resources;
 mod routes;
+mod schedule;
 mod security;
 mod storage;
 mod update;

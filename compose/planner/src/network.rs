@@ -3,6 +3,7 @@
 use crate::model::{Network, NetworkMode, Service};
 use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
+use crate::routes::service_ports;
 use crate::{labels, names};
 use rkube_api::extensions::docker::{
     self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames,
@@ -164,15 +165,17 @@ impl Planner<'_> {
         })
     }
 
-    /// The Service whose endpoints a service's names resolve to, on any port, and also before it is healthy.
+    /// The Service whose endpoints a service's names resolve to, on any port, and also before it is healthy. It lists
+    /// `x-rkube.port`, so that a user's own Ingress can name the service.
     pub fn headless_service(
         &self,
-        owner: &Member,
+        members: &[Member],
         metadata: &Metadata,
         replicas: &[ReplicaNames],
     ) -> Option<Value> {
+        let owner = &members[0];
         let service = owner.service;
-        if service.network_mode() != NetworkMode::Networks {
+        if service.network_mode() != NetworkMode::Networks || service.is_scheduled() {
             return None;
         }
         let mut common_names = vec![(owner.key.clone(), owner.name.to_owned())];
@@ -220,12 +223,15 @@ impl Planner<'_> {
         if !replicas.is_empty() {
             metadata.set_json(docker::REPLICA_NAMES, &replicas);
         }
+        let ports =
+            members.iter().filter_map(|member| member.service.extension.route.port).collect();
         let spec = json!({
+            "ports": service_ports(&ports),
             "clusterIP": "None",
             "publishNotReadyAddresses": true,
             "selector": {labels::SERVICE: owner.object_name},
         });
-        Some(self.object("Service", owner.object_name, &metadata, json!({"spec": spec})))
+        Some(self.object("Service", owner.object_name, &metadata, json!({"spec": compact(spec)})))
     }
 }
 

@@ -65,6 +65,8 @@ pub enum WorkloadKind {
     DaemonSet,
     /// An Indexed Job with one index for each replica. It must be recreated when its hash changes or it has finished.
     Job,
+    /// For a service with a schedule.
+    CronJob,
 }
 
 /// A file or directory of the client that a claim must contain.

@@ -51,7 +51,7 @@ impl<'a> Planner<'a> {
             model,
             inputs,
             root: report.root(),
-            namespace: names::namespace(&model.name),
+            namespace: inputs.namespace.clone().unwrap_or_else(|| names::namespace(&model.name)),
             service_names: names::distinct(model.all_services().map(|(name, _)| name.as_str())),
             relative_binds: project.relative_bind_sources(),
             claim_names: names::distinct(volumes.map(|(key, v)| model.short_name(key, &v.name))),
@@ -105,7 +105,7 @@ impl<'a> Planner<'a> {
         let mut object = compact(body);
         object["apiVersion"] = json!(match kind {
             "Deployment" | "DaemonSet" => "apps/v1",
-            "Job" => "batch/v1",
+            "Job" | "CronJob" => "batch/v1",
             "Ingress" | "NetworkPolicy" => "networking.k8s.io/v1",
             _ => "v1",
         });

@@ -1,8 +1,8 @@
 //! `deploy.update_config` and `deploy.rollback_config`: how a new version of a service replaces the old one.
 
 use crate::health::Health;
-use crate::labels::OnFailure;
-use crate::model::{Interval, NetworkMode, Protocol, UpdateConfig};
+use crate::labels::{self, OnFailure};
+use crate::model::{Interval, NetworkMode, Protocol, UpdateConfig, route};
 use crate::mounts::Source;
 use crate::planner::{Member, Planner};
 use crate::ports::Binding;
@@ -90,12 +90,14 @@ impl Planner<'_> {
         // Only a failure threshold makes a startup probe restart its container.
         let probe = |port| json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": i32::MAX});
         let is_probed = is_rolling && !has_check;
-        let probed_route = first_route.filter(|(route, _)| is_probed && !route.target.is_https);
+        let probed_route = first_route
+            .filter(|(route, _)| is_probed && route.target.protocol == route::Protocol::Http);
         Update {
             rolling: is_rolling.then(|| spec(config, config, monitor)),
             hashed_rolling: is_rolling.then(|| spec(config, config, hashed_monitor)),
             port_probe: if is_probed { port.map(probe) } else { None },
-            probed_site: probed_route.map(|(route, _)| route.host.clone()),
+            probed_site: probed_route
+                .map(|(route, _)| route.host.replacen('*', labels::ANY_LABEL, 1)),
             on_failure,
         }
     }

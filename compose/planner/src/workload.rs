@@ -10,7 +10,7 @@ use crate::pod::Pod;
 use crate::ports::Binding;
 use crate::storage::Needs;
 use crate::update::Update;
-use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, validate};
+use crate::{ServicePlan, Workload, WorkloadKind, constraints, names, schedule, validate};
 use rkube_api::extensions::compose::HTTP_PROBE;
 use rkube_api::extensions::docker::ReplicaNames;
 use rkube_api::extensions::kept::{self, Control};
@@ -20,6 +20,9 @@ use serde_json::{Value, json};
 const HASH_DIGITS: usize = 16;
 /// The number of a service's replicas whose names resolve. It keeps an annotation small.
 const MAX_NAMED_REPLICAS: u32 = 100;
+
+/// How often a scheduled run is repeated with `on-failure` and no count. It is the default of Kubernetes.
+const DEFAULT_RETRIES: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Restart {
@@ -52,6 +55,11 @@ impl Restart {
             }
         };
         match (policy, limit) {
+            ("always" | "unless-stopped" | "any", _) if service.is_scheduled() => {
+                key.warn("ignored: a scheduled service is repeated only with `on-failure`");
+                Restart::Limited(0)
+            }
+            ("on-failure", Ok(0)) if service.is_scheduled() => Restart::Limited(DEFAULT_RETRIES),
             ("always" | "unless-stopped" | "any", _) => Restart::Always,
             ("on-failure", Ok(0)) => Restart::OnFailure,
             ("on-failure", Ok(limit)) => Restart::Limited(limit),
@@ -72,11 +80,21 @@ impl Restart {
         }
     }
 
-    /// The workload's kind, and its spec without the pod template and the number of pods.
+    /// The workload's kind, and its spec without the pod template and the number of pods. For a CronJob, it is that of its
+    /// Jobs.
     ///
     /// A Job has an index for each replica, so that replicas finish independently and their number can change.
-    fn workload(self, selector: Value) -> (WorkloadKind, Value) {
+    fn workload(self, selector: Value, is_scheduled: bool) -> (WorkloadKind, Value) {
+        // An evicted pod has not failed, and is replaced.
+        let failure_policy = json!({"rules": [{
+            "action": "Ignore",
+            "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
+        }]});
         match self {
+            Restart::Limited(limit) if is_scheduled => (
+                WorkloadKind::CronJob,
+                json!({"backoffLimit": limit, "podFailurePolicy": failure_policy}),
+            ),
             Restart::Always => (
                 WorkloadKind::Deployment,
                 json!({"selector": selector, "strategy": {"type": "Recreate"}}),
@@ -89,11 +107,7 @@ impl Restart {
                 json!({
                     "completionMode": "Indexed",
                     "backoffLimitPerIndex": limit,
-                    // An evicted pod has not failed, and is replaced.
-                    "podFailurePolicy": {"rules": [{
-                        "action": "Ignore",
-                        "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}],
-                    }]},
+                    "podFailurePolicy": failure_policy,
                 }),
             ),
         }
@@ -156,6 +170,7 @@ impl Planner<'_> {
     ) -> Vec<ServicePlan> {
         let mut members = self.members(owner);
         self.check_replicas(&members);
+        self.check_schedule(&members);
         let (has_anonymous, has_other_claims) = self.claims_of(&members);
         let is_global = members[0].service.is_global();
         if is_global && has_other_claims {
@@ -177,7 +192,7 @@ impl Planner<'_> {
         }
         let replica_names = self.replica_names(&members[0], &parts);
         let mut objects =
-            Vec::from_iter(self.headless_service(&members[0], &metadata, &replica_names));
+            Vec::from_iter(self.headless_service(&members, &metadata, &replica_names));
         objects.extend(self.publishing_objects(name, &metadata, (labels::SERVICE, name), bindings));
         // Docker sends traffic to a container whatever its health, but a rolling update must not.
         for service in
@@ -254,13 +269,17 @@ impl Planner<'_> {
 
         let selector = json!({"matchLabels": selector});
         let (kind, mut spec) = match count {
-            Some(_) => restart.workload(selector),
+            Some(_) => restart.workload(selector, first.service.is_scheduled()),
             None => (WorkloadKind::DaemonSet, json!({"selector": selector})),
         };
         for (field, value) in update.hashed_rolling.iter().flatten() {
             spec[field] = value.clone();
         }
         spec["template"] = json!({"metadata": pod.metadata.to_value(), "spec": pod_spec});
+        if kind == WorkloadKind::CronJob {
+            let times = &first.service.extension;
+            pod.hashed_facts.push(json!([times.schedule, times.timezone]).to_string());
+        }
         let config_hash = self.hash(&name, &mut spec, &pod.hashed_facts);
         for (field, value) in update.rolling.iter().flatten() {
             spec[field] = value.clone();
@@ -274,9 +293,13 @@ impl Planner<'_> {
             WorkloadKind::Deployment => ("Deployment", &["replicas"][..]),
             WorkloadKind::DaemonSet => ("DaemonSet", &[][..]),
             WorkloadKind::Job => ("Job", &["completions", "parallelism"][..]),
+            WorkloadKind::CronJob => ("CronJob", &[][..]),
         };
         let replicas = count.unwrap_or(1);
         fields.iter().for_each(|field| spec[field] = json!(replicas));
+        if kind == WorkloadKind::CronJob {
+            spec = schedule::cron_job(first, json!(metadata.labels), spec);
+        }
 
         let mut metadata = metadata
             .with_user_labels(&first.service.deploy.labels, &first.key.at("deploy").at("labels"))

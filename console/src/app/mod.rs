@@ -210,6 +210,12 @@ impl Workload {
     }
 }
 
+/// Whether an object of a Compose project stands for one of its services. The run of a scheduled service does not.
+pub fn is_service(ty: AppType, object: &Value) -> bool {
+    matches!(ty, AppType::Deployment | AppType::DaemonSet | AppType::Job | AppType::CronJob)
+        && controller(object).is_none()
+}
+
 /// The pod template of a workload; a pod is its own template.
 pub fn template(ty: AppType, object: &Value) -> &Value {
     match ty {
@@ -295,7 +301,11 @@ impl App {
                 Some(Rc::new(Workload::new(AppType::DaemonSet, object)))
             }),
             page.watch(&path(kinds::JOB), |object| {
-                Some(Rc::new(Workload::new(AppType::Job, object)))
+                is_service(AppType::Job, &object)
+                    .then(|| Rc::new(Workload::new(AppType::Job, object)))
+            }),
+            page.watch(&path(kinds::CRON_JOB), |object| {
+                Some(Rc::new(Workload::new(AppType::CronJob, object)))
             }),
         ];
         let title = ProjectNames::load(page).title(id).to_owned();

@@ -162,6 +162,7 @@ fn reason(snapshot: &Snapshot<'_>, container: &Container<'_>, goal: Goal) -> Rea
             let reason = format!("is on the unreachable node {}", container.node());
             Some((reason, Some(UNREACHABLE_TIMEOUT)))
         }
+        (_, State::Scheduled) => None,
         (Goal::Healthy, _) if health_limit.is_none() => fatal("has no healthcheck configured"),
         (Goal::Completed, _) if always_restarts(container) => {
             fatal("never completes, because its restart policy always restarts it")

@@ -24,6 +24,7 @@ use super::order::{Direction, dependencies, in_order};
 use super::ports;
 use super::rollout::decide::{Action, Step};
 use super::rollout::update;
+use super::schedule;
 use super::session::{Session, printable};
 use super::state::{Container, OwnedWorkload, Snapshot, State, Workload, is_terminal};
 use super::stranded::{self, Discarded};
@@ -122,6 +123,12 @@ impl<'a> Lifecycle<'a> {
         } else if step.keeps_pods() {
             return self.execute(step).await.map(drop);
         }
+        if step.workload.has_schedule() {
+            let live = self.execute(step).await?;
+            let next = || schedule::describe(live.value(), self.session.ctx.now());
+            self.report(&live, None, &if live.is_suspended() { "Created".into() } else { next() });
+            return Ok(());
+        }
         let previous = self.tracker.read(|snapshot| update::previous(snapshot, step))?;
         let mut live = self.execute(step).await?;
         if let Some(previous) = previous {
@@ -211,7 +218,7 @@ impl<'a> Lifecycle<'a> {
         }
         let goal = Goal::Settled { port_timeout: flags.timeout().unwrap_or(PORT_TIMEOUT) };
         let mut awaited = Vec::new();
-        for step in steps {
+        for step in steps.iter().filter(|step| !step.workload.has_schedule()) {
             awaited.extend(step.starts.iter().map(|service| (&step.workload, service)));
         }
         let work = async {
@@ -311,6 +318,13 @@ impl<'a> Lifecycle<'a> {
         let is_kept = self.keeps_workload(step)?;
         let written = match self.live(desired.name())? {
             Some(live) if step.action == Action::Keep => return Ok(live),
+            Some(live)
+                if live.has_schedule()
+                    && desired.has_schedule()
+                    && !is_terminating(live.value()) =>
+            {
+                return self.seen(update::overwrite(self.session, &live, desired).await?).await;
+            }
             Some(live) if is_kept => self.update(&live, step).await?,
             Some(live) if update::is_in_place(&live, step) => {
                 let next = update::next(&live, desired, self.session.ctx.now());
@@ -506,10 +520,16 @@ impl<'a> Lifecycle<'a> {
                     Control { stopped: true, ..workload.control(service).unwrap_or_default() };
                 (kept::key(&service.container), control.encode())
             }));
-            let patch = json!({"metadata": {"annotations": annotations}});
+            let mut patch = json!({"metadata": {"annotations": annotations}});
+            if workload.has_schedule() {
+                patch["spec"] = json!({"suspend": true});
+            }
             if let Some(written) = self.session.patch(workload.value(), patch).await? {
                 self.until_seen(&written).await?;
             }
+        }
+        if workload.has_schedule() {
+            return self.end_runs(workload).await;
         }
         let stopping = self.stop_containers(workload, only);
         let pods = self.pods(workload)?;
@@ -517,6 +537,31 @@ impl<'a> Lifecycle<'a> {
             result = self.or_report_overdue(pods.first().unwrap_or(workload.value()), stopping) => result,
             name = self.find_unsupported(workload) => Err(Error::msg(format!("container {} {UNSUPPORTED}", name?))),
         }
+    }
+
+    /// Deletes the runs of a suspended CronJob that have not ended. It does not wait for unreachable nodes.
+    async fn end_runs(&self, cron_job: &OwnedWorkload) -> Result<()> {
+        let active = |snapshot: &Snapshot<'_>| {
+            Vec::from_iter(schedule::active_runs(snapshot, cron_job.value()).into_iter().cloned())
+        };
+        let jobs = self.tracker.read(active)?;
+        for job in &jobs {
+            self.session.delete_with(job, json!({"propagationPolicy": "Background"})).await?;
+        }
+        let mut pods = self.pods(cron_job)?;
+        pods.retain(|pod| !is_terminal(pod));
+        // The garbage collector cannot be given a grace period.
+        for pod in &pods {
+            let grace_seconds = self.grace_seconds.map(|seconds| seconds.max(1));
+            self.session.delete_with(pod, json!({"gracePeriodSeconds": grace_seconds})).await?;
+        }
+        let ended = self.tracker.wait_for(|snapshot| {
+            snapshot
+                .pods_of(cron_job.name())
+                .into_iter()
+                .all(|pod| is_terminal(pod) || snapshot.is_stranded(pod))
+        });
+        self.or_report_overdue(pods.first().unwrap_or(cron_job.value()), ended).await
     }
 
     /// Writes the controls of a workload's pods, and again for each new pod, until the containers are idle or stranded.

@@ -2,6 +2,7 @@
 
 use super::args::ProjectFlags;
 use super::binds;
+use super::own_settings;
 use super::project::Deployed;
 use super::rollout::decide::{counterpart, reference, unused};
 use super::session::{Session, kind_named, kind_of};
@@ -257,7 +258,7 @@ pub async fn prune_where(
         Vec::from_iter(unused(candidates, planned, current, snapshot).into_iter().cloned())
     })?;
     let (routes, others) = split_routes(&unused);
-    for route in routes {
+    for route in routes.into_iter().filter(|route| own_settings::release(session, route)) {
         session.delete_all([route]).await?;
         session.report("Route", find_annotation(route, labels::URL).unwrap_or_default(), "Removed");
     }

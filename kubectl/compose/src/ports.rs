@@ -3,7 +3,7 @@
 use super::args::{PortArgs, ProjectFlags};
 use super::objects::APPLIED_HASH;
 use super::project::Deployed;
-use super::session::{Session, label, printable};
+use super::session::{Session, label, printable, typed};
 use super::state::{Container, OwnedWorkload, Snapshot, State};
 use super::tracker::Tracker;
 use rkube_api::extensions::balancer::{self, PORT_TAKEN};
@@ -33,8 +33,16 @@ const BALANCER_FIELDS: [&str; 5] = [
     "externalTrafficPolicy",
 ];
 
-/// The Services that hold ports of the nodes, as `NAMESPACE/NAME`.
-pub type Holders = BTreeMap<(u16, Protocol), String>;
+/// The Services that hold ports of the nodes.
+pub type Holders = BTreeMap<(u16, Protocol), Holder>;
+
+#[derive(Clone)]
+pub struct Holder {
+    /// `NAMESPACE/NAME`
+    pub service: String,
+    /// Whether it can share its ports with the built-in proxy.
+    pub can_share: bool,
+}
 
 fn is_balancer(service: &Value) -> bool {
     service["spec"]["type"] == "LoadBalancer"
@@ -80,18 +88,49 @@ pub async fn holders(session: &Session<'_>) -> Result<Holders> {
         let namespace = text(&service["metadata"]["namespace"]);
         let is_of_project = namespace == session.namespace && session.owns(service);
         if !is_of_project && holds_node_ports(service) {
-            holders.extend(
-                ports_of(service).map(|port| (port, format!("{namespace}/{}", name(service)))),
-            );
+            let holder = Holder {
+                service: format!("{namespace}/{}", name(service)),
+                can_share: can_share(service)?,
+            };
+            holders.extend(ports_of(service).map(|port| (port, holder.clone())));
         }
     }
     Ok(holders)
 }
 
+fn can_share(balancer: &Value) -> Result<bool> {
+    Ok(balancer::can_share_ports(&typed(balancer.clone())?))
+}
+
+/// The ports that the load balancers among some objects cannot share with the built-in proxy. One that has released its
+/// ports counts too.
+pub fn exclusive<'a>(
+    objects: impl IntoIterator<Item = &'a Value>,
+) -> Result<BTreeSet<(u16, Protocol)>> {
+    let mut ports = BTreeSet::new();
+    for service in objects.into_iter().filter(|object| object["kind"] == kinds::SERVICE.name) {
+        let mut service = service.clone();
+        if let Some(spec) = released_spec(&service)? {
+            json_patch::merge(&mut service["spec"], &spec);
+        }
+        if is_balancer(&service) && !can_share(&service)? {
+            ports.extend(ports_of(&service));
+        }
+    }
+    Ok(ports)
+}
+
+fn released_spec(service: &Value) -> Result<Option<Value>> {
+    let spec = find_annotation(service, RELEASED_SPEC).map(serde_json::from_str).transpose();
+    spec.map_err(|error| {
+        Error::msg(format!("failed to parse the annotation {RELEASED_SPEC}: {error}"))
+    })
+}
+
 /// Rejects the ports that other applications hold.
 pub fn check(workloads: &[OwnedWorkload], holders: &Holders) -> Result<()> {
     let conflicts = published(workloads).filter_map(|(service, port)| {
-        let holder = holders.get(&(port.published, port.protocol))?;
+        let holder = &holders.get(&(port.published, port.protocol))?.service;
         Some(Error::msg(format!(
             "failed to publish port {}/{} of service {service:?}: port is already allocated by the Service {holder}",
             port.published, port.protocol
@@ -189,10 +228,7 @@ pub async fn release(session: &Session<'_>, tracker: &Tracker, workload: &str) -
 /// Undoes [`release`].
 pub async fn reclaim(session: &Session<'_>, tracker: &Tracker, workload: &str) -> Result<()> {
     for service in services_of(tracker, workload)?.iter().filter(|service| !is_balancer(service)) {
-        let Some(saved) = find_annotation(service, RELEASED_SPEC) else { continue };
-        let spec: Value = serde_json::from_str(saved).map_err(|error| {
-            Error::msg(format!("failed to parse the annotation {RELEASED_SPEC}: {error}"))
-        })?;
+        let Some(spec) = released_spec(service)? else { continue };
         let patch = json!({"metadata": {"annotations": {RELEASED_SPEC: null}}, "spec": spec});
         let patched = session.patch(service, patch).await?;
         await_balancers(session, tracker, patched.as_slice()).await?;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::sync::OnceLock;
 use tokio::sync::RwLock;
 
-const FIELD_MANAGER: &str = "rkubectl-compose";
+pub const FIELD_MANAGER: &str = "rkubectl-compose";
 
 /// The kind of an object or of a reference.
 pub fn kind_named(name: &str) -> Result<Kind> {

@@ -24,7 +24,7 @@ const GENERATED_LABELS: [&str; 4] = [
     "batch.kubernetes.io/job-name",
 ];
 
-/// A Deployment, DaemonSet or Job, planned or in the cluster, or a one-off pod.
+/// A Deployment, DaemonSet, Job or CronJob, planned or in the cluster, or a one-off pod.
 #[derive(Clone, Debug)]
 pub struct Workload<T> {
     pub object: T,
@@ -70,6 +70,11 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
 
     pub fn is_job(&self) -> bool {
         self.value()["kind"] == "Job"
+    }
+
+    /// Whether it is a CronJob. Its pods have no controls, and the newest one stands for its container.
+    pub fn has_schedule(&self) -> bool {
+        self.value()["kind"] == "CronJob"
     }
 
     pub fn is_global(&self) -> bool {
@@ -137,7 +142,7 @@ impl<T: std::borrow::Borrow<Value>> Workload<T> {
     /// The fields of the spec that give the workload `replicas` pods, and let it create them.
     pub fn scaled_spec(&self, replicas: u32) -> Value {
         let is_job = self.is_job();
-        if self.is_global() {
+        if self.is_global() || self.has_schedule() {
             json!({})
         } else if is_job {
             json!({"completions": replicas, "parallelism": replicas, "suspend": null})
@@ -234,7 +239,7 @@ impl<'a> Snapshot<'a> {
         for object in objects {
             let has_record = find_annotation(object, labels::RECORD).is_some();
             match text(&object["kind"]) {
-                "Deployment" | "DaemonSet" | "Job" if has_record => {
+                "Deployment" | "DaemonSet" | "Job" | "CronJob" if has_record => {
                     snapshot.workloads.push(Workload::new(object)?)
                 }
                 "Pod" => {
@@ -345,6 +350,9 @@ impl<'a> Snapshot<'a> {
         }
         let mut pods = self.pods_of(workload.name());
         let created = |pod: &'a Value| text(&pod["metadata"]["creationTimestamp"]);
+        if workload.has_schedule() {
+            return vec![pods.into_iter().max_by_key(|pod| (!is_terminal(pod), created(pod)))];
+        }
         let indexes = 0..workload.replicas();
         if workload.is_job() {
             let newest = |index: u32| {
@@ -399,7 +407,16 @@ impl<'a> Snapshot<'a> {
 
 /// A pod, or the pod template of a workload.
 pub fn pod_of(object: &Value) -> &Value {
-    if object["kind"] == "Pod" { object } else { &object["spec"]["template"] }
+    object.pointer(pod_pointer(object)).unwrap_or(&Value::Null)
+}
+
+/// The JSON pointer of [`pod_of`].
+pub fn pod_pointer(object: &Value) -> &'static str {
+    match text(&object["kind"]) {
+        "Pod" => "",
+        "CronJob" => "/spec/jobTemplate/spec/template",
+        _ => "/spec/template",
+    }
 }
 
 pub fn is_scheduled(pod: &Value) -> bool {
@@ -450,6 +467,8 @@ pub enum State {
     Restarting(i64),
     /// Holds the exit code, unless the pod is gone.
     Exited(Option<i64>),
+    /// It waits for its next scheduled run. Docker has no such state.
+    Scheduled,
     /// Its node is unreachable. Docker has no such state.
     Unknown,
 }
@@ -461,6 +480,7 @@ impl State {
             State::Running => "running",
             State::Restarting(_) => "restarting",
             State::Exited(_) => "exited",
+            State::Scheduled => "scheduled",
             State::Unknown => "unknown",
         }
     }
@@ -537,6 +557,9 @@ impl<'a> Container<'a> {
 
     /// Whether a container that has not started is stopped, and no node can be about to start it.
     fn stays_created(&self) -> bool {
+        if self.workload.has_schedule() {
+            return false;
+        }
         // A pod that does not exist yet will get the workload's control.
         let control = match self.pod {
             Some(_) => self.control(),
@@ -562,7 +585,9 @@ impl<'a> Container<'a> {
     }
 
     pub fn state(&self) -> State {
-        if self.is_stranded && !self.is_idle() { State::Unknown } else { self.reported_state() }
+        let reported = self.reported_state();
+        let may_run = !self.is_idle() && reported != State::Scheduled;
+        if self.is_stranded && may_run { State::Unknown } else { reported }
     }
 
     /// The state that the container's node has reported last.
@@ -574,6 +599,13 @@ impl<'a> Container<'a> {
             return State::Created;
         }
         let workload = self.workload;
+        if workload.has_schedule() {
+            return match self.active_pod() {
+                Some(_) if self.exit_code().is_none() => State::Created,
+                _ if workload.is_suspended() => State::Exited(self.exit_code()),
+                _ => State::Scheduled,
+            };
+        }
         let is_over = workload.is_suspended()
             || workload.condition(&["Complete", "Failed"]).is_some()
             || self.pod.is_none() && workload.has_ended_index();

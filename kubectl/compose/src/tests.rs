@@ -439,7 +439,8 @@ fn order_follows_dependencies_and_survives_a_cycle() {
 #[test]
 fn port_of_another_application_is_rejected() {
     let all = workloads("services: {web: {image: a, ports: ['8080:80']}}");
-    let holders = |protocol| [((8080, protocol), "blog/web".to_owned())].into();
+    let holder = ports::Holder { service: "blog/web".into(), can_share: true };
+    let holders = |protocol| [((8080, protocol), holder.clone())].into();
     assert!(ports::check(&all, &holders(Protocol::Udp)).is_ok());
     let error = ports::check(&all, &holders(Protocol::Tcp)).unwrap_err().to_string();
     assert!(error.contains("8080/tcp") && error.contains("blog/web"), "{error}");

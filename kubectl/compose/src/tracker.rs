@@ -14,11 +14,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-const TRACKED_KINDS: [Kind; 5] =
-    [kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD, kinds::SERVICE];
-/// The kinds that a user need not be able to read. Only global services are DaemonSets, and a pod's conditions show most
-/// failures of its node.
-const OPTIONAL_KINDS: [Kind; 2] = [kinds::DAEMON_SET, kinds::NODE];
+const TRACKED_KINDS: [Kind; 6] =
+    [kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::CRON_JOB, kinds::POD, kinds::SERVICE];
+/// The kinds that a user need not be able to read. Only global services are DaemonSets, only scheduled ones are
+/// CronJobs, and a pod's conditions show most failures of its node.
+const OPTIONAL_KINDS: [Kind; 3] = [kinds::DAEMON_SET, kinds::CRON_JOB, kinds::NODE];
 
 /// The delay before a watch that has failed is started again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -10,8 +10,9 @@ use super::tracker::Tracker;
 use super::wait::{REPORT_DELAY, findings};
 use futures::future::join_all;
 use rkube_api::extensions::acme::{self, Status};
+use rkube_api::ingress::extensions::is_extension;
 use rkube_api::kinds;
-use rkube_api::object::{find_annotation, name, number, text};
+use rkube_api::object::{fields, find_annotation, name, number, text};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Plan, PublishedPort, labels};
 use rkube_kubectl_core::error::{Error, Result};
@@ -115,6 +116,16 @@ impl Route<'_> {
             for (node, verdict) in failures {
                 warn(format!("the node {node} does not serve {url}: {}", verdict.cause()));
             }
+            let keys =
+                fields(&self.ingress["metadata"]["annotations"]).map(|(key, _)| key.as_str());
+            let extensions = Vec::from_iter(keys.filter(|key| is_extension(key))).join(", ");
+            for (node, _) in
+                verdicts.iter().filter(|(_, v)| v.ignores_extensions() && !extensions.is_empty())
+            {
+                warn(format!(
+                    "the node {node} serves {url} without {extensions}; upgrade rkube there"
+                ));
+            }
             return Ok(());
         }
         // A node that was reached knows more than one that was not.
@@ -163,7 +174,7 @@ impl Route<'_> {
         let host = host(self.ingress);
         RouteTest {
             is_secure: is_secure(self.ingress),
-            host: if host.is_empty() { ANY_HOST } else { host }.into(),
+            host: if host.is_empty() { ANY_HOST } else { host }.replacen('*', labels::ANY_LABEL, 1),
             path: format!("/{prefix}"),
             ingress: name(self.ingress).into(),
             service: text(&backend["name"]).into(),

@@ -9,7 +9,7 @@ use crate::run::{eventually, finish};
 pub const TESTS: &[Test] = &[
     ("a published site responds at once, and a release that crashes is rolled back", releases),
     ("up names the wrong port of a route", wrong_port),
-    ("a domain, and the ports 80 and 443, have one owner", conflicts),
+    ("a domain has one owner, and so have the ports 80 and 443 with mode host", conflicts),
     ("up warns of a port that a process of a node keeps", taken_port),
     ("a port with mode host shows the client's address", client_address),
     ("each container resolves by its name and its host name", names),
@@ -81,7 +81,9 @@ fn taken_port(cluster: &Cluster) {
 fn conflicts(cluster: &Cluster) {
     let live = Project::new(cluster, "live", &site("environment: {GREETING: Live}"));
     let staging = Project::new(cluster, "staging", &site("environment: {GREETING: Staging}"));
-    let proxy = format!("services: {{proxy: {{{IMAGE}, ports: ['80:8080', '443:8080']}}}}");
+    let ports =
+        "[{published: 80, target: 8080, mode: host}, {published: 443, target: 8080, mode: host}]";
+    let proxy = format!("services: {{proxy: {{{IMAGE}, ports: {ports}}}}}");
     let edge = Project::new(cluster, "edge", &proxy);
     let assert_rejected = |project: &Project, cause: &str| {
         for command in ["up -d --dry-run", "up -d"] {

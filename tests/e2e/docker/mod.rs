@@ -7,6 +7,8 @@ pub mod compose_containers;
 pub mod compose_domains;
 pub mod compose_faults;
 pub mod compose_project;
+pub mod compose_routes;
+pub mod compose_schedules;
 pub mod compose_sites;
 pub mod compose_updates;
 pub mod docker_commands;

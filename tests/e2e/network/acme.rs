@@ -2,6 +2,7 @@
 
 use crate::StandaloneTest;
 use crate::docker::compose_project::{RKUBECTL, assert_has};
+use crate::docker::compose_routes::caddy_service;
 use crate::run::{eventually, run};
 use rkube_api::gateway::Kind;
 use rkube_testing::gateway::definition;
@@ -13,6 +14,10 @@ use std::process::{Child, Command, Stdio};
 pub const TESTS: &[StandaloneTest] = &[
     ("certificates are issued, failures explained, and limits kept across a restart", issuance),
     ("renewals survive the leader's death, and no handshake fails", renewal),
+    (
+        "wildcards are issued through BIND while port 80 is closed, and wrong settings explained",
+        through_dns,
+    ),
 ];
 
 /// The address of the CA and the name server.
@@ -32,13 +37,22 @@ impl Drop for Background {
 
 struct Site {
     ca: Option<Background>,
+    /// The command that runs the name server.
+    name_server: String,
     machines: Machines,
 }
 
 impl Site {
     fn start(members: usize, lifetime_seconds: u32) -> Self {
+        let name_server = format!(
+            "pebble-challtestsrv -dns01 {OUTSIDE}:53 -management {OUTSIDE}:8055 -http01= -https01= -tlsalpn01= -defaultIPv4= -defaultIPv6="
+        );
+        Site::with_name_server(members, lifetime_seconds, name_server)
+    }
+
+    fn with_name_server(members: usize, lifetime_seconds: u32, name_server: String) -> Self {
         let machines = Machines::start(Path::new(RKUBECTL).parent().unwrap().into(), members, "");
-        let mut site = Site { ca: None, machines };
+        let mut site = Site { ca: None, name_server, machines };
         let config = json!({"pebble": {
             "listenAddress": format!("{OUTSIDE}:14001"), "managementListenAddress": format!("{OUTSIDE}:15000"),
             "certificate": "ca.pem", "privateKey": "ca.key", "httpPort": 80, "certificateValidityPeriod": lifetime_seconds,
@@ -69,9 +83,10 @@ impl Site {
     fn restart_ca(&mut self) {
         self.ca = None;
         self.ca = Some(self.background(&format!(
-            "pebble-challtestsrv -dns01 {OUTSIDE}:53 -management {OUTSIDE}:8055 -http01= -https01= -tlsalpn01= -defaultIPv4= -defaultIPv6= &
+            "{} &
             PEBBLE_VA_NOSLEEP=1 PEBBLE_AUTHZREUSE=0 pebble -config pebble.json -dnsserver {OUTSIDE}:53 &
             python3 {}/tests/e2e/network/acme.py",
+            self.name_server,
             env!("CARGO_MANIFEST_DIR")
         )));
         let curl = format!("{CURL} --cacert ca.pem https://{OUTSIDE}");
@@ -94,6 +109,14 @@ impl Site {
     #[track_caller]
     fn until(&self, script: &str) -> String {
         self.machines.until('a', script)
+    }
+
+    /// Rejects the connections of the CA to a machine.
+    fn close_port_80(&self, machine: char) {
+        let firewall = format!(
+            "add table wall; add chain wall in {{ type filter hook input priority 0; }}; add rule wall in ip saddr {OUTSIDE} tcp dport 80 reject"
+        );
+        self.machines.shell(machine, &format!("nft '{firewall}'")).ok();
     }
 
     /// Sets the A record of `NAME.example`.
@@ -145,6 +168,7 @@ fn issuance() {
     site.await_why("ingress/a", &["issued by Pebble", "renewal at", "No problem found"]);
     tenants(&site);
     compose(&site);
+    own_proxy(&site);
     failures(&site);
 
     // The CA advises an immediate renewal, and then rejects the reference to the old certificate.
@@ -207,11 +231,34 @@ fn compose(site: &Site) {
     assert_eq!(site.orders("shop", 201), 1);
 }
 
-fn failures(site: &Site) {
-    let firewall = format!(
-        "add table wall; add chain wall in {{ type filter hook input priority 0; }}; add rule wall in ip saddr {OUTSIDE} tcp dport 80 reject"
+/// A project's own Caddy gets its certificate, although the built-in proxy listens on port 80.
+fn own_proxy(site: &Site) {
+    site.point("caddy", &Machines::address('b'));
+    let dir = site.machines.dir().display();
+    let caddyfile = format!(
+        "{{
+          acme_ca https://{OUTSIDE}:14001/dir
+          acme_ca_root {dir}/ca.pem
+          acme_eab {{
+            key_id shop
+            mac_key {BINDING_KEY}
+          }}
+        }}
+        caddy.example {{
+          respond Hello
+        }}"
     );
-    site.machines.shell('c', &format!("nft '{firewall}'")).ok();
+    let file = format!("{{name: caddy, services: {{caddy: {{{}}}}}}}", caddy_service());
+    site.sh(&format!("echo '{caddyfile}' >Caddyfile; echo \"{file}\" >caddy.yaml"));
+    // An Ingress without a host leaves no request for Caddy.
+    site.sh("rkubectl delete ingress web; rkubectl compose -f caddy.yaml up --wait");
+    site.await_https("caddy");
+    site.await_https("a");
+    site.sh("rkubectl compose -f caddy.yaml down -t 0");
+}
+
+fn failures(site: &Site) {
+    site.close_port_80('c');
     let [open, closed] = ['a', 'c'].map(Machines::address);
     for (name, address, cause) in [
         (
@@ -271,4 +318,74 @@ fn renewal() {
         site.set_name_server(leader);
         site.machines.await_health();
     }
+}
+
+fn through_dns() {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let site = Site::with_name_server(
+        1,
+        90 * 24 * 3600,
+        format!("sh {root}/tests/e2e/network/bind.sh {root}/target/bind"),
+    );
+    site.enable();
+    for machine in Machines::ALL {
+        site.close_port_80(machine);
+    }
+    let request = |name: &str, host: &str| {
+        site.sh(&format!("rkubectl create ingress {name} --rule='{host}/*=web:80,tls={name}' --annotation={REQUEST}"));
+    };
+    let set_key = |name: &str, secret: &str| {
+        site.sh(&format!(
+            "rkubectl -n kube-system create secret generic acme-dns --dry-run=client -o yaml --from-literal=server={OUTSIDE} \
+               --from-literal=tsig-name={name} --from-literal=tsig-secret={secret} | rkubectl apply -f -"
+        ));
+    };
+    let key = site.until("cat tsig-secret");
+    let key = key.trim();
+
+    // The wildcard and its domain have challenges of the same name.
+    site.sh(&format!(
+        "rkubectl create ingress both --rule='*.home.example/*=web:80,tls=both' --rule='home.example/*=web:80,tls=both' --annotation={REQUEST}"
+    ));
+    site.await_why("ingress/both", &["*.home.example is a wildcard", "dns-domains"]);
+    site.sh("rkubectl -n kube-system patch configmap acme -p '{data: {dns-domains: example}}'");
+    site.await_why("ingress/both", &["kube-system/acme-dns does not exist"]);
+    for (name, secret, cause) in [
+        ("other", key, "has no TSIG key of that name"),
+        ("acme", "d3Jvbmc=", "has another secret for the TSIG key"),
+        ("reader", key, "does not permit the TSIG key to change _acme-challenge.home.example"),
+    ] {
+        set_key(name, secret);
+        site.await_why("ingress/both", &[cause, "correct the Secret kube-system/acme-dns"]);
+    }
+    set_key("acme", key);
+    request("stale", "stale.example");
+    request("foreign", "foreign.example");
+    site.await_why("ingress/both", &["issued by Pebble"]);
+    site.await_why(
+        "ingress/foreign",
+        &["belongs to the zone foreign.example, which the DNS server", "CNAME"],
+    );
+
+    // The zone of this domain is elsewhere, and delegates its challenges.
+    site.sh("echo '{name: shop, services: {web: {image: registry.rkube.local/web:1, user: root,
+        x-rkube: {domains: [\"*.shop.example\"], port: 8080}}}}' >compose.yaml");
+    assert_has(
+        &site.sh("rkubectl compose up -d 2>&1"),
+        &["Published at https://*.shop.example", "Valid until"],
+    );
+    site.until(&format!(
+        "{CURL} --cacert root.pem --connect-to ::{}: https://ann.shop.example | grep Hello",
+        Machines::address('b')
+    ));
+    // The public address of the name is unreachable, like that of a router from inside.
+    site.until("rkubectl compose exec web nc -w 5 ann.shop.example 443 -e true");
+    for name in ["_acme-challenge.home.example", "shop.home.example"] {
+        site.until(&format!("dig @{OUTSIDE} TXT {name} | grep 'status: NXDOMAIN'"));
+    }
+    assert_eq!(site.orders("home", 201), 1, "a wrong key wastes no order");
+
+    site.sh(&format!("rkubectl create namespace other; rkubectl -n other create ingress a --rule='a.home.example/*=web:80,tls=a' --annotation={REQUEST}"));
+    site.await_why("-n other ingress/a", &["a.home.example belongs to another namespace"]);
+    site.await_why("ingress/stale", &["is delegated to second.example, which does not have it"]);
 }

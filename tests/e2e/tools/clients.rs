@@ -36,8 +36,12 @@ fn python(cluster: &Cluster) {
 }
 
 fn javascript(cluster: &Cluster) {
-    // Node resolves imports relative to the script.
-    let script = installed("node/node_modules").with_file_name("trial.mjs");
-    std::fs::copy(root().join("tests/clients/node/trial.mjs"), &script).expect("a copy");
-    run_script(cluster, Path::new("node"), &script, "javascript");
+    run_script(cluster, Path::new("node"), &node_script("trial.mjs"), "javascript");
+}
+
+/// Copies a script of `tests/clients/node` beside the installed modules, because Node resolves imports relative to it.
+pub fn node_script(name: &str) -> PathBuf {
+    let script = installed("node/node_modules").with_file_name(name);
+    std::fs::copy(root().join("tests/clients/node").join(name), &script).expect("a copy");
+    script
 }

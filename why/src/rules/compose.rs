@@ -17,6 +17,26 @@ pub fn service(object: &Value) -> Option<&str> {
     object["metadata"]["labels"][compose::SERVICE].as_str()
 }
 
+/// The remedy that lets the proxy reach a port, if a pod or a Service belongs to a Compose service.
+pub fn open_port(object: &Value, port: &str) -> Option<Remedy> {
+    let service = service(object)?;
+    let action =
+        format!("give {service} `x-rkube: {{port: {port}}}` in the Compose file, and apply it");
+    Some(Remedy::new(action).run(namespace(object), "compose up -d", &[]))
+}
+
+/// The finding about a workload whose service is stopped.
+pub fn stopped<'a>(cluster: &Cluster<'a>, workload: &'a Value) -> Finding {
+    let owner = Workload::of(cluster, workload);
+    let (cause, action) = if owner.is_docker() {
+        ("the container is stopped", "start it")
+    } else {
+        ("the Compose service is stopped", "start it, in the project's directory")
+    };
+    Finding::info("ComposeServiceStopped", workload, cause)
+        .remedy(owner.start_service(Remedy::new(action), "compose start"))
+}
+
 /// The diagnosis of a workload, pod or Service that belongs to an idle service.
 pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
     let own = compose::workload_of(object)?;
@@ -34,16 +54,9 @@ pub fn idle<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Option<Diagnosis> {
     match Rest::of_workload(workload).or(is_held.then_some(Rest::Stopped))? {
         Rest::Failed => None,
         Rest::Completed => Some(Diagnosis::new("completed")),
-        Rest::Stopped => {
-            let owner = Workload::of(cluster, workload);
-            let (cause, action) = if owner.is_docker() {
-                ("the container is stopped", "start it")
-            } else {
-                ("the Compose service is stopped", "start it, in the project's directory")
-            };
-            let finding = Finding::info("ComposeServiceStopped", workload, cause)
-                .remedy(owner.start_service(Remedy::new(action), "compose start"));
-            Some(Diagnosis { findings: vec![finding], ..Diagnosis::new("stopped") })
-        }
+        Rest::Stopped => Some(Diagnosis {
+            findings: vec![stopped(cluster, workload)],
+            ..Diagnosis::new("stopped")
+        }),
     }
 }

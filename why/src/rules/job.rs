@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use rkube_api::cron::{Schedule, time_zone};
 use rkube_api::kinds;
 use rkube_api::object::{
-    condition, is_finished, is_terminating, list, name, namespace, number, text,
+    condition, controller, is_finished, is_terminating, list, name, namespace, number, text,
 };
 use serde_json::{Value, json};
 
@@ -20,8 +20,8 @@ const SCHEDULE_TOLERANCE: SignedDuration = SignedDuration::from_mins(1);
 pub fn diagnose<'a>(cluster: &Cluster<'a>, job: &'a Value) -> Diagnosis {
     let count = |field: &str| number(&job["status"][field]);
     let completions = job["spec"]["completions"].as_i64().unwrap_or(1);
-    // A Compose service need not end.
-    let is_service = compose::service(job).is_some();
+    // A Compose service need not end, unless it has a schedule.
+    let is_service = compose::service(job).is_some() && controller(job).is_none();
     let mut diagnosis = Diagnosis::new(if !is_service {
         format!(
             "{} of {completions} completed, {} active, {} failed",
@@ -188,7 +188,12 @@ pub fn diagnose_cron_job<'a>(cluster: &Cluster<'a>, cron: &'a Value) -> Diagnosi
             .extend(found.findings.into_iter().map(|finding| finding.affects(*job, "")));
     }
     if spec["suspend"] == true {
-        diagnosis.findings.push(suspended(cron));
+        let is_service = compose::service(cron).is_some();
+        diagnosis.findings.push(if is_service {
+            compose::stopped(cluster, cron)
+        } else {
+            suspended(cron)
+        });
         return diagnosis;
     }
     let Some(schedule) = time_zone(text(&spec["timeZone"]))

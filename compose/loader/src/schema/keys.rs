@@ -5,7 +5,7 @@ use super::Presence::{
     Always, DefaultTrue, Explicit, Hidden, Optional, Required, RequiredExplicit,
 };
 use super::Type::*;
-use super::{Field, Type};
+use super::{Field, Type, extension};
 use crate::merge::{before_equals, file_target, port_key, target, whole};
 use crate::render::{capitalize_keys, sort_strings, ssh_keys};
 use crate::{short, units};
@@ -158,15 +158,10 @@ pub static SERVICE: Type = Object(&[
     Field("volumes", List(&Mount(&MOUNT), Unique(target)), Optional),
     Field("volumes_from", SET, Optional),
     Field("working_dir", String, Optional),
-    Field("x-rkube", SERVICE_EXTENSION, Optional),
+    Field("x-rkube", extension::SERVICE, Optional),
 ]);
 
 /// An override replaces the domains, so that a file for development does not request those of production.
-const SERVICE_EXTENSION: Type = Object(&[
-    Field("domains", List(&String, Replace), Optional),
-    Field("port", Int(1, 65535), Optional),
-]);
-
 const BUILD: Type = Short(
     |node, _| short::keyed(node, "context"),
     &Object(&[
@@ -476,12 +471,9 @@ const VOLUME: Type = Nullable(&Short(
         Field("external", Bool, Optional),
         Field("labels", LABELS, Optional),
         Field("name", String, Optional),
-        Field("x-rkube", VOLUME_EXTENSION, Optional),
+        Field("x-rkube", extension::VOLUME, Optional),
     ]),
 ));
-
-const VOLUME_EXTENSION: Type =
-    Object(&[Field("class", String, Optional), Field("size", String, Optional)]);
 
 const SECRET: Type = Short(
     short::external,

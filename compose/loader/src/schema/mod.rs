@@ -1,5 +1,6 @@
 //! The vocabulary for describing the keys of a Compose file. [`keys`] has the description itself.
 
+mod extension;
 mod keys;
 
 pub use keys::{INCLUDE, PROJECT, SERVICE};

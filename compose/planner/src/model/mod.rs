@@ -3,11 +3,13 @@
 //! Keys that `keys.tbl` rejects or ignores have no field.
 
 mod build;
+mod extension;
 pub(crate) mod route;
 mod scalar;
 mod service;
 
 pub use build::{Build, Develop, WatchAction, WatchRule};
+pub use extension::{Auth, Extension, Rate, RouteKeys};
 pub use scalar::{Interval, Number};
 pub use service::*;
 
@@ -124,6 +126,18 @@ impl Model {
     /// Whether the built-in proxy publishes any service.
     pub fn has_routes(&self) -> bool {
         !self.routes.is_empty()
+    }
+
+    /// The service that containers reach under a host name.
+    pub(crate) fn service_at(&self, host: &str) -> Option<&str> {
+        let has_name = |(name, service): &(&String, &Service)| {
+            let aliases =
+                service.networks.values().flatten().flat_map(|attachment| &attachment.aliases);
+            let mut names =
+                aliases.chain([*name]).chain(&service.container_name).chain(&service.hostname);
+            names.any(|name| name.eq_ignore_ascii_case(host))
+        };
+        self.services.iter().find(has_name).map(|(name, _)| name.as_str())
     }
 
     /// The name of a service's image: its `image`, or the name that a build gives it.

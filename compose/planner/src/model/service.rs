@@ -1,7 +1,7 @@
 //! A service and its parts.
 
 use super::scalar::file_mode;
-use super::{Build, Develop, Interval, Number};
+use super::{Build, Develop, Extension, Interval, Number};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -91,14 +91,6 @@ pub struct Service {
 
     #[serde(rename = "x-rkube")]
     pub extension: Extension,
-}
-
-/// `x-rkube`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Extension {
-    pub domains: Vec<String>,
-    pub port: Option<u16>,
 }
 
 /// An entry of `ulimits`.

@@ -1,12 +1,18 @@
 //! Translates the labels of caddy-docker-proxy, in which each dot opens a block of a Caddyfile.
 
+use super::caddy_site::{Directive, Site, header};
 use super::{Label, NOT_PUBLIC, Proxy, Reach, Router, UNTRANSLATED, rule};
 use crate::Model;
-use crate::model::route::{Target, Tls};
+use crate::model::route::{Dialect, Protocol, Target, Tls};
+use rkube_api::extensions::acme::is_within;
 use std::collections::BTreeMap;
 
 /// Caddy runs `handle` before `reverse_proxy`, whatever their paths.
 const HANDLE_PRIORITY: i64 = 1 << 16;
+/// It runs `redir` before both.
+const REDIRECT_PRIORITY: i64 = 1 << 17;
+/// The domains for which Caddy uses its own CA.
+const INTERNAL_DOMAINS: [&str; 3] = ["local", "internal", "home.arpa"];
 
 pub fn translate<'a>(
     model: &Model,
@@ -15,89 +21,137 @@ pub fn translate<'a>(
 ) -> Vec<Router<'a>> {
     proxy.into_iter().for_each(check);
     // The sites of all services are merged, so one service's users guard another's paths.
+    let mut sites = BTreeMap::<String, Site>::new();
     let mut routers = Vec::new();
-    let mut users = BTreeMap::<String, Vec<String>>::new();
-    let mut private = Vec::new();
     for label in labels {
-        let parts = Vec::from_iter(label.name.split('.'));
-        let ancestor = |depth: usize| {
-            labels.iter().find(|other| {
-                other.service == label.service && other.name == parts[..depth].join(".")
-            })
-        };
-        let sites = ancestor(1).map(addresses).unwrap_or_default();
-        let hosts = sites.iter().map(|(host, _)| host.clone());
-        let path = Vec::from_iter(parts.iter().map(|part| directive(part)));
-        let mut route = None;
-        match path[..] {
-            ["caddy"] | ["caddy", "email"] => {}
-            ["caddy", "handle" | "handle_path"]
-                if labels.iter().any(|inner| {
-                    inner.service == label.service
-                        && inner.name.starts_with(&format!("{}.", label.name))
-                }) => {}
-            ["caddy", "encode" | "log", ..] => {
-                label.key.warn("ignored: the built-in proxy does not compress, and has its own log")
+        let directive = Directive::new(label, labels);
+        let addresses = directive.ancestor(1).map(addresses).unwrap_or_default();
+        let route = match directive.path[..] {
+            ["caddy"] | ["caddy", "email"] => continue,
+            ["caddy", "log", ..] => {
+                label.key.warn("ignored: the built-in proxy has its own log");
+                continue;
             }
-            _ if sites.is_empty() => label.key.reject(UNTRANSLATED),
-            ["caddy", "tls"] if label.value == "internal" => private.extend(hosts),
-            ["caddy", "tls"] if label.value.contains('@') => {}
-            ["caddy", "basic_auth" | "basicauth"]
-                if ["", "*", "/*"].contains(&label.value.as_str()) =>
+            ["caddy", "handle" | "handle_path"] if directive.children().next().is_some() => {
+                continue;
+            }
+            _ if addresses.is_empty() => Err(UNTRANSLATED),
+            // The route of the directive above has these.
+            ["caddy", "reverse_proxy", _]
+            | ["caddy", "handle" | "handle_path", "reverse_proxy", _]
+                if directive.ancestor(directive.path.len() - 1).is_some() =>
             {
-                hosts.for_each(|host| _ = users.entry(host).or_default());
+                continue;
             }
-            ["caddy", "basic_auth" | "basicauth", user] => {
-                hosts.for_each(|host| {
-                    users.entry(host).or_default().push(format!("{user}:{}", label.value))
-                });
+            ["caddy", "reverse_proxy"] | ["caddy", "handle" | "handle_path", "reverse_proxy"] => {
+                reverse_proxy(model, &directive)
             }
-            ["caddy", "reverse_proxy"] => {
-                route = Some((label.value.split_at(label.value.find("{{").unwrap_or(0)), 0))
+            ["caddy", "redir"] => redirect(model, label),
+            _ => {
+                for (host, _) in addresses {
+                    if sites.entry(host).or_default().set(&directive).is_none() {
+                        label.key.reject(UNTRANSLATED);
+                    }
+                }
+                continue;
             }
-            ["caddy", "handle" | "handle_path", "reverse_proxy"] => {
-                route = Some((
-                    (ancestor(2).map_or("", |handle| &handle.value), &label.value),
-                    HANDLE_PRIORITY,
-                ));
-            }
-            _ => label.key.reject(UNTRANSLATED),
-        }
-        let Some(((matcher, upstream), priority)) = route else { continue };
-        let target = target(&label.service, upstream)
-            .filter(|target| model.services.contains_key(&target.service));
-        let Some((prefix, mut target)) = prefix(matcher).zip(target) else {
-            label.key.reject(
-                "expected `{{upstreams PORT}}` of a service, for all paths or for `/PREFIX*`",
-            );
+        };
+        let Ok((prefix, priority, target)) =
+            route.inspect_err(|problem| label.key.reject(*problem))
+        else {
             continue;
         };
-        if path[1] == "handle_path" {
-            target.stripped = prefix.trim_end_matches('/').into();
-        }
-        for (host, tls) in sites {
-            if proxy.is_some_and(|proxy| {
-                proxy.reach(if tls.is_some() { 443 } else { 80 }) != Reach::Public
-            }) {
+        for (host, tls) in addresses {
+            let port = if tls.is_some() { 443 } else { 80 };
+            if proxy.is_some_and(|proxy| proxy.reach(port) != Reach::Public) {
                 label.key.reject(format!("the proxy's port is private, and {NOT_PUBLIC}"));
             }
-            let key = label.key.clone();
-            let priority = priority + prefix.len() as i64;
             routers.push(Router {
-                key,
+                key: label.key.clone(),
+                dialect: Dialect::Caddy,
                 host,
                 prefix: prefix.clone(),
-                priority,
+                priority: priority + prefix.len() as i64,
                 tls,
                 target: Some(target.clone()),
             });
         }
     }
     for Router { host, tls, target, .. } in &mut routers {
-        *tls = tls.map(|tls| if private.contains(host) { Tls::Provided } else { tls });
-        target.iter_mut().for_each(|target| target.users = users.get(host).cloned());
+        let site = sites.entry(host.clone()).or_default();
+        if site.is_internal || INTERNAL_DOMAINS.iter().any(|domain| is_within(host, domain)) {
+            *tls = tls.map(|_| Tls::Provided);
+        }
+        target.iter_mut().for_each(|target| site.apply(target));
     }
     routers
+}
+
+/// The prefix, the priority and the target of a route, or why there is none.
+type Translated = Result<(String, i64, Target), &'static str>;
+
+fn reverse_proxy(model: &Model, directive: &Directive) -> Translated {
+    let label = directive.label;
+    let is_handled = directive.path.len() > 2;
+    let (matcher, upstream) = if is_handled {
+        (directive.ancestor(2).map_or("", |handle| &handle.value), label.value.as_str())
+    } else {
+        label.value.split_at(label.value.find("{{").unwrap_or(0))
+    };
+    let target = target(&label.service, upstream)
+        .filter(|target| model.services.contains_key(&target.service));
+    let (prefix, mut target) = prefix(matcher)
+        .zip(target)
+        .ok_or("expected `{{upstreams PORT}}` of a service, for all paths or for `/PREFIX*`")?;
+    if directive.path[1] == "handle_path" {
+        target.stripped = prefix.trim_end_matches('/').into();
+    }
+    for child in directive.children().filter(|child| child.path.len() == directive.path.len() + 1) {
+        if set_option(&mut target, &child).is_none() {
+            child.label.key.reject(UNTRANSLATED);
+        }
+    }
+    Ok((prefix, if is_handled { HANDLE_PRIORITY } else { 0 }, target))
+}
+
+/// Applies an option of `reverse_proxy`. `None` if it has no translation.
+fn set_option(target: &mut Target, option: &Directive) -> Option<()> {
+    let words = option.words()?;
+    match (*option.path.last()?, &words[..]) {
+        ("lb_policy", ["cookie"]) => target.is_sticky = true,
+        ("lb_policy", ["cookie", name]) => {
+            target.is_sticky = true;
+            target.options.insert("session-cookie-name", (*name).into());
+        }
+        ("header_up", words) => target.request_headers.extend([header(words)?]),
+        ("header_down", words) => target.response_headers.extend([header(words)?]),
+        _ => return None,
+    }
+    Some(())
+}
+
+/// Translates `redir URL [STATUS]` for a whole site.
+fn redirect(model: &Model, label: &Label) -> Translated {
+    let words = Vec::from_iter(label.value.split_whitespace());
+    let (url, status) = match words[..] {
+        [url] | [url, "temporary"] => (url, 302),
+        [url, "permanent"] => (url, 301),
+        [url, status] => (url, status.parse().map_err(|_| UNTRANSLATED)?),
+        _ => return Err(UNTRANSLATED),
+    };
+    let template = url.replace("{uri}", "${request_uri}").replace("{host}", "${host}");
+    let has_other_placeholder = template.matches('{').count() > template.matches("${").count();
+    if !url.contains("://") || url.contains('$') || has_other_placeholder {
+        return Err(UNTRANSLATED);
+    }
+    // The label may be on the proxy, which is left out. Any service can own a route that forwards nothing.
+    let owner = model.services.get_key_value(&label.service).or(model.services.first_key_value());
+    let service = owner.ok_or(UNTRANSLATED)?.0.clone();
+    Ok((
+        String::new(),
+        REDIRECT_PRIORITY,
+        Target { service, redirect: Some((template, status)), ..Target::default() },
+    ))
 }
 
 /// Rejects the proxy's own options, which may add a Caddyfile or select other labels.
@@ -108,14 +162,6 @@ fn check(Proxy { key, service }: &Proxy) {
     if service.command.iter().flatten().any(|word| word.starts_with('-')) {
         key.at("command").reject(UNTRANSLATED);
     }
-}
-
-/// Removes the numbers that order and distinguish directives, as in `1_handle_2`.
-fn directive(part: &str) -> &str {
-    let is_number = |text: &str| text.parse::<u32>().is_ok();
-    let part =
-        part.split_once('_').filter(|(order, _)| is_number(order)).map_or(part, |(_, rest)| rest);
-    part.rsplit_once('_').filter(|(_, suffix)| is_number(suffix)).map_or(part, |(rest, _)| rest)
 }
 
 fn addresses(site: &Label) -> Vec<(String, Option<Tls>)> {
@@ -138,7 +184,7 @@ fn addresses(site: &Label) -> Vec<(String, Option<Tls>)> {
 fn prefix(matcher: &str) -> Option<String> {
     match matcher.trim() {
         "" | "*" => Some(String::new()),
-        path => rule::prefix(path.strip_suffix('*')?),
+        path => rule::prefix(&path.strip_suffix('*')?.to_ascii_lowercase()),
     }
 }
 
@@ -146,14 +192,16 @@ fn prefix(matcher: &str) -> Option<String> {
 fn target(service: &str, template: &str) -> Option<Target> {
     let arguments =
         template.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_prefix("upstreams")?;
-    let mut is_https = false;
+    let mut protocol = Protocol::Http;
     let mut port = None;
     for word in arguments.split_whitespace() {
         match word {
-            "http" | "https" => is_https = word == "https",
+            "http" => protocol = Protocol::Http,
+            "https" => protocol = Protocol::Https,
+            "h2c" => protocol = Protocol::H2c,
             number => port = Some(number.parse().ok()?),
         }
     }
-    let port = port.or(Some(if is_https { 443 } else { 80 }));
-    Some(Target { service: service.into(), port, is_https, ..Target::default() })
+    let port = port.or(Some(if protocol == Protocol::Https { 443 } else { 80 }));
+    Some(Target { service: service.into(), port, protocol, ..Target::default() })
 }

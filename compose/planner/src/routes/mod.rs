@@ -1,33 +1,42 @@
-//! Publishes services through the built-in proxy: those with `x-rkube.domains`, and those with the labels of a proxy that
+//! Publishes services through the built-in proxy: those with `x-rkube`, and those with the labels of a proxy that
 //! would need Docker's socket.
 //!
-//! Each source yields [`Router`]s, which overlap and have priorities. [`resolve`] reduces them to one [`Route`] for each
+//! Labels yield [`Router`]s, which overlap and have priorities. [`resolve`] reduces them to one [`Route`] for each
 //! host and prefix, because an Ingress has one rule for HTTP and HTTPS, and the longest path wins. Whatever might restrict
 //! access and has no translation is rejected.
 
+mod annotations;
 mod caddy;
+mod caddy_site;
+mod extension;
 mod objects;
 mod rule;
 mod traefik;
+mod traefik_headers;
+mod traefik_middlewares;
 mod traefik_options;
 
+pub(crate) use objects::service_ports;
+
 use crate::Model;
-use crate::model::route::{Route, Target, Tls};
+use crate::model::route::{Dialect, Route, Target, Tls};
 use crate::model::{NetworkMode, Service, is_engine_socket};
 use crate::report::Key;
+use rkube_api::extensions::acme::is_local;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// The variable that enables the translation of labels whose proxy is in another project.
 pub const PROXY_LABELS: &str = "RKUBE_PROXY_LABELS";
 
-const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or write an Ingress";
+const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or describe the route in `x-rkube`";
 const NOT_PUBLIC: &str = "the built-in proxy would expose this on ports 80 and 443 of all addresses; use those, or remove it";
 
 /// A rule for either HTTP or HTTPS.
 #[derive(Clone)]
 struct Router<'a> {
     key: Key<'a>,
+    dialect: Dialect,
     host: String,
     prefix: String,
     priority: i64,
@@ -93,7 +102,8 @@ const DIALECTS: [(&str, &str, Translate); 2] =
 /// Sets the model's routes, and removes the proxies and the labels that they replace.
 pub(crate) fn read(model: &mut Model, has_external_proxy: bool, root: &Key) {
     let services = root.at("services");
-    let mut routers = domains(model, &services);
+    let mut routers = Vec::new();
+    let mut proxies = Vec::new();
     for (image, word, translate) in DIALECTS {
         let is_own = |label: &str| {
             label.split(['.', '_']).next().is_some_and(|first| first.eq_ignore_ascii_case(word))
@@ -127,27 +137,75 @@ pub(crate) fn read(model: &mut Model, has_external_proxy: bool, root: &Key) {
         } else if let Some(label) = labels.first() {
             label.key.warn(format!("the labels of {image} publish nothing; to translate them, use `compose --proxy-labels`"));
         }
+        proxies.extend(proxy);
     }
-    model.routes = resolve(&routers);
+    model.routes = merge(model, routers, &services);
+    for proxy in &proxies {
+        warn_about_aliases(proxy, &model.routes);
+    }
 }
 
-fn domains<'a>(model: &Model, services: &Key<'a>) -> Vec<Router<'a>> {
-    let mut routers = Vec::new();
-    for (name, Service { extension, .. }) in &model.services {
-        let key = services.at(name).at("x-rkube");
-        if extension.port.is_none() && !extension.domains.is_empty() {
-            key.reject("`port` is missing; give the port on which the container serves HTTP");
-        }
-        for (key, domain) in key.items("domains", &extension.domains) {
-            let target =
-                Some(Target { service: name.clone(), port: extension.port, ..Target::default() });
-            match rule::host(domain) {
-                Some(host) => routers.push(Router { key, host, prefix: String::new(), priority: 0, tls: Some(Tls::Automatic), target }),
-                None => key.reject("expected a name such as shop.example.com, in ASCII and without a scheme, port or wildcard"),
+/// Combines the routers of labels with the routes of `x-rkube`.
+///
+/// A domain with nothing but a port is a router of the lowest priority. Any other route of `x-rkube` cannot share its host
+/// with labels, because one side's guard could lose against the other.
+fn merge<'a>(model: &Model, mut routers: Vec<Router<'a>>, services: &Key<'a>) -> Vec<Route> {
+    let labeled_hosts = BTreeSet::from_iter(
+        routers.iter().filter(|router| router.target.is_some()).map(|router| router.host.clone()),
+    );
+    let mut own = Vec::new();
+    for (name, service) in &model.services {
+        for (key, route) in
+            extension::routes(name, &service.extension, &services.at(name).at("x-rkube"))
+        {
+            let plain =
+                Target { service: name.clone(), port: route.target.port, ..Target::default() };
+            if route.prefix.is_empty() && route.tls.is_some() && route.target == plain {
+                let Route { dialect, host, prefix, tls, .. } = route;
+                routers.push(Router {
+                    key,
+                    dialect,
+                    host,
+                    prefix,
+                    priority: 0,
+                    tls,
+                    target: Some(plain),
+                });
+            } else if labeled_hosts.contains(&route.host) || labeled_hosts.contains("") {
+                key.reject(format!(
+                    "the labels of a proxy also route {}; describe it in only one way",
+                    route.host
+                ));
+            } else {
+                own.push((key, route));
             }
         }
     }
-    routers
+    let mut routes = resolve(&routers);
+    for (key, route) in own {
+        if routes.iter().any(|other| (&other.host, &other.prefix) == (&route.host, &route.prefix)) {
+            key.reject(format!("{}{} has another route; remove one", route.host, route.prefix));
+        }
+        routes.push(route);
+    }
+    routes
+}
+
+/// Containers resolve the hosts with automatic certificates. No other name of a proxy that is left out remains.
+fn warn_about_aliases(proxy: &Proxy, routes: &[Route]) {
+    let resolves = |alias: &str| {
+        let is_trusted = |route: &&Route| {
+            route.tls.is_some_and(|tls| tls == Tls::Automatic || is_local(&route.host))
+        };
+        routes.iter().filter(is_trusted).any(|route| route.host.eq_ignore_ascii_case(alias))
+    };
+    for (network, attachment) in &proxy.service.networks {
+        let aliases = attachment.iter().flat_map(|attachment| &attachment.aliases);
+        for alias in aliases.filter(|alias| !resolves(alias)) {
+            let key = proxy.key.at("networks").at(network).at("aliases");
+            key.warn(format!("ignored: {alias:?} does not lead to the built-in proxy, because it has no automatic certificate"));
+        }
+    }
 }
 
 /// Removes the first service that runs `image` with Docker's socket. A second one is rejected for that mount.
@@ -206,10 +264,14 @@ fn resolve(routers: &[Router]) -> Vec<Route> {
             });
             let Some(chosen) = secure.or(plain) else { continue };
             let Some(target) = chosen.target.clone() else {
-                if !(host.is_empty() && prefix.is_empty()) {
-                    chosen.key.reject(format!(
-                        "{host}{prefix} is redirected to HTTPS, for which it has no route"
-                    ));
+                let problem =
+                    format!("{host}{prefix} is redirected to HTTPS, for which it has no route");
+                // Without the redirect, another route of the host could get the requests.
+                let is_host_served = matching.clone().any(|router| router.target.is_some());
+                match (host.is_empty() && prefix.is_empty(), is_host_served) {
+                    (true, _) => {}
+                    (false, true) => chosen.key.reject(problem),
+                    (false, false) => chosen.key.warn(format!("ignored: {problem}")),
                 }
                 continue;
             };
@@ -220,6 +282,7 @@ fn resolve(routers: &[Router]) -> Vec<Route> {
                 ));
             }
             routes.push(Route {
+                dialect: chosen.dialect,
                 host: host.clone(),
                 prefix: prefix.clone(),
                 target,

@@ -1,20 +1,29 @@
 //! The objects of routes: an Ingress for each, and a Service and a NetworkPolicy for each pod.
 
-use crate::model::route::{Route, Tls};
-use crate::model::{NetworkMode, Protocol};
+use super::annotations;
+use super::rule::Url;
+use crate::model::route::{Dialect, Route, Tls};
+use crate::model::{Auth, NetworkMode, Protocol};
 use crate::object::{Metadata, compact};
 use crate::planner::{Member, Planner};
+use crate::report::Key;
 use crate::{labels, names};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rkube_api::extensions::acme;
-use rkube_api::ingress::{Annotations, CLASS, htpasswd, identity, nginx};
+use rkube_api::ingress::{Annotations, CLASS, htpasswd, identity};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
+/// The backend's port in an Ingress that redirects all requests. An Ingress cannot be without one.
+const UNUSED_PORT: u16 = 80;
+
 impl Planner<'_> {
-    /// The routes to a service, each with its port.
+    /// The routes that forward requests to a service, each with its port.
     pub fn routes_of(&self, member: &Member) -> Vec<(&Route, u16)> {
-        let routes = self.model.routes.iter().filter(|route| route.target.service == member.name);
+        let routes =
+            self.model.routes.iter().filter(|route| {
+                route.target.service == member.name && route.target.redirect.is_none()
+            });
         let port = |route: &Route| route.target.port.unwrap_or_else(|| self.default_port(member));
         routes.map(|route| (route, port(route))).collect()
     }
@@ -34,40 +43,80 @@ impl Planner<'_> {
     /// The objects with which the proxy reaches the services of a pod.
     pub fn routing_objects(&self, members: &[Member], metadata: &Metadata) -> Vec<Value> {
         let owner = &members[0];
-        let name = names::hashed(&format!("{} http", owner.object_name));
-        let mut objects = Vec::new();
+        let name = self.routing_name(owner.name);
         let mut ports = BTreeSet::new();
+        let mut ingresses = Vec::new();
         for member in members {
-            for (route, port) in self.routes_of(member) {
-                objects.extend(self.ingress(
-                    route,
-                    json!({"name": name, "port": {"number": port}}),
-                    member,
-                    metadata,
-                ));
-                ports.insert(port);
+            let forwarding = self.routes_of(member);
+            ports.extend(forwarding.iter().map(|(_, port)| *port));
+            ports.extend(self.auth_ports(member.name));
+            ports.extend(member.service.extension.route.port);
+            let redirecting = self.model.routes.iter().filter(|route| {
+                route.target.service == member.name && route.target.redirect.is_some()
+            });
+            for (route, port) in
+                forwarding.into_iter().chain(redirecting.map(|route| (route, UNUSED_PORT)))
+            {
+                let backend = json!({"name": name, "port": {"number": port}});
+                ingresses.extend(self.ingress(route, &backend, member, metadata));
             }
         }
         if ports.is_empty() {
-            return objects;
+            return ingresses;
         }
         if owner.service.network_mode() == NetworkMode::None {
             owner.key.at("network_mode").reject("a service without a network cannot have a route");
         }
         let selector = json!({labels::SERVICE: owner.object_name});
-        let named = ports.iter().map(|port| json!({"name": format!("tcp-{port}"), "port": port}));
-        let service = json!({"selector": selector, "ports": Vec::from_iter(named)});
+        let service = json!({"selector": selector, "ports": service_ports(&ports)});
         let policy = json!({
             "podSelector": {"matchLabels": selector},
             "policyTypes": ["Ingress"],
             "ingress": [{"from": [identity::peer()], "ports": Vec::from_iter(ports.iter().map(|port| json!({"port": port})))}],
         });
         let specs = [("Service", service), ("NetworkPolicy", policy)];
-        objects.splice(
-            ..0,
-            specs.map(|(kind, spec)| self.object(kind, &name, metadata, json!({"spec": spec}))),
-        );
-        objects
+        let objects =
+            specs.map(|(kind, spec)| self.object(kind, &name, metadata, json!({"spec": spec})));
+        objects.into_iter().chain(ingresses).collect()
+    }
+
+    /// The name of the Service through which the proxy reaches a service.
+    fn routing_name(&self, service: &str) -> String {
+        names::hashed(&format!("{} http", self.service_names[self.model.pod_owner(service)]))
+    }
+
+    /// The ports at which routes use a service for forward authentication.
+    fn auth_ports(&self, service: &str) -> Vec<u16> {
+        let urls = self
+            .model
+            .routes
+            .iter()
+            .filter_map(|route| Url::parse(&route.target.auth.as_ref()?.url));
+        urls.filter(|url| self.model.service_at(url.host) == Some(service))
+            .map(|url| url.port)
+            .collect()
+    }
+
+    /// The URL of forward authentication as the proxy reaches it, which is on no network of the project.
+    fn auth_url(&self, auth: &Auth, key: &Key) -> String {
+        let Some(Url { scheme, host, port, rest }) = Url::parse(&auth.url) else {
+            key.reject(format!("expected a URL for authentication, such as http://auth:9091/verify, but found {:?}", auth.url));
+            return auth.url.clone();
+        };
+        match self.model.service_at(host) {
+            Some(service) => format!(
+                "{scheme}://{}.{}.svc:{port}{rest}",
+                self.routing_name(service),
+                self.namespace
+            ),
+            None if host.contains(['.', ':']) => auth.url.clone(),
+            None => {
+                key.reject(format!(
+                    "the authentication service {host:?} is not in this project; use its public URL"
+                ));
+                auth.url.clone()
+            }
+        }
     }
 
     /// The Ingress of a route, and the Secret with its users. Their name does not depend on the service, so a route that
@@ -75,12 +124,14 @@ impl Planner<'_> {
     fn ingress(
         &self,
         route: &Route,
-        backend: Value,
+        backend: &Value,
         member: &Member,
         metadata: &Metadata,
     ) -> Vec<Value> {
-        let Route { host, prefix, target, tls, redirects } = route;
-        let name = if prefix.is_empty() && !host.is_empty() {
+        let Route { dialect, host, prefix, target, tls, .. } = route;
+        let key = member.key.at(dialect.key());
+        let is_whole_host = prefix.is_empty() && !host.is_empty() && !host.starts_with('*');
+        let name = if is_whole_host {
             host.clone()
         } else {
             names::hashed(&format!("route {host}{prefix}"))
@@ -92,52 +143,43 @@ impl Planner<'_> {
         );
         let mut metadata = metadata.clone().annotation(labels::URL, &url);
         let mut objects = Vec::new();
-        let mut options = Vec::new();
-        if target.users.is_some() || target.realm.is_some() {
+        let users_secret =
+            (target.users.is_some() || target.realm.is_some()).then(|| format!("users.{name}"));
+        if let Some(secret) = &users_secret {
             let users = target.users.as_deref().unwrap_or_default();
-            let secret = format!("users.{name}");
             let is_valid = |user: &String| {
                 user.split_once(':').is_some_and(|(_, hash)| htpasswd::scheme(hash).is_some())
             };
             if users.is_empty() || !users.iter().all(is_valid) {
-                member.key.at("labels").reject(format!("the users of {url} are invalid; use the output of `htpasswd -nB`, with `$$` for each `$`"));
+                key.reject(format!("the users of {url} are invalid; use the output of `htpasswd -nB`, with `$$` for each `$`"));
             }
             let data = json!({"data": {"auth": STANDARD.encode(users.join("\n"))}});
-            objects.push(self.object("Secret", &secret, &metadata, data));
-            options.extend([("auth-type", "basic".into()), ("auth-secret", secret)]);
+            objects.push(self.object("Secret", secret, &metadata, data));
         }
-        options.extend(target.realm.clone().map(|realm| ("auth-realm", realm)));
-        options.extend(
-            target.ranges.as_ref().map(|ranges| ("allowlist-source-range", ranges.join(","))),
-        );
-        options.extend(redirects.then(|| ("force-ssl-redirect", "true".into())));
-        options.extend(target.is_https.then(|| ("backend-protocol", "HTTPS".into())));
-        options.extend((!prefix.is_empty()).then(|| ("use-regex", "true".into())));
-        if target.stripped.len() > 1 {
-            options.extend([
-                ("rewrite-target", "$1".into()),
-                ("x-forwarded-prefix", target.stripped.clone()),
-            ]);
-        }
-        metadata
-            .annotations
-            .extend(options.into_iter().map(|(key, value)| ([nginx::PREFIX, key].concat(), value)));
+        let auth_url = target.auth.as_ref().map(|auth| self.auth_url(auth, &key));
+        metadata.annotations.extend(annotations::of(route, users_secret.as_deref(), auth_url));
 
         let tls = if host.is_empty() { None } else { *tls };
         // Each host has its own certificate, so that one wrong DNS record does not affect the others.
-        let secret = format!("tls.{host}");
+        let secret = match host.strip_prefix("*.") {
+            Some(domain) => format!("tls-wildcard.{domain}"),
+            None => format!("tls.{host}"),
+        };
         match tls {
-            Some(Tls::Provided) if !acme::is_local(host) => member.key.at("labels").warn(format!(
-                "{host} requests no public certificate; store yours in the Secret {secret}"
-            )),
+            Some(Tls::Provided) if !acme::is_local(host) => {
+                key.warn(format!(
+                    "{host} requests no public certificate; store yours in the Secret {secret}"
+                ));
+            }
             Some(_) => metadata = metadata.annotation(acme::REQUEST, "true"),
             None => {}
         }
-        let (kind, path) = path(route);
-        let paths = json!([{"path": path, "pathType": kind, "backend": {"service": backend}}]);
+        let paths = paths(route).into_iter().map(
+            |(kind, path)| json!({"path": path, "pathType": kind, "backend": {"service": backend}}),
+        );
         let spec = json!({
             "ingressClassName": CLASS,
-            "rules": [compact(json!({"host": (!host.is_empty()).then_some(host), "http": {"paths": paths}}))],
+            "rules": [compact(json!({"host": (!host.is_empty()).then_some(host), "http": {"paths": Vec::from_iter(paths)}}))],
             "tls": tls.map(|_| json!([{"hosts": [host], "secretName": secret}])),
         });
         let ingress = self.object("Ingress", &name, &metadata, json!({"spec": compact(spec)}));
@@ -147,20 +189,29 @@ impl Planner<'_> {
             .map(|(_, text)| text)
             .chain(is_empty.then(|| "its list of addresses is empty".into()))
         {
-            member.key.at("labels").reject(format!("the route {url} is invalid: {problem}"));
+            key.reject(format!("the route {url} is invalid: {problem}"));
         }
         objects.push(ingress);
         objects
     }
 }
 
-/// The path's type and text. Only an expression matches a part of a segment. All expressions have the same operators,
-/// because the longest one wins.
-fn path(Route { prefix, target, .. }: &Route) -> (&'static str, String) {
-    let Some(text) = prefix.strip_prefix('/') else { return ("Prefix", "/".into()) };
+/// The ports of a Service.
+pub(crate) fn service_ports(ports: &BTreeSet<u16>) -> Vec<Value> {
+    ports.iter().map(|port| json!({"name": format!("tcp-{port}"), "port": port})).collect()
+}
+
+/// The type and the text of each path. Only an expression matches a part of a segment. The longest expression wins, so all
+/// have operators of the same length.
+fn paths(Route { dialect, prefix, target, .. }: &Route) -> Vec<(&'static str, String)> {
+    let Some(text) = prefix.strip_prefix('/') else { return vec![("Prefix", "/".into())] };
     let parts: [&str; 2] = text.split_at(target.stripped.len().saturating_sub(1)).into();
     let [removed, kept] = parts.map(|part| part.replace('.', r"\."));
-    ("ImplementationSpecific", format!("/(?-i){removed}({kept}.*)"))
+    let flags = if *dialect == Dialect::Traefik { "(?-i)" } else { "(?is)" };
+    let ends: &[&str] = if *dialect == Dialect::Extension { &["/", "$"] } else { &[""] };
+    ends.iter()
+        .map(|end| ("ImplementationSpecific", format!("/{flags}{removed}({kept}{end}.*)")))
+        .collect()
 }
 
 fn lowest_port(Member { service, image, .. }: &Member) -> Option<u16> {

@@ -1,4 +1,4 @@
-//! Hosts, path prefixes, and the expressions in which Traefik combines them.
+//! Hosts, path prefixes and URLs, and the expressions in which Traefik combines the first two.
 
 /// Bounds the recursion, and the alternatives that an expression expands to.
 const MAX_TERMS: usize = 256;
@@ -15,6 +15,42 @@ pub fn host(text: &str) -> Option<String> {
             && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
     };
     (host.split('.').all(is_label) && host.parse::<std::net::IpAddr>().is_err()).then_some(host)
+}
+
+/// Like [`host`], but the first label may be `*`.
+pub fn host_or_wildcard(text: &str) -> Option<String> {
+    match text.strip_prefix("*.") {
+        Some(domain) => host(domain).map(|domain| format!("*.{domain}")),
+        None => host(text),
+    }
+}
+
+/// The parts of an HTTP or HTTPS URL.
+pub struct Url<'a> {
+    pub scheme: &'a str,
+    pub host: &'a str,
+    pub port: u16,
+    /// The path and the query.
+    pub rest: &'a str,
+}
+
+impl<'a> Url<'a> {
+    /// `None` also for a URL with a user, or with `$`, which would begin a variable of nginx.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let (scheme, rest) = text.split_once("://")?;
+        let default_port = match scheme {
+            "http" => 80,
+            "https" => 443,
+            _ => return None,
+        };
+        let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+            Some((host, port)) => (host, port.parse().ok()?),
+            None => (authority, default_port),
+        };
+        let is_plain = !host.is_empty() && !host.contains('@') && !text.contains('$');
+        is_plain.then_some(Url { scheme, host, port, rest })
+    }
 }
 
 /// The normal form of a path prefix, if it has no pattern or escape.

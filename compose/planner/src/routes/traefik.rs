@@ -1,15 +1,19 @@
 //! Translates the labels of Traefik 2 and 3.
 
+use super::traefik_middlewares::{Middleware, items};
 use super::traefik_options::{EntryPoint, Options};
 use super::{Label, NOT_PUBLIC, Proxy, Reach, Router, UNTRANSLATED, rule};
 use crate::Model;
-use crate::model::route::{Target, Tls};
+use crate::model::route::{Dialect, Protocol, Target, Tls};
 use crate::report::Key;
 use rkube_api::ingress::is_true;
+use rkube_api::regexp;
 use std::collections::BTreeMap;
 
 /// Ends a chain of middlewares that contains itself.
 const MAX_MIDDLEWARES: usize = 64;
+/// The maximum size of a compiled expression.
+const MAX_REGEX_BYTES: usize = 64 << 10;
 
 /// The labels of a router, a service or a middleware, by the rest of their names in lower case.
 type Fields<'l, 'a> = BTreeMap<String, &'l Label<'a>>;
@@ -21,10 +25,6 @@ struct Labels<'l, 'a> {
     routers: Definitions<'l, 'a>,
     services: Definitions<'l, 'a>,
     middlewares: Definitions<'l, 'a>,
-}
-
-fn items(list: &str) -> impl DoubleEndedIterator<Item = String> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(Into::into)
 }
 
 fn find<'d, 'l, 'a>(
@@ -81,6 +81,9 @@ impl<'l, 'a> Labels<'l, 'a> {
             ["http", "routers", name, field] => (&mut self.routers, name, field),
             ["http", "services", name, field] => (&mut self.services, name, field),
             ["http", "middlewares", name, field] => (&mut self.middlewares, name, field),
+            ["tcp" | "udp", ..] => {
+                return label.key.reject("the built-in proxy routes only HTTP; publish the port with `ports`, and remove the label");
+            }
             ["enable" | "constraint-label"] | ["docker", "network"] => return,
             _ if self.options.constraint.as_ref().is_some_and(|(name, _)| *name == label.name) => {
                 return;
@@ -140,6 +143,7 @@ impl<'l, 'a> Labels<'l, 'a> {
             for (host, prefix) in matches.iter().cloned() {
                 let mut router = Router {
                     key: rule.key.clone(),
+                    dialect: Dialect::Traefik,
                     host,
                     prefix,
                     priority,
@@ -147,10 +151,10 @@ impl<'l, 'a> Labels<'l, 'a> {
                     target: Some(backend.clone()),
                 };
                 self.apply(&format!("{},{middlewares}", entry.middlewares), &mut router);
-                if router
-                    .target
-                    .as_ref()
-                    .is_some_and(|target| !self.model.services.contains_key(&target.service))
+                let is_on_proxy =
+                    |target: &Target| !self.model.services.contains_key(&target.service);
+                if router.target.as_ref().is_some_and(is_on_proxy)
+                    && self.redirect_all(&mut router).is_none()
                 {
                     rule.key.reject(
                         "the route leads to the proxy itself, which is left out; remove it",
@@ -163,6 +167,27 @@ impl<'l, 'a> Labels<'l, 'a> {
             rule.key.warn("ignored: no published port of the proxy leads to this route");
         }
         Some(routers)
+    }
+
+    /// Turns a router without a container into the redirect of its `redirectregex`. `None` unless that moves a whole host.
+    fn redirect_all(&self, router: &mut Router) -> Option<()> {
+        let substitution = router.target.as_ref()?.url_redirects.first()?;
+        let regex = regexp::compile(&substitution.regex, MAX_REGEX_BYTES).ok()?;
+        let scheme = if router.tls.is_some() { "https" } else { "http" };
+        let base_for = |path: &str| {
+            let url = format!("{scheme}://{}{path}", router.host);
+            let moved = regex.replace_all(&url, &substitution.replacement);
+            Some(moved.strip_suffix(path)?.to_owned())
+                .filter(|base| moved != url && rule::Url::parse(base).is_some())
+        };
+        let base =
+            base_for("/").filter(|base| Some(base) == base_for("/any/path?query").as_ref())?;
+        let status = if substitution.permanent { 308 } else { 307 };
+        let redirect = Some((format!("{base}$request_uri"), status));
+        // Any service can own a route that forwards nothing.
+        let service = self.model.services.keys().next()?.clone();
+        router.target = Some(Target { service, redirect, ..Target::default() });
+        Some(())
     }
 
     /// The public entry points among those that a label names, or among all.
@@ -211,8 +236,14 @@ impl<'l, 'a> Labels<'l, 'a> {
             ) {
                 ("server.port", _, Ok(port @ 1..)) => target.port = Some(port),
                 ("server.port", ..) => key.reject("expected a port between 1 and 65535"),
-                ("server.scheme", "http" | "https", _) => target.is_https = value == "https",
+                ("server.scheme", "http", _) => target.protocol = Protocol::Http,
+                ("server.scheme", "https", _) => target.protocol = Protocol::Https,
+                ("server.scheme", "h2c", _) => target.protocol = Protocol::H2c,
                 ("passhostheader", ..) if is_true(value) => {}
+                (field, ..)
+                    if field
+                        .strip_prefix("sticky")
+                        .is_some_and(|rest| set_cookie(&mut target, rest, value)) => {}
                 (field, ..) if field.starts_with("healthcheck.") => {
                     key.warn("ignored: the service's `healthcheck` applies")
                 }
@@ -227,51 +258,35 @@ impl<'l, 'a> Labels<'l, 'a> {
         let mut pending = Vec::from_iter(items(names).rev());
         for _ in 0..MAX_MIDDLEWARES {
             let Some(name) = pending.pop() else { return };
-            for (field, Label { key, value, .. }) in
-                find(&self.middlewares, &name, &router.key).into_iter().flatten()
-            {
-                match field.as_str() {
-                    "chain.middlewares" => pending.extend(items(value).rev()),
-                    _ if field.starts_with("compress") => {
-                        key.warn("ignored: the built-in proxy does not compress")
-                    }
-                    _ if set(router, field, value) => {}
-                    _ => key.reject(UNTRANSLATED),
-                }
+            let Some(fields) = find(&self.middlewares, &name, &router.key) else { continue };
+            for mut middleware in Middleware::all(fields) {
+                pending.extend(items(middleware.take_chain()).rev());
+                middleware.apply(router);
             }
         }
         router.key.reject("the router has too many middlewares, or a chain contains itself");
     }
 }
 
-/// Applies a field of a middleware. Returns false if it has no translation, which includes a second guard of one kind.
-fn set(router: &mut Router, field: &str, value: &str) -> bool {
-    let Some(target) = &mut router.target else { return true };
-    let list = Vec::from_iter(items(value));
-    let guard =
-        |known: &mut Option<Vec<String>>| *known.get_or_insert_with(|| list.clone()) == list;
-    match (field, value) {
-        ("basicauth.users", _) => return guard(&mut target.users),
-        ("ipallowlist.sourcerange" | "ipwhitelist.sourcerange", _) => {
-            return guard(&mut target.ranges);
+/// Applies a field below `loadbalancer.sticky`. Returns false if it has no translation.
+fn set_cookie(target: &mut Target, field: &str, value: &str) -> bool {
+    let option = match field {
+        "" | ".cookie" => {
+            target.is_sticky |= value.is_empty() || is_true(value);
+            return true;
         }
-        ("basicauth.realm", _) => target.realm = Some(value.into()),
-        ("redirectscheme.scheme", "https") => {
-            if router.tls.is_none() {
-                router.target = None;
-            }
-        }
-        ("redirectscheme.permanent", _) | ("redirectscheme.port", "443") => {}
-        ("stripprefix.prefixes", _) if target.stripped.is_empty() => {
-            let route_prefix = &router.prefix;
-            let first = list.iter().find(|prefix| {
-                route_prefix.starts_with(*prefix) || prefix.starts_with(route_prefix)
-            });
-            target.stripped = first.cloned().unwrap_or_default();
-            // A longer prefix would apply to only some of the route's requests.
-            return route_prefix.starts_with(&target.stripped);
-        }
+        // The cookie always has this attribute.
+        ".cookie.httponly" => None,
+        ".cookie.name" => Some("session-cookie-name"),
+        ".cookie.path" => Some("session-cookie-path"),
+        ".cookie.domain" => Some("session-cookie-domain"),
+        ".cookie.secure" => Some("session-cookie-secure"),
+        ".cookie.samesite" => Some("session-cookie-samesite"),
+        // For Traefik, zero is a cookie of the session.
+        ".cookie.maxage" => (value != "0").then_some("session-cookie-max-age"),
         _ => return false,
-    }
+    };
+    target.is_sticky = true;
+    target.options.extend(option.map(|option| (option, value.into())));
     true
 }

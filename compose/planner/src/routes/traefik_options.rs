@@ -41,7 +41,13 @@ impl Options {
     /// The usual configuration, for a proxy in another project.
     pub fn assumed() -> Self {
         let tls = Some(Tls::Provided);
-        let defaults = [("web", None), ("http", None), ("websecure", tls), ("https", tls)];
+        let defaults = [
+            ("web", None),
+            ("http", None),
+            ("websecure", tls),
+            ("web-secure", tls),
+            ("https", tls),
+        ];
         let entry_points =
             defaults.map(|(name, tls)| (name.into(), EntryPoint::new(Reach::Public, tls))).into();
         Options { entry_points, exposes_by_default: false, constraint: None }
@@ -75,7 +81,7 @@ impl Options {
             }
             ["certificatesresolvers", _, "acme", "dnschallenge" | "caserver", ..] => {
                 key.warn(
-                    "ignored: certificates come from the cluster's CA, which must reach port 80",
+                    "ignored: the cluster's settings select the CA and the challenge; see docs/https.md",
                 );
             }
             ["providers", "docker"] if is_true(value) => {}
@@ -98,6 +104,8 @@ impl Options {
                     .entry((*name).into())
                     .or_insert(EntryPoint::new(Reach::Unpublished, None));
                 match rest {
+                    // Without a field, the flag only declares the entry point.
+                    [] => {}
                     ["address"] if value.ends_with("/udp") => {}
                     ["address"] => {
                         let (address, port) = value.trim_end_matches("/tcp").rsplit_once(':')?;

@@ -3,6 +3,7 @@
 mod keys;
 mod networks;
 mod routes;
+mod schedules;
 mod services;
 mod updates;
 mod volumes;

@@ -38,7 +38,7 @@ struct Entry {
 
 impl Entry {
     fn new(ty: AppType, object: &Value) -> Option<Rc<Self>> {
-        let is_service = matches!(ty, AppType::Deployment | AppType::DaemonSet | AppType::Job);
+        let is_service = app::is_service(ty, object);
         let id = match AppId::parent_of(object) {
             None => AppId::new(namespace(object), ty, name(object)),
             Some(project) if project.ty == AppType::Compose && is_service => project,

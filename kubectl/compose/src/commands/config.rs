@@ -3,7 +3,6 @@
 use crate::args::{ConfigArgs, ConvertArgs, DocumentFlags, ProjectFlags};
 use crate::objects::needs_storage_class;
 use crate::project::{self, Checked, invalid};
-use crate::rollout::in_namespace;
 use crate::session::{namespace_of, printable};
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::context::Context;
@@ -99,22 +98,21 @@ fn restrict(model: &mut Value, names: &[String]) {
 pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Result<()> {
     let checked = Checked::load(ctx, flags, &args.services.names)?;
     let services = checked.select(&args.services.names, true);
-    let plan = rkube_compose_planner::plan(&checked.project, &checked.inputs(&services)?)
-        .map_err(invalid)?;
+    let mut inputs = checked.inputs(&services)?;
+    inputs.namespace = Some(namespace_of(ctx, &checked.project.name));
+    let plan = rkube_compose_planner::plan(&checked.project, &inputs).map_err(invalid)?;
     let printed = rkube_compose_planner::check(&checked.project).map_err(invalid)?.warnings;
     for warning in
         plan.warnings.iter().filter(|new| printed.iter().all(|old| old.message != new.message))
     {
         ctx.io.warn(&warning.to_string());
     }
-    let namespace = namespace_of(ctx, &checked.project.name);
     // A namespace that the user names is not the project's own.
     let objects = plan
         .all_objects()
         .into_iter()
         .filter(|object| ctx.flags.namespace.is_none() || object["kind"] != "Namespace");
-    let mut objects =
-        Vec::from_iter(objects.map(|object| in_namespace(object.clone(), &namespace)));
+    let mut objects = Vec::from_iter(objects.cloned());
     if objects.iter().any(needs_storage_class) {
         objects.insert(0, rkube_api::extensions::docker::directory_class());
     }

@@ -68,7 +68,8 @@ async fn check_ports(deployed: &Deployed<'_>, steps: &[Step]) -> Result<()> {
     }
     let holders = ports::holders(session).await?;
     ports::check(&workloads, &holders)?;
-    conflicts::check(session, tracker, &[], &workloads, &holders).await
+    let services = tracker.read(|snapshot| Vec::from_iter(snapshot.services().cloned()))?;
+    conflicts::check(session, tracker, &services, &workloads, &holders).await
 }
 
 /// The services of some workloads that are among `names`; all of them if there are no names.

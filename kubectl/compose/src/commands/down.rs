@@ -17,6 +17,7 @@ use crate::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use crate::lifecycle::Lifecycle;
 use crate::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
 use crate::order::{closure, depends_on};
+use crate::own_settings;
 use crate::project::{Deployed, active_services};
 use crate::rollout::decide::{is_deletable_volume, reference, references, references_in};
 use crate::session::Session;
@@ -121,8 +122,12 @@ async fn delete_supporting_objects(
         (pods, services)
     })?;
     lifecycle.delete_and_wait(&pods).await?;
-    let without_claims = existing.iter().filter(|object| !is_claim(object));
-    session.delete_all(without_claims.chain(&services)).await
+    let released = Vec::from_iter(
+        existing
+            .iter()
+            .filter(|object| !is_claim(object) && own_settings::release(session, object)),
+    );
+    session.delete_all(released.into_iter().chain(&services)).await
 }
 
 pub async fn rm(ctx: &Context, flags: &ProjectFlags, args: &RmArgs) -> Result<()> {

@@ -3,6 +3,7 @@
 use crate::args::{LsArgs, ProjectFlags, PsArgs};
 use crate::ports::Forwarded;
 use crate::project::Deployed;
+use crate::schedule;
 use crate::session::{label, printable};
 use crate::state::{Container, Snapshot, State};
 use crate::table::Columns;
@@ -13,7 +14,6 @@ use rkube_compose_planner::labels;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-
 use rkube_kubectl_core::printers::tabwriter::{TABLE, align};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -147,6 +147,13 @@ pub fn status(container: &Container<'_>, now: Timestamp) -> String {
         State::Restarting(code) => format!("Restarting ({code}) {since_exit} ago"),
         State::Exited(Some(code)) => format!("Exited ({code}) {since_exit} ago"),
         State::Exited(None) => "Exited".into(),
+        State::Scheduled => {
+            let next = schedule::describe(container.workload.value(), now);
+            match container.exit_code() {
+                Some(code) => format!("{next}; exited ({code}) {since_exit} ago"),
+                None => next,
+            }
+        }
         State::Unknown => format!("Unknown (node {} is unreachable)", printable(container.node())),
         State::Created => {
             let conditions =
@@ -190,14 +197,22 @@ pub async fn ls(ctx: &Context, args: &LsArgs) -> Result<()> {
             format!("{}?labelSelector={}", kind.collection(namespace), escape(labels::PROJECT));
         match http.get(&path).await {
             Err(error)
-                if matches!(kind, kinds::NAMESPACE | kinds::DAEMON_SET) && error.is_forbidden() =>
+                if matches!(kind, kinds::NAMESPACE | kinds::DAEMON_SET | kinds::CRON_JOB)
+                    && error.is_forbidden() =>
             {
                 Ok(Vec::new())
             }
             list => list.map(|list| kind.items(list)),
         }
     };
-    let kinds = [kinds::NAMESPACE, kinds::DEPLOYMENT, kinds::DAEMON_SET, kinds::JOB, kinds::POD];
+    let kinds = [
+        kinds::NAMESPACE,
+        kinds::DEPLOYMENT,
+        kinds::DAEMON_SET,
+        kinds::JOB,
+        kinds::CRON_JOB,
+        kinds::POD,
+    ];
     let fetch_all = async |namespace: &str| {
         futures::future::try_join_all(kinds.map(|kind| fetch(kind, namespace))).await
     };

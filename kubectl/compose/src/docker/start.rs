@@ -195,7 +195,7 @@ fn exit_of_run(container: &Container<'_>, was_running: bool) -> Option<Option<i6
         // The container has been restarted. If it ran before the command, the exit may be that of an earlier run.
         State::Running if !was_running => container.exit_code().map(Some),
         State::Running => None,
-        State::Created | State::Unknown => Some(None),
+        State::Created | State::Scheduled | State::Unknown => Some(None),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::decide::counterpart;
 use crate::session::{Session, label};
+use crate::state::pod_of;
 use rkube_api::object::{find_annotation, name};
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::Result;
@@ -39,7 +40,7 @@ pub async fn update_settings(
 /// Names the data that the cluster's backups omit, if the user can see that the cluster backs up volumes.
 pub async fn report_uncovered(session: &Session<'_>, workloads: impl Iterator<Item = &Value>) {
     let paths = BTreeSet::from_iter(
-        workloads.flat_map(|workload| unclaimed_data(&workload["spec"]["template"]["spec"])),
+        workloads.flat_map(|workload| unclaimed_data(&pod_of(workload)["spec"])),
     );
     if paths.is_empty() {
         return;

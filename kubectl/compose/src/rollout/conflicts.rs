@@ -3,7 +3,7 @@
 //!
 //! A user who may not read those objects learns of a conflict later, from the test of the route or from the load balancer.
 
-use crate::ports::{self, Holders};
+use crate::ports::{self, Holder, Holders};
 use crate::session::{Session, label, printable, typed};
 use crate::state::{OwnedWorkload, Snapshot};
 use crate::tracker::Tracker;
@@ -11,12 +11,13 @@ use crate::urls::is_secure;
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use rkube_api::extensions::balancer::{INGRESS_PORTS, SETTINGS, Settings};
-use rkube_api::ingress::{Classes, lost};
+use rkube_api::ingress::{Classes, lost, serves_all_hosts};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, name, namespace};
 use rkube_compose_planner::labels;
 use rkube_compose_planner::model::Protocol;
 use rkube_kubectl_core::error::{Error, Result, found};
+use serde::Deserialize;
 use serde_json::Value;
 
 /// The ports on which the nodes' proxy serves Ingresses; 0 stands for none.
@@ -47,14 +48,18 @@ impl ProxyPorts {
     }
 }
 
-/// Checks the Ingresses and the workloads that a command is about to apply or start.
+/// Checks the workloads that a command is about to start, and the Ingresses and Services among their `objects`.
 pub async fn check(
     session: &Session<'_>,
     tracker: &Tracker,
-    routes: &[&Value],
+    objects: &[Value],
     workloads: &[OwnedWorkload],
     holders: &Holders,
 ) -> Result<()> {
+    let routes =
+        &Vec::from_iter(objects.iter().filter(|object| object["kind"] == kinds::INGRESS.name));
+    let exclusive = ports::exclusive(objects)?;
+    let can_share = |port: u16| !exclusive.contains(&(port, Protocol::Tcp));
     let proxy = tracker.read(ProxyPorts::of_cluster)?;
     // The ports of load balancers that the proxy would also use, each with its service.
     let mut contested = Vec::new();
@@ -75,17 +80,29 @@ pub async fn check(
     if let Some(proxy) = proxy {
         let mut holders = holders.clone();
         for (service, port) in &contested {
-            holders.insert((*port, Protocol::Tcp), format!("of the service {service:?}"));
+            let holder = Holder {
+                service: format!("of the service {service:?}"),
+                can_share: can_share(*port),
+            };
+            holders.insert((*port, Protocol::Tcp), holder);
         }
         problems.extend(routes.iter().filter_map(|route| closed_port(route, proxy, &holders)));
     }
     let held = tracker.read(ports::held_by_project)?;
     contested.retain(|(_, port)| !held.contains(&(*port, Protocol::Tcp)));
-    if let Some(ingress) = served.first() {
-        problems.extend(contested.iter().map(|(service, port)| {
+    for (service, port) in contested {
+        let obstacle = if can_share(port) {
+            served
+                .iter()
+                .find(|ingress| has_no_host(ingress))
+                .map(|ingress| (ingress, "give that a host"))
+        } else {
+            served.first().map(|ingress| (ingress, "remove `mode: host`"))
+        };
+        problems.extend(obstacle.map(|(ingress, advice)| {
             format!(
                 "failed to publish port {port}/tcp of service {service:?}: the built-in proxy uses it for {}; \
-                 publish another port, or remove all routes first",
+                 to share the port, {advice}",
                 shown(ingress)
             )
         }));
@@ -93,13 +110,23 @@ pub async fn check(
     Error::collect(problems.iter().map(|problem| Error::msg(printable(problem))).collect())
 }
 
-/// Why the port of a route's scheme is not the proxy's.
+fn has_no_host(ingress: &Value) -> bool {
+    Ingress::deserialize(ingress).is_ok_and(|ingress| serves_all_hosts(&ingress))
+}
+
+/// Why a route would get no requests on the port of its scheme.
 fn closed_port(route: &Value, proxy: ProxyPorts, holders: &Holders) -> Option<String> {
     let port = if is_secure(route) { proxy.https } else { proxy.http };
-    let holder = holders.get(&(port, Protocol::Tcp))?;
+    let Holder { service, can_share } = holders.get(&(port, Protocol::Tcp))?;
+    let obstacle = match (can_share, has_no_host(route)) {
+        (true, false) => return None,
+        (true, true) => "only a route with a host can share it",
+        (false, _) => {
+            "that needs the addresses of its clients, as with `mode: host`, so the built-in proxy cannot share it"
+        }
+    };
     Some(format!(
-        "failed to publish {}: port {port}/tcp is already allocated by the Service {holder}; the built-in proxy \
-         cannot share it",
+        "failed to publish {}: port {port}/tcp is already allocated by the Service {service}; {obstacle}",
         url(route)
     ))
 }

@@ -15,6 +15,7 @@ use crate::order::restarts_with;
 use crate::session::label;
 use crate::state::{OwnedWorkload, Snapshot, Workload, pod_of};
 use rkube_api::extensions::kept;
+use rkube_api::kinds;
 use rkube_api::object::references::required;
 use rkube_api::object::{find_annotation, is_terminating, list, name, text};
 use rkube_compose_planner::labels::{self, ServiceRecord};
@@ -117,6 +118,9 @@ fn with_controls(
         control.stopped = is_stopped(service) && !is_started;
         let key = kept::key(&service.container);
         workload.object["metadata"]["annotations"][key] = control.encode().into();
+        if workload.object["kind"] == kinds::CRON_JOB.name {
+            workload.object["spec"]["suspend"] = control.stopped.into();
+        }
     }
     Step { workload, action, starts }
 }

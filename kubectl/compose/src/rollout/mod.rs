@@ -38,7 +38,7 @@ use super::project::{Checked, invalid};
 use super::session::{Session, kind_of, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
-use super::{binds, ports};
+use super::{binds, own_settings, ports};
 use data::SUPERSEDED;
 use decide::{Action, Recreate, Step, config_hash, counterpart, reference};
 use rkube_api::extensions::docker::VOLUME_GROUP;
@@ -86,7 +86,7 @@ impl Request {
     }
 }
 
-/// The plan of a project, moved to the session's namespace and sorted by how its objects are applied.
+/// The plan of a project, in the session's namespace and sorted by how its objects are applied.
 #[derive(Clone)]
 pub struct Planned {
     pub plan: Plan,
@@ -107,13 +107,13 @@ impl Planned {
         inputs: &Inputs,
         run: Option<&OneOff>,
     ) -> Result<Self> {
+        let inputs = &Inputs { namespace: Some(session.namespace.clone()), ..inputs.clone() };
         let plan = plan(&checked.project, inputs).map_err(invalid)?;
-        let plan = Plan { namespace: session.namespace.clone(), ..plan };
         let mut objects = Vec::from_iter(plan.all_objects().into_iter().cloned());
         let mut uploads = plan.uploads.clone();
         let mut external = plan.external.clone();
         let mut one_off = None;
-        let place = |object| in_namespace(object, &session.namespace);
+
         if let Some(run) = run {
             let plan = plan_one_off(&checked.project, inputs, run).map_err(invalid)?;
             let known = BTreeSet::from_iter(objects.iter().map(reference));
@@ -138,16 +138,16 @@ impl Planned {
             uploads
                 .extend(plan.uploads.into_iter().filter(|upload| !known.contains(&upload.claim)));
             external.extend(plan.external);
-            let pod = Workload::new(place(plan.pod)).map_err(Error::msg)?;
-            one_off = Some((pod, plan.owned.into_iter().map(place).collect()));
+            let pod = Workload::new(plan.pod).map_err(Error::msg)?;
+            one_off = Some((pod, plan.owned));
         }
         let mut namespace = Value::Null;
         let mut supporting = Vec::new();
         let mut workloads = Vec::new();
-        for object in objects.into_iter().map(place) {
+        for object in objects {
             match kind_of(&object)? {
                 kinds::NAMESPACE => namespace = object,
-                kinds::DEPLOYMENT | kinds::DAEMON_SET | kinds::JOB => {
+                kinds::DEPLOYMENT | kinds::DAEMON_SET | kinds::JOB | kinds::CRON_JOB => {
                     workloads.push(Workload::new(object).map_err(Error::msg)?)
                 }
                 _ => supporting.push(object),
@@ -173,13 +173,6 @@ impl Planned {
     fn runnables(&self) -> Vec<OwnedWorkload> {
         self.workloads.iter().chain(self.one_off.iter().map(|(pod, _)| pod)).cloned().collect()
     }
-}
-
-/// Moves a planned object to a namespace.
-pub fn in_namespace(mut object: Value, namespace: &str) -> Value {
-    let field = if object["kind"] == kinds::NAMESPACE.name { "name" } else { "namespace" };
-    object["metadata"][field] = namespace.into();
-    object
 }
 
 /// A rollout that has passed its checks.
@@ -255,11 +248,9 @@ impl<'a> Rollout<'a> {
         // Builds can take long, so whatever does not depend on images is checked first.
         let draft = Planned::new(session, checked, &inputs, run)?;
         ports::check(&draft.runnables(), &holders)?;
-        let routes = Vec::from_iter(
-            draft.supporting.iter().filter(|object| object["kind"] == kinds::INGRESS.name),
-        );
+
         let started = if request.no_start { Vec::new() } else { draft.runnables() };
-        conflicts::check(session, &tracker, &routes, &started, &holders).await?;
+        conflicts::check(session, &tracker, &draft.supporting, &started, &holders).await?;
         objects::check_external(session, &draft.external).await?;
         let directory = &checked.project.directory;
         let switches =
@@ -428,6 +419,7 @@ impl<'a> Rollout<'a> {
         if !self.request.no_start {
             ports::await_balancers(session, tracker, &changed).await?;
         }
+        own_settings::warn_about_served(session, &existing, &planned.supporting);
         self.mark_claims().await?;
         planned.upload(session).await?;
         self.lifecycle().launch_and_wait(&self.steps, wait).await?;

@@ -1,7 +1,7 @@
 //! The Secrets with the user's Docker credentials, with which any node can pull a project's images.
 
 use crate::session::Session;
-use crate::state::OwnedWorkload;
+use crate::state::{OwnedWorkload, pod_pointer};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rkube_api::kinds;
 use rkube_api::object::{list, text};
@@ -26,9 +26,10 @@ pub async fn add(
     let registries = Vec::from_iter(credentials.keys().map(String::as_str)).join(",");
     let name = names::label_value(&format!("registry_{}_{registries}", session.project));
     for workload in workloads.into_iter().filter(|workload| workload.runs_any(pulled)) {
-        let object = &mut workload.object;
-        let pod = if object["kind"] == "Pod" { object } else { &mut object["spec"]["template"] };
-        pod["spec"]["imagePullSecrets"] = json!([{"name": name}]);
+        let pointer = pod_pointer(&workload.object);
+        if let Some(pod) = workload.object.pointer_mut(pointer) {
+            pod["spec"]["imagePullSecrets"] = json!([{"name": name}]);
+        }
     }
     Ok(Some((secret(session, &name, &config), registries)))
 }

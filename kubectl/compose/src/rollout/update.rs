@@ -61,7 +61,7 @@ pub fn next(live: &OwnedWorkload, planned: &OwnedWorkload, now: Timestamp) -> Ow
     next
 }
 
-/// Gives a Deployment the spec, labels and annotations of another.
+/// Gives a Deployment or a CronJob the spec, labels and annotations of another.
 pub async fn overwrite(
     session: &Session<'_>,
     live: &OwnedWorkload,
