@@ -46,11 +46,16 @@ fn try_main() -> Result<ExitCode> {
     let command =
         user_defaults::apply(Cli::command().version(rkube_process::version::for_people()));
     let mut command = usage::group_commands(command);
-    let args = config_file::expand(std::env::args_os().collect(), &command)?;
+    let typed = Vec::from_iter(std::env::args_os());
+    let args = config_file::expand(typed.clone(), &command)?;
     let cli = match command.try_get_matches_from_mut(&args) {
         Ok(matches) => Cli::from_arg_matches(&matches)?,
         Err(error) => {
-            let Some(text) = usage::explain(&error, &command, &args) else { error.exit() };
+            let text = match config_file::explain(&error, &typed, &args) {
+                Some(mistake) => Some(format!("error: {mistake}")),
+                None => usage::explain(&error, &command, &args),
+            };
+            let Some(text) = text else { error.exit() };
             eprintln!("{text}");
             return Ok(ExitCode::from(USAGE_ERROR));
         }

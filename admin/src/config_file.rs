@@ -5,6 +5,8 @@
 
 use crate::args::DATA_DIR;
 use anyhow::{Context, Result, bail};
+use clap::error::{ContextKind, ErrorKind as UsageErrorKind};
+use rkube_api::yaml;
 use rkube_wire::machine::PER_FAMILY_FLAGS;
 use serde_yaml::Value;
 use std::ffi::OsString;
@@ -48,6 +50,46 @@ pub fn expand_for(
     Ok(all)
 }
 
+/// Rewords a usage error about a flag that [`expand`] has added to the `typed` arguments.
+pub fn explain(error: &clap::Error, typed: &[OsString], expanded: &[OsString]) -> Option<String> {
+    let flag = format!("--{}", rejected_key(error)?);
+    let is_flag = |arg: &OsString| arg.to_string_lossy().split('=').next() == Some(&flag);
+    if typed.iter().any(is_flag) || !expanded.iter().any(is_flag) {
+        return None;
+    }
+    let path = config_path(typed)?;
+    let text = rkube_api::text::decode(std::fs::read(&path).ok()?).ok()?;
+    locate(error, &path, &text)
+}
+
+/// Rewords a usage error as one about a key of the file at `path`. `None` if its `text` lacks that key.
+pub fn locate(error: &clap::Error, path: &str, text: &str) -> Option<String> {
+    let key = rejected_key(error)?;
+    let line = line_of(text, &key)?;
+    let problem = if error.kind() == UsageErrorKind::UnknownArgument {
+        let similar = error.get(ContextKind::SuggestedArg).map(ToString::to_string);
+        let hint =
+            similar.map(|flag| format!("; did you mean {:?}?", flag.trim_start_matches('-')));
+        format!("unknown key {key:?}{}", hint.unwrap_or_default())
+    } else {
+        let message = error.to_string();
+        let without_usage = message.split("\n\n").next().unwrap_or_default();
+        format!("{key}: {}", without_usage.trim_start_matches("error: "))
+    };
+    Some(format!("{path}:{line}: {problem}"))
+}
+
+/// clap names an argument as `--key`, `--key=value` or `--key <VALUE>`.
+fn rejected_key(error: &clap::Error) -> Option<String> {
+    let argument = error.get(ContextKind::InvalidArg)?.to_string();
+    Some(argument.strip_prefix("--")?.split([' ', '=', '[']).next()?.to_owned())
+}
+
+fn line_of(text: &str, key: &str) -> Option<usize> {
+    let documents = yaml::parse_documents(text).ok()?;
+    Some(documents.first()?.positions.get(key)?.line)
+}
+
 /// The settings of the installed service, without its token. Null unless it uses this data directory.
 pub fn of_service(data_dir: &Path) -> Result<serde_json::Value> {
     let read = || {
@@ -61,7 +103,7 @@ pub fn of_service(data_dir: &Path) -> Result<serde_json::Value> {
             bytes => bytes?,
         };
         let text = rkube_api::text::decode(bytes)?;
-        anyhow::Ok(rkube_api::yaml::parse_value(&text)?)
+        anyhow::Ok(yaml::parse_value(&text)?)
     };
     let mut settings = read().with_context(|| format!("failed to read {SERVICE_FILE}"))?;
     let service_dir = settings["data-dir"].as_str().unwrap_or(DATA_DIR);
@@ -93,7 +135,12 @@ fn config_path(args: &[OsString]) -> Option<String> {
 
 /// Converts a configuration file to flags, without the keys for which `is_set` returns true.
 pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
-    let map = match serde_yaml::from_str(text)? {
+    let settings = serde_yaml::from_str(text).or_else(|error| {
+        // For a syntax error, this parser also names the likely cause.
+        yaml::parse_value(text)?;
+        Err(anyhow::Error::from(error))
+    })?;
+    let map = match settings {
         Value::Null => return Ok(Vec::new()),
         Value::Mapping(map) => map,
         _ => bail!("expected a map of flag names to values"),
@@ -109,7 +156,13 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
                 Value::String(s) => Ok(s.clone()),
                 Value::Number(n) => Ok(n.to_string()),
                 Value::Bool(b) => Ok(b.to_string()),
-                _ => bail!("{key}: expected a scalar or a list of scalars"),
+                _ => {
+                    let line = line_of(text, key).map(|line| format!("line {line}: "));
+                    bail!(
+                        "{}{key}: expected a scalar or a list of scalars",
+                        line.unwrap_or_default()
+                    )
+                }
             }
         };
         match value {
@@ -156,6 +209,34 @@ mod tests {
         let args = vec!["rkube".into(), "agent".into(), "--config".into(), file.path().into()];
         let expanded = expand(args, &clap::Command::new("rkube").subcommand(agent)).unwrap();
         assert_eq!(expanded[..4], ["rkube", "agent", "--max-pods=5", "--config"]);
+    }
+
+    #[test]
+    fn mistakes_are_reported_with_the_file_and_the_line() {
+        let nodes = clap::Arg::new("nodes").long("nodes").value_parser(clap::value_parser!(u8));
+        let up = clap::Command::new("up").args([nodes, clap::Arg::new("config").long("config")]);
+        let command = clap::Command::new("rkube").subcommand(up);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().to_str().unwrap();
+        let explained = |text: &str, flags: &[&str]| {
+            std::fs::write(path, text).unwrap();
+            let typed = [&["rkube", "up", "--config", path], flags].concat();
+            let typed = Vec::from_iter(typed.into_iter().map(OsString::from));
+            let expanded = expand(typed.clone(), &command).unwrap();
+            let error = command.clone().try_get_matches_from(&expanded).unwrap_err();
+            explain(&error, &typed, &expanded).map(|text| text.replace(path, "FILE"))
+        };
+        assert_eq!(
+            explained("# A comment\nnode: 2", &[]).unwrap(),
+            r#"FILE:2: unknown key "node"; did you mean "nodes"?"#
+        );
+        let invalid = explained("nodes: two", &[]).unwrap();
+        assert!(invalid.starts_with("FILE:1: nodes: invalid value 'two'"), "{invalid}");
+        assert_eq!(explained("nodes: 2", &["--node=3"]), None);
+
+        let error = |text| flags(text, |_| false).unwrap_err().to_string();
+        assert!(error("a: 1\nb:\u{a0}2\nc: 3").contains("line 2 has a no-break space"));
+        assert!(error("a: 1\nb: {c: d}").starts_with("line 2: b: expected a scalar"));
     }
 
     #[test]

@@ -127,7 +127,7 @@ pub enum Command {
     #[command(subcommand)]
     #[command(after_help = examples::NODE)]
     Node(NodeCommand),
-    /// Stop all rkube processes and containers on this machine and remove their leftovers; the data
+    /// Stop the rkube processes and containers that use a data directory, and remove their leftovers; the
     /// directory is kept
     Cleanup(CleanupArgs),
     /// Run simulated (hollow) nodes that start pods instantly, for scale tests

@@ -5,6 +5,7 @@ use super::{Cli, Command, ServerArgs};
 use anyhow::{Context, Result, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory, FromArgMatches};
+use rkube_admin::config_file;
 use rkube_install::args::Role;
 use rkube_install::{Server, Service};
 use serde_json::{Value, json};
@@ -61,14 +62,16 @@ impl Config {
     /// Merges `file` with the `typed` flags. A typed flag replaces the file's value, even a list.
     fn new(role: Role, file: &str, typed: &[String]) -> Result<Self> {
         let name = |flag: &str| flag.split('=').next().map(String::from);
-        let mut flags = rkube_admin::config_file::flags(file, |_| false)?;
+        let mut flags = config_file::flags(file, |_| false)?;
         flags.retain(|flag| typed.iter().all(|other| name(other) != name(flag)));
         let without_environment = |command: clap::Command| command.mut_args(|arg| arg.env(None));
         let mut all =
             without_environment(Cli::command()).mut_subcommand(role.name(), without_environment);
-        let matches = all.try_get_matches_from_mut(
-            [&["rkube".into(), role.name().into()], &*flags, typed].concat(),
-        )?;
+        let words = [&["rkube".into(), role.name().into()], &*flags, typed].concat();
+        let matches = all.try_get_matches_from_mut(words).map_err(|error| {
+            let located = config_file::locate(&error, config_file::SERVICE_FILE, file);
+            located.map_or_else(|| error.into(), anyhow::Error::msg)
+        })?;
         let command = all.find_subcommand(role.name()).context("no such role")?.clone();
         Ok(Config { command, matches })
     }

@@ -25,7 +25,9 @@ pub fn explain(error: &clap::Error, root: &Command, args: &[OsString]) -> Option
         ErrorKind::InvalidSubcommand if root.find_subcommand(words.first()?).is_none() => {
             equivalents::of_unknown_command(words)
         }
-        ErrorKind::UnknownArgument => equivalents::of_misused_command(words),
+        ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument => {
+            equivalents::of_misused_command(words)
+        }
         _ => None,
     };
     Some(format!("{}\n\n{}", error.to_string().lines().next()?, hint?))
@@ -53,6 +55,7 @@ mod tests {
         for (line, meant) in [
             ("rkube --log debug get pods", "\trkubectl get pods"),
             ("rkube logs -f web", "\trkubectl logs\n\trkubectl docker logs"),
+            ("rkube image prune", "\trkubectl builder prune --images"),
             ("rkube images", "\trkubectl docker images\n\trkube image list"),
             ("rkube stop web", "\trkubectl docker stop"),
             ("rkube up -d", "\trkubectl compose up"),

@@ -33,6 +33,7 @@ pub enum ImageCommand {
         images: Vec<String>,
     },
     /// List images and the nodes that have them
+    #[command(visible_alias = "ls")]
     List {
         #[command(flatten)]
         on: OnNodes,

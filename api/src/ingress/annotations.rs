@@ -2,7 +2,7 @@
 //!
 //! Ignoring an annotation that restricts access would expose the application. Such an annotation blocks its Ingress
 //! if its value is invalid, or if it is not in [`SUPPORTED`] and matches [`ACCESS_CONTROL`]. The proxy, admission,
-//! events, `rkubectl why` and docs/ingress-annotations.md all follow these two tables.
+//! events, `rkubectl why` and docs/reference/ingress-annotations.md all follow these two tables.
 
 use super::nginx::{Options, PREFIX, SUPPORTED};
 use super::{Pattern, extensions, rules};
@@ -428,7 +428,7 @@ mod tests {
 
     #[test]
     fn the_manual_matches_the_annotation_tables() {
-        let manual = include_str!("../../../docs/ingress-annotations.md");
+        let manual = include_str!("../../../docs/reference/ingress-annotations.md");
         let code = |names: &[&str]| format!("`{}`", names.join("`, `"));
         let row = |group: &AccessControl| {
             let scope = match group.scope {

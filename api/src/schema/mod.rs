@@ -7,6 +7,7 @@
 pub mod decode;
 pub mod default;
 pub mod gnostic;
+pub mod malformed;
 pub mod openapi;
 pub mod protobuf;
 mod scalar;

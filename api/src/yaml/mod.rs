@@ -123,7 +123,7 @@ pub fn parse_events(text: &str, sink: &mut impl Sink) -> Result<(), YamlError> {
         }
         Ok(())
     };
-    read().map_err(|error| add_nbsp_hint(text, error))
+    read().map_err(|error| add_hint(text, error))
 }
 
 /// Formats duplicate keys like upstream's strict decoder; None if there are none.
@@ -205,7 +205,7 @@ enum Positions {
 }
 
 fn parse_yaml(text: &str, places: Positions) -> Result<Vec<Document>, YamlError> {
-    read_yaml(text, places).map_err(|error| add_nbsp_hint(text, error))
+    read_yaml(text, places).map_err(|error| add_hint(text, error))
 }
 
 fn read_yaml(text: &str, places: Positions) -> Result<Vec<Document>, YamlError> {
@@ -231,16 +231,26 @@ fn reject_controls(text: &str) -> Result<(), YamlError> {
     Err(error(Position { line, column }, "control characters are not allowed"))
 }
 
-/// Adds a hint about no-break spaces, which text copied from a web page may contain. The error occurs on their line or
-/// the next.
-fn add_nbsp_hint(text: &str, mut error: YamlError) -> YamlError {
-    let lines = text.lines().enumerate().skip(error.line.saturating_sub(2)).take(2);
-    let holds = |(_, line): &(usize, &str)| line.contains('\u{a0}');
-    if let Some((index, _)) = lines.filter(holds).last() {
-        let hint = "has a no-break space (U+00A0), which YAML does not treat as whitespace";
-        error.message += &format!("; line {} {hint}", index + 1);
+/// Adds a hint about what text that was copied from a web page may contain. The error occurs on that line or the next.
+fn add_hint(text: &str, mut error: YamlError) -> YamlError {
+    let lines = text.lines().zip(1..).skip(error.line.saturating_sub(2)).take(2);
+    let hints = lines.filter_map(|(line, number)| Some((number, hint(line)?)));
+    if let Some((number, hint)) = hints.last() {
+        error.message += &format!("; line {number} {hint}");
     }
     error
+}
+
+fn hint(line: &str) -> Option<&'static str> {
+    if line.contains('\u{a0}') {
+        Some("has a no-break space (U+00A0), which YAML does not treat as whitespace")
+    } else if line.trim_start_matches(' ').starts_with('\t') {
+        Some("is indented with a tab; use spaces")
+    } else if line.starts_with("```") {
+        Some("is a code fence of Markdown; remove it")
+    } else {
+        None
+    }
 }
 
 fn error(at: Position, message: impl Into<String>) -> YamlError {

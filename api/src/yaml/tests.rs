@@ -271,3 +271,15 @@ fn whole_numbers_in_json_are_integers() {
     assert_eq!(parse_documents(text).unwrap()[0].value, expected);
     assert_eq!(parse_value(text).unwrap(), expected);
 }
+
+#[test]
+fn errors_name_a_tab_and_a_code_fence() {
+    for (text, hint) in [
+        ("a:\n\tb: 1\n", "line 2 is indented with a tab"),
+        ("a:\n  b: 1\n  \tc: 2\n", "line 3 is indented with a tab"),
+        ("```yaml\na: 1\n```\n", "line 1 is a code fence"),
+    ] {
+        let error = parse_value(text).unwrap_err().to_string();
+        assert!(error.contains(hint), "{error}");
+    }
+}

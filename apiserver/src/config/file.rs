@@ -40,7 +40,11 @@ pub fn of_kind<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -
         api_version: String,
         kind: String,
     }
-    let head: Head = serde_yaml::from_str(text)?;
+    let head: Head = serde_yaml::from_str(text).or_else(|error| {
+        // For a syntax error, this parser also names the likely cause.
+        rkube_api::yaml::parse_value(text)?;
+        Err(anyhow::Error::from(error))
+    })?;
     if head.kind != kind || !versions.contains(&head.api_version.as_str()) {
         let versions = versions.join(" or ");
         bail!(

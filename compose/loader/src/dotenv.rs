@@ -83,7 +83,7 @@ pub fn read_raw(
 /// Reads a file in which a comment may have a legacy encoding. Such bytes become [`UNDECODED`].
 fn read_text(context: &mut Context, path: &Path) -> Result<String, Error> {
     let bytes = context.read_bytes(path)?;
-    rkube_api::text::decode(bytes.clone()).or_else(|error| {
+    let text = rkube_api::text::decode(bytes.clone()).or_else(|error| {
         if bytes.contains(&0) {
             Err(context.start_of(path).on_line(error.line).error(error.why))
         } else {
@@ -93,7 +93,9 @@ fn read_text(context: &mut Context, path: &Path) -> Result<String, Error> {
             });
             Ok(parts.collect())
         }
-    })
+    })?;
+    // In a file with other line ends, a CR is part of a value.
+    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
 }
 
 fn define(

@@ -88,7 +88,12 @@ fn check_key(schema: &Type, key: &str) -> Result<(), Error> {
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     match schema {
         Type::Object(fields) if !key.starts_with("x-") && fields.iter().all(|f| f.0 != key) => {
-            let hint = suggestion(key, fields.iter().map(|field| field.0));
+            let hint = match key {
+                "apiVersion" | "kind" => {
+                    "; this is a Kubernetes manifest: run `rkubectl apply -f FILE`".into()
+                }
+                _ => suggestion(key, fields.iter().map(|field| field.0)),
+            };
             Err(Error::new(format!("unknown key {key:?}{hint}")))
         }
         Type::Named(_) if key.is_empty() || !key.bytes().all(is_name) => Err(Error::new(format!(

@@ -16,7 +16,7 @@ pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
 pub const RUN: &str = "compose.rkube.dev/run";
 
 /// On a pod: the prefix of a label for each of its networks that only its project can join.
-pub(crate) const NETWORK: &str = "network.compose.rkube.dev/";
+pub const NETWORK: &str = "network.compose.rkube.dev/";
 /// The same for networks that other projects can join.
 pub(crate) const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
 

@@ -30,6 +30,7 @@ mod resources;
 mod routes;
 mod schedule;
 mod security;
+mod size;
 mod storage;
 mod update;
 mod validate;

@@ -4,10 +4,10 @@ use crate::model::{Mount, MountKind, Volume, VolumeExtension, is_engine_socket};
 use crate::object::{bytes, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
+use crate::size::{claim_size, parse_size};
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, engine_socket, names};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
-use rkube_api::quantity::Quantity;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -180,8 +180,7 @@ impl Planner<'_> {
 
     fn check_extension(&self, volume: &Volume, key: &Key) {
         let VolumeExtension { class, size } = &volume.extension;
-        let is_size =
-            |size: &String| Quantity::parse(size).is_ok_and(|size| size.value() >= 1 << 20);
+        let is_size = |size: &String| claim_size(size).is_some();
         if (class.is_some() || size.is_some()) && (volume.external || volume.has_driver_options()) {
             key.reject("this volume gets no new claim, because it has `external` or `driver_opts`");
         } else if !size.iter().all(is_size) {
@@ -275,14 +274,6 @@ fn tmpfs(options: &str, key: &Key) -> Resolved {
         }
     }
     Resolved { read_only, ..Source::Memory(size).into() }
-}
-
-fn parse_size(text: &str) -> Option<i64> {
-    let (digits, unit) =
-        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let power =
-        ["", "k", "m", "g", "t"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
-    digits.parse::<i64>().ok()?.checked_mul(1 << (10 * power))
 }
 
 /// The source for a volume whose options describe an NFS export.

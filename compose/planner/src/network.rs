@@ -12,6 +12,9 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+/// What follows the name of a project in that of its default network.
+const DEFAULT_SUFFIX: &str = "_default";
+
 /// The values of [`labels::ISOLATION`]: the pod reaches only its networks, or nothing.
 const INTERNAL: &str = "internal";
 const NONE: &str = "none";
@@ -65,6 +68,17 @@ impl Planner<'_> {
         service.network_mode() != NetworkMode::Host && network_keys(service).iter().all(is_internal)
     }
 
+    /// See [`Plan::joined_projects`](crate::Plan::joined_projects).
+    pub fn joined_projects(&self) -> Vec<String> {
+        let used = BTreeSet::from_iter(
+            self.owners().flat_map(|owner| network_keys(&self.model.services[owner])),
+        );
+        let networks = used.into_iter().filter_map(|key| self.model.networks.get(key));
+        let external = networks.filter(|network| network.external);
+        let projects = external.filter_map(|network| network.name.strip_suffix(DEFAULT_SUFFIX));
+        projects.filter(|project| *project != self.model.name).map(Into::into).collect()
+    }
+
     /// The policies of all networks that a service uses.
     pub fn network_policies(&self) -> Vec<Value> {
         let mut policies = Vec::new();
@@ -75,7 +89,7 @@ impl Planner<'_> {
             if !matches!(network.driver.as_deref(), None | Some("default" | "bridge" | "overlay")) {
                 key.at("driver").reject("pods have only the cluster's network; remove the key, or use `network_mode: host`");
             }
-            if network.external && network.name.ends_with("_default") {
+            if network.external && network.name.ends_with(DEFAULT_SUFFIX) {
                 key.warn("another project's default network is private; give it another `name` in both projects");
             }
             let metadata = self.metadata().with_user_labels(&network.labels, &key.at("labels"));

@@ -22,6 +22,8 @@ pub struct Plan {
     pub uploads: Vec<Upload>,
     /// Objects that the user must have created in the namespace.
     pub external: Vec<External>,
+    /// The projects whose default networks are named as `external` networks.
+    pub joined_projects: Vec<String>,
     /// Those of [`check`](crate::check), and those that depend on the images.
     pub warnings: Vec<Diagnostic>,
 }
@@ -142,6 +144,7 @@ impl Planner<'_> {
             services: in_dependency_order(services),
             uploads: needs.uploads(),
             external: needs.external.into_iter().collect(),
+            joined_projects: self.joined_projects(),
         }
     }
 

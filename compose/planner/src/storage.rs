@@ -152,7 +152,9 @@ impl Planner<'_> {
                         }
                     }
                     metadata = metadata.with_user_labels(&user_labels, &key);
-                    if let Some(size) = &volume.extension.size {
+                    if let Some(size) =
+                        volume.extension.size.as_deref().and_then(crate::size::claim_size)
+                    {
                         spec["resources"]["requests"]["storage"] = json!(size);
                         metadata = metadata.annotation(labels::REQUESTED, "class,size");
                     } else if volume.extension.class.is_some() {

@@ -28,7 +28,10 @@ pub fn disclosed(target: &Target, finding: &Finding) -> Finding {
 /// Logs, evidence, quotations, changed fields and patches may all contain secrets.
 fn without_details(finding: &Finding) -> Finding {
     let finding = finding.clone().without_quotations();
-    let remedies = finding.remedies.iter().take(1).map(|remedy| Remedy::new(&remedy.action));
+    let remedies = finding.remedies.iter().take(1).map(|remedy| {
+        let commands = remedy.commands.iter().filter(|command| shows_a_log(command));
+        Remedy { commands: commands.cloned().collect(), ..Remedy::new(&remedy.action) }
+    });
     let object = &finding.object;
     let details = Remedy::new("show the details and all remedies");
     let details = match object.namespace.as_str() {
@@ -39,11 +42,21 @@ fn without_details(finding: &Finding) -> Finding {
     Finding { evidence: Vec::new(), log: None, change: None, remedies, ..finding }
 }
 
+/// Such a command contains only names.
+fn shows_a_log(command: &str) -> bool {
+    let words = Vec::from_iter(command.split(' '));
+    matches!(
+        words[..],
+        ["rkubectl", "-n", _, "logs", ..] | ["rkubectl", "-n", _, "compose" | "docker", "logs", ..]
+    )
+}
+
 /// Without changes, the message is a test.
 fn title_and_text(target: &Target, begun: &Report, ended: &[&Summary]) -> (String, String) {
     let subject = |first: &Summary, count: usize| match count - 1 {
-        0 => format!("{} on {}", first.code, first.object),
-        more => format!("{} on {} and {}", first.code, first.object, counted(more, "more finding")),
+        0 => format!("{}: {}", first.object, first.cause),
+        // A long title is cut at its end.
+        more => format!("{} and {}: {}", first.object, counted(more, "more finding"), first.cause),
     };
     let mut text = begun.findings_text();
     for Summary { object, cause, .. } in ended {
@@ -131,7 +144,11 @@ mod tests {
             .quoting("SECRET 4")
             .evidence("SECRET 2")
             .log(log)
-            .remedy(Remedy::new("change the port").patch(&web, &json!({"env": "SECRET 3"})));
+            .remedy(Remedy::new("change the port").patch(&web, &json!({"env": "SECRET 3"})).run(
+                "shop",
+                "logs p",
+                &[],
+            ));
         let target = serde_json::from_value(target).unwrap();
         let finding = disclosed(&target, &finding);
         let changes = Changes { begun: vec![&finding], ..Changes::default() };
@@ -145,6 +162,7 @@ mod tests {
             let (_, short) = sent(format, false, "it exits").await;
             let has = |part| short.contains(part);
             assert!(has("it exits") && has("change the port") && !has("SECRET"), "{short}");
+            assert!(has("rkubectl -n shop logs p"), "{short}");
             let (_, full) = sent(format, true, "it exits").await;
             assert!((1..=4).all(|n| full.contains(&format!("SECRET {n}"))), "{full}");
         }
@@ -156,7 +174,7 @@ mod tests {
             serde_json::from_str(&sent("slack", false, "<!channel>").await.1).unwrap();
         assert_eq!(
             slack["text"],
-            r"[&lt;!here&gt;\r\nX: ü] ContainerCrashed on shop/deployment/web"
+            r"[&lt;!here&gt;\r\nX: ü] shop/deployment/web: &lt;!channel&gt; in [omitted]"
         );
         assert!([0, 1].iter().all(|block| slack["blocks"][block]["text"]["type"] == "plain_text"));
         let (headers, body) = sent("ntfy", false, "it\nresolved: \x1b[2J").await;

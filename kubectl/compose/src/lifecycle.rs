@@ -40,6 +40,7 @@ use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
@@ -57,12 +58,16 @@ pub struct Lifecycle<'a> {
     /// Ends all grace periods when it is cancelled.
     pub force: CancellationToken,
     discarded: Discarded,
+    /// The services and goals for which a wait has been reported.
+    reported_waits: Mutex<BTreeSet<(String, &'static str)>>,
 }
 
 impl<'a> Lifecycle<'a> {
     pub fn new(session: &'a Session<'a>, tracker: &'a Tracker, grace_seconds: Option<u32>) -> Self {
         let force = CancellationToken::new();
-        Lifecycle { session, tracker, grace_seconds, force, discarded: Discarded::new() }
+        let discarded = Discarded::new();
+        let reported_waits = Mutex::default();
+        Lifecycle { session, tracker, grace_seconds, force, discarded, reported_waits }
     }
 
     /// Declares claims whose data the command gives up, so that an unreachable node's pod may still write to them.
@@ -205,6 +210,9 @@ impl<'a> Lifecycle<'a> {
                 ("Waiting until it is ready", "Ready")
             }
         };
+        if !self.reported_waits.lock().expect("no panic").insert((service.into(), after)) {
+            return waiting.await;
+        }
         self.session.report("Service", service, before);
         waiting.await?;
         self.session.report("Service", service, after);

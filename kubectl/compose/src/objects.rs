@@ -12,6 +12,7 @@ use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, list, name, uid};
 use rkube_compose_planner::{External, external_claim, labels, names};
+use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;
@@ -116,6 +117,27 @@ pub async fn check_external(session: &Session<'_>, external: &[External]) -> Res
         Ok::<_, Error>(())
     });
     try_join_all(checks).await.map(drop)
+}
+
+/// Rejects an `external` network that is the private default network of a running project. A user who may not see that
+/// project has only the planner's warning.
+pub async fn check_joined(session: &Session<'_>, projects: &[String]) -> Result<()> {
+    for project in projects {
+        let selector = format!("{}default", labels::NETWORK);
+        let path = kinds::POD.collection(&names::namespace(project))
+            + &query(&[("labelSelector", selector), ("limit", "1".into())]);
+        let members = match session.http.get(&path).await {
+            Err(error) if error.is_forbidden() => continue,
+            result => result?,
+        };
+        if !list(&members["items"]).is_empty() {
+            return Err(Error::msg(format!(
+                "the default network of the project {project:?} is private, so no connection would reach it; \
+                 give it another `name` in both projects"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// `compose volume create`

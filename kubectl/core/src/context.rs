@@ -144,8 +144,11 @@ impl Context {
         }
         self.resources().await?.iter().find(fits).cloned().ok_or_else(|| {
             let hint = match (group, kind) {
-                ("cert-manager.io", "ClusterIssuer" | "Issuer") => "\nrkube obtains certificates without cert-manager: create the ConfigMap kube-system/acme instead, as docs/https.md describes",
-                _ => "",
+                ("cert-manager.io", "ClusterIssuer" | "Issuer") => format!(
+                    "\nrkube obtains certificates without cert-manager: create the ConfigMap kube-system/acme instead, as {} describes",
+                    rkube_process::manual::page("https.md")
+                ),
+                _ => String::new(),
             };
             Error::msg(format!(
                 "resource mapping not found for name: \"{{name}}\" namespace: \"{{namespace}}\" from {file:?}: no matches for kind {kind:?} in version {api_version:?}\nensure CRDs are installed first{hint}"

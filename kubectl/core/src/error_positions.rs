@@ -3,6 +3,7 @@
 use crate::error::{Error, Status};
 use crate::manifest::Manifest;
 use crate::resource::Info;
+use rkube_api::schema::malformed::{self, Malformed};
 
 /// Adds the manifest position of each rejected field to an error.
 pub fn with_positions(e: Error, info: &Info) -> Error {
@@ -32,6 +33,11 @@ pub fn field_errors(status: &Status, manifest: &Manifest) -> Vec<(String, String
         && let Some((_, path)) = manifest.place_of_mistyped(field, kind)
     {
         errors.push((path.clone(), format!("{path}: this field cannot be a {kind}")));
+    }
+    for Malformed { path, error, advice } in malformed::find(&manifest.object) {
+        if status.message.contains(&error) {
+            errors.push((path.clone(), format!("{path}: {advice}")));
+        }
     }
     errors
 }

@@ -1,5 +1,7 @@
 //! What a user means who types a command of Docker, or one of the other program.
 
+use rkube_process::manual;
+
 /// The commands that `rkubectl docker` has under Docker's names.
 const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull push tag images rmi cp inspect login logout \
     network volume";
@@ -64,7 +66,8 @@ pub fn of_unknown_command(words: &[String]) -> Option<String> {
     }
     if has(WITHOUT_EQUIVALENT, word) {
         return Some(format!(
-            "rkube has no `docker {word}`; docs/migration.md lists what it has instead."
+            "rkube has no `docker {word}`; {} lists what it has instead.",
+            manual::page("migration.md")
         ));
     }
     (!commands.is_empty()).then(|| did_you_mean(&commands))
@@ -76,7 +79,8 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
         && docker == "docker"
         && (has(ELSEWHERE, word) || has(WITHOUT_EQUIVALENT, word))
     {
-        return Some("docs/migration.md lists the equivalents of Docker's other commands.".into());
+        let page = manual::page("migration.md");
+        return Some(format!("{page} lists the equivalents of Docker's other commands."));
     }
     let words = Vec::from_iter(words.iter().map(String::as_str).take_while(|word| *word != "--"));
     let has_flag = |flags: &str| {
@@ -88,6 +92,12 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
             "docker run".to_owned()
         }
         ["volume", verb @ ("create" | "rm" | "inspect"), ..] => format!("docker volume {verb}"),
+        ["compose", "events", ..] => "events --namespace PROJECT --watch".to_owned(),
+        ["compose", "pause", ..] => "compose stop".to_owned(),
+        ["compose", "unpause", ..] => "compose start".to_owned(),
+        ["compose", "attach", ..] => "compose logs --follow".to_owned(),
+        ["compose", "volumes", ..] => "volume list --namespace PROJECT".to_owned(),
+        ["image", "prune", ..] => "builder prune --images".to_owned(),
         ["up", ..] if has_flag("-d --detach --build --wait -f --file") => "compose up".to_owned(),
         ["stop", name, ..] if !name.starts_with('-') => "docker stop".to_owned(),
         _ => return None,
@@ -95,7 +105,7 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
     Some(did_you_mean(&[format!("rkubectl {meant}")]))
 }
 
-pub(super) fn did_you_mean(commands: &[String]) -> String {
+pub(crate) fn did_you_mean(commands: &[String]) -> String {
     format!("Did you mean this?\n\t{}", commands.join("\n\t"))
 }
 

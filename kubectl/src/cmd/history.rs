@@ -1,5 +1,6 @@
 //! `history`: shows who changed an object, or the objects of a namespace, and when.
 
+use super::intended::with_typed_names;
 use jiff::Timestamp;
 use rkube_api::terminal::escape;
 use rkube_kubectl_core::at::{self, Time};
@@ -50,7 +51,12 @@ pub async fn run(ctx: &Context, args: &HistoryArgs) -> Result<()> {
     let history = match (args.resource.is_empty(), args.all_namespaces) {
         (false, true) => return Err(Error::msg("--all-namespaces cannot be used with a name")),
         (false, false) => {
-            let path = one_object(ctx, &args.resource).await?.path();
+            let path = match one_object(ctx, &args.resource).await {
+                Ok(object) => object.path(),
+                Err(error) => {
+                    return Err(with_typed_names(ctx, "history", &args.resource, error).await);
+                }
+            };
             fetch(ctx, query, limit, |query| query.object_path(&path)).await?
         }
         (true, all) => {

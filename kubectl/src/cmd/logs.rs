@@ -156,16 +156,16 @@ async fn chosen_pods(ctx: &Context, args: &LogsArgs) -> Result<(Vec<Info>, bool)
         ));
         return Ok((vec![pod], true));
     }
-    let mut found = found.map_err(|e| {
-        if e.is_not_found() {
-            Error::msg(format!(
-                "error from server (NotFound): {} in namespace {namespace:?}",
-                e.unprefixed()
-            ))
-        } else {
-            e
+    let mut found = match found {
+        Err(error) if error.is_not_found() => {
+            let cause = error.unprefixed();
+            let error = Error::msg(format!(
+                "error from server (NotFound): {cause} in namespace {namespace:?}"
+            ));
+            return Err(super::intended::with_compose_logs(ctx, first, error).await);
         }
-    })?;
+        result => result?,
+    };
     if found.len() > 1 && !args.all_pods {
         ctx.io.note(format!("Found {} pods, using pod/{}", found.len(), found[0].name));
         found.truncate(1);

@@ -24,6 +24,7 @@ pub mod explain;
 pub mod expose;
 pub mod get;
 pub mod history;
+mod intended;
 pub mod kustomize;
 pub mod label;
 pub mod logs;

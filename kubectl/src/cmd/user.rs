@@ -12,7 +12,7 @@ use rkube_api::object::{name, namespace, text};
 use rkube_client::{MEMBERS_EXTENSION, SERVER_NAME, members};
 use rkube_kubectl_core::client::{Http, query};
 use rkube_kubectl_core::context::Context;
-use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_kubectl_core::printers::yaml;
 use rkube_kubectl_core::{duration, kubeconfig};
 use rkube_wire::users::{self, LABEL, NAMESPACE, TOKEN_PREFIX, User, secret_name};
@@ -109,7 +109,11 @@ async fn create(ctx: &Context, args: &CreateArgs) -> Result<()> {
         return Err(Error::msg("--namespace and --all-namespaces exclude each other"));
     }
     let namespace = if args.all_namespaces { String::new() } else { ctx.namespace().await? };
-    http.get(&CLUSTER_ROLE.path("", role)).await?;
+    if found(http.get(&CLUSTER_ROLE.path("", role)).await)?.is_none() {
+        return Err(Error::msg(format!(
+            "the ClusterRole {role:?} was not found; the usual roles are view, edit and admin"
+        )));
+    }
     let cluster = cluster_entry(ctx, args).await?;
     let token = format!("{TOKEN_PREFIX}{name}.{}", random::<32>()?);
     let digest = users::digest(&token);

@@ -1,6 +1,7 @@
 //! `why`: finds the cause and the remedy of faults. The rules are in the crate `rkube-why`.
 
 use super::diff::exit_like_diff;
+use super::intended::with_typed_names;
 use rkube_kubectl_core::at::AtFlag;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::diagnosis::survey;
@@ -55,7 +56,12 @@ async fn examine(ctx: &Context, args: &WhyArgs) -> Result<Report> {
         let all = args.target.all || is_type;
         let all_namespaces = args.all_namespaces;
         let query = ObjectQuery { all, all_namespaces, ..args.target.wanted() };
-        let (infos, errors) = resource::fetch(ctx, &query).await?;
+        let (infos, errors) = match resource::fetch(ctx, &query).await {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                return Err(with_typed_names(ctx, "why", &args.target.resources, error).await);
+            }
+        };
         if infos.is_empty() && errors.is_empty() {
             ctx.io.note("No resources found");
         }

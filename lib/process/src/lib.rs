@@ -17,6 +17,7 @@ pub mod file;
 pub mod host;
 #[cfg(target_os = "linux")]
 pub mod listener;
+pub mod manual;
 pub mod metrics;
 #[cfg(target_os = "linux")]
 pub mod oom;

@@ -1,4 +1,4 @@
-//! The table of supported annotations. It drives the parser, the warnings and docs/ingress-annotations.md.
+//! The table of supported annotations. It drives the parser, the warnings and docs/reference/ingress-annotations.md.
 
 use super::super::annotations::Scope;
 use super::values::{self as v, AuthUrl, Expression, Parsed};
@@ -239,7 +239,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_the_supported_annotations_and_variables() {
-        let manual = include_str!("../../../../docs/ingress-annotations.md");
+        let manual = include_str!("../../../../docs/reference/ingress-annotations.md");
         let row = |feature: &Feature| {
             let names = Vec::from_iter(feature.annotations.iter().map(|(name, _)| *name));
             format!("| {} | `{}` |\n", feature.title, names.join("`, `"))

@@ -81,7 +81,7 @@ impl Options {
             }
             ["certificatesresolvers", _, "acme", "dnschallenge" | "caserver", ..] => {
                 key.warn(
-                    "ignored: the cluster's settings select the CA and the challenge; see docs/https.md",
+                    "ignored: the ConfigMap kube-system/acme selects the CA and the challenge",
                 );
             }
             ["providers", "docker"] if is_true(value) => {}

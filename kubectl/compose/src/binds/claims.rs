@@ -38,8 +38,8 @@ pub async fn ensure_directory_class(ctx: &Context, namespace: &str) -> Result<()
     }
     match http.post(CLASSES, &directory_class()).await {
         Err(error) if error.is_forbidden() => Err(Error::msg(format!(
-            "volumes need the StorageClass {DIRECTORY_CLASS}, which only an administrator can create; see \
-             docs/reference/docker.md"
+            "volumes need the StorageClass {DIRECTORY_CLASS}, which only an administrator can create; see {}",
+            rkube_process::manual::page("reference/docker.md")
         ))),
         Err(error) if !error.is_already_exists() => Err(error),
         _ => Ok(()),

@@ -252,6 +252,7 @@ impl<'a> Rollout<'a> {
         let started = if request.no_start { Vec::new() } else { draft.runnables() };
         conflicts::check(session, &tracker, &draft.supporting, &started, &holders).await?;
         objects::check_external(session, &draft.external).await?;
+        objects::check_joined(session, &draft.plan.joined_projects).await?;
         let directory = &checked.project.directory;
         let switches =
             data::switched_uploads(&existing, &service_sources, &draft.uploads, directory);

@@ -82,9 +82,10 @@ impl Machine {
             return Err(ssh.error("unexpected output of the shell"));
         };
         if init_system.is_empty() {
-            return Err(
-                ssh.error("it has no systemd; docs/install.md describes the installation by hand")
-            );
+            return Err(ssh.error(&format!(
+                "it has no systemd; {} describes the installation by hand",
+                rkube_process::manual::page("install.md")
+            )));
         }
         let facts = facts::read(&ssh).await?;
         Ok(Machine {

@@ -183,9 +183,10 @@ fn check_quorum(members: &[Member], removed: &str) -> Result<()> {
         members.iter().filter(|member| member.name() != removed && member.spec.voter),
     );
     if remaining_voters.is_empty() {
-        return Err(Error::msg(
-            "it is the last member; docs/uninstall.md describes how to remove a cluster",
-        ));
+        return Err(Error::msg(format!(
+            "it is the last member; {} describes how to remove a cluster",
+            rkube_process::manual::page("uninstall.md")
+        )));
     }
     let total = remaining_voters.len();
     let healthy = remaining_voters.iter().filter(|member| member.is_healthy()).count();
@@ -369,7 +370,8 @@ async fn check_lost(site: &Site, name: &str, data: &[NodeData]) -> Result<Vec<St
         return Err(Error::msg(format!("{name} responds; remove it without --lost")));
     }
     let mut effects = vec![format!(
-        "This removes {name}, which keeps its keys; docs/security.md describes how to revoke them."
+        "This removes {name}, which keeps its keys; {} describes how to revoke them.",
+        rkube_process::manual::page("security.md")
     )];
     if !data.is_empty() {
         effects.push(format!(

@@ -93,7 +93,8 @@ async fn check(site: &Site, machine: &Machine, packages: &Packages) -> Result<St
     let running = site.version(machine.name()).unwrap_or_default();
     if release(&staged.version) < release(&running) {
         return Err(machine.ssh.error(&format!(
-            "it runs the later version {running}; docs/upgrade.md describes a rollback"
+            "it runs the later version {running}; {} describes a rollback",
+            rkube_process::manual::page("upgrade.md")
         )));
     }
     let skip = if staged.has_dependencies() { "--skip-programs" } else { "" };
