@@ -131,7 +131,7 @@ pub fn day(page: &Page, parameters: &[(&str, String)]) -> Loaded<Day> {
     })
 }
 
-/// The CPU and the memory of objects as `top` prints them, by namespace and name.
+/// The CPU and the memory of objects as text, by namespace and name.
 pub type Cells = HashMap<(String, String), [String; 2]>;
 
 /// The present usage of all nodes, or of the pods of one or all namespaces.
@@ -141,7 +141,7 @@ pub fn cells(page: &Page, resource: &str, namespace: Option<&str>) -> Loaded<Cel
         loop {
             let started = tokio::time::Instant::now();
             let cell = |(Metadata { namespace, name }, Amount { cpu, memory })| {
-                ((namespace, name), [format!("{cpu}m"), format!("{}Mi", memory >> 20)])
+                ((namespace, name), [cpu_text(cpu), memory_text(memory)])
             };
             feed.set(amounts(feed.http(), &path).await?.map(cell).collect());
             tokio::time::sleep(INTERVAL.max(started.elapsed() * 4)).await;
@@ -240,11 +240,11 @@ async fn amounts(
     }))
 }
 
-/// Formats millicores: `250m`, `1.5 cores`.
+/// Formats millicores: `250 mCPU`, `1.5 cores`.
 pub fn cpu_text(millicores: i64) -> String {
     match millicores {
         0 => "0".into(),
-        ..1000 => format!("{millicores}m"),
+        ..1000 => format!("{millicores} mCPU"),
         1000..1050 => "1 core".into(),
         _ => format!("{} cores", rounded(millicores as f64 / 1000.0)),
     }
@@ -257,6 +257,22 @@ pub fn memory_text(bytes: i64) -> String {
         None if bytes == 0 => "0".into(),
         None => format!("{bytes} B"),
     }
+}
+
+/// Formats a quantity of bytes, such as `1Gi`, like [`memory_text`].
+pub fn size_text(quantity: &str) -> String {
+    Quantity::parse(quantity).map_or_else(|_| quantity.into(), |size| memory_text(size.value()))
+}
+
+/// Parses a quantity, or a result of [`cpu_text`] or [`memory_text`].
+pub fn parse(text: &str) -> Option<Quantity> {
+    let Some((number, unit)) = text.split_once(' ') else { return Quantity::parse(text).ok() };
+    let suffix = match unit {
+        "core" | "cores" => "",
+        "mCPU" => "m",
+        bytes => bytes.strip_suffix('B')?,
+    };
+    Quantity::parse(&format!("{number}{suffix}")).ok()
 }
 
 /// Keeps one decimal of a number below 100.
@@ -301,7 +317,7 @@ mod tests {
     fn amounts_are_formatted_in_their_largest_unit() {
         assert_eq!(
             [250, 1000, 1540, 128_400].map(cpu_text),
-            ["250m", "1 core", "1.5 cores", "128 cores"]
+            ["250 mCPU", "1 core", "1.5 cores", "128 cores"]
         );
         assert_eq!([0, 48 << 20, 3 << 29].map(memory_text), ["0", "48 MiB", "1.5 GiB"]);
     }

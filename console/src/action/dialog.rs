@@ -54,7 +54,7 @@ fn render(page: &Page, dialog: &Dialog) -> Markup {
                         }
                     }
                     @if is_open {
-                        button.primary.danger[action.deletes()] type="submit" disabled[!can_confirm] {
+                        button.primary.danger[action.is_dangerous()] type="submit" disabled[!can_confirm] {
                             (action.label())
                         }
                     }
@@ -103,6 +103,13 @@ fn explanation(action: &Action) -> &'static str {
         }
         Action::BackUp { .. } => {
             "The volume is backed up with the other volumes of its pods, which may pause briefly."
+        }
+        Action::Verify { .. } => {
+            "The backup is restored into scratch space on the node, and compared. The application is not affected."
+        }
+        Action::Restore { .. } => {
+            "The data is replaced, and the application loses all later writes. The present data stays on the node for a \
+             day. The pods are replaced too, so their files outside volumes are lost."
         }
         Action::Compose { verb, .. } => match verb {
             ComposeVerb::Restart => "All containers are stopped, and then started again.",

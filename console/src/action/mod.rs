@@ -60,6 +60,18 @@ pub enum Action {
         namespace: String,
         claim: String,
     },
+    Verify {
+        namespace: String,
+        claim: String,
+        backup: String,
+    },
+    /// `backup` is the ID of a backup or of previous data. `with` has the other claims in it, for the dialog.
+    Restore {
+        namespace: String,
+        claim: String,
+        backup: String,
+        with: Vec<String>,
+    },
     Compose {
         namespace: String,
         project: String,
@@ -159,6 +171,17 @@ impl Action {
             Action::BackUp { namespace, claim } => {
                 Ok(Command::new(word(namespace)?, ["volume", "backup", word(claim)?]))
             }
+            Action::Verify { namespace, claim, backup } => {
+                let from = format!("--from={backup}");
+                Ok(Command::new(word(namespace)?, ["volume", "verify", word(claim)?, &from]))
+            }
+            Action::Restore { namespace, claim, backup, .. } => {
+                let from = format!("--from={backup}");
+                Ok(Command::new(
+                    word(namespace)?,
+                    ["volume", "restore", word(claim)?, &from, "--yes"],
+                ))
+            }
             Action::Compose { namespace, project, .. } => {
                 let verb = self.label().to_lowercase();
                 Ok(Command::new(word(namespace)?, ["compose", "-p", word(project)?, &verb]))
@@ -187,6 +210,8 @@ impl Action {
             Action::Suspend(_) => (icons::STOP, "Suspend"),
             Action::Resume(_) => (icons::CLOCK, "Resume"),
             Action::BackUp { .. } => (icons::VOLUME, "Back up"),
+            Action::Verify { .. } => (icons::CHECK, "Verify"),
+            Action::Restore { .. } => (icons::UNDO, "Restore"),
             Action::Compose { verb: Stop, .. } => (icons::STOP, "Stop"),
             Action::Compose { verb: Start, .. } => (icons::START, "Start"),
             Action::Compose { verb: Down, .. } => (icons::DELETE, "Down"),
@@ -213,6 +238,11 @@ impl Action {
             }
             Action::RunNow { target, .. } => format!("Run {target} now"),
             Action::BackUp { claim, .. } => format!("{label} {claim}"),
+            Action::Verify { claim, backup, .. } => format!("{label} backup {backup} of {claim}"),
+            Action::Restore { claim, backup, with, .. } => {
+                let claims = [std::slice::from_ref(claim), with].concat().join(" and ");
+                format!("{label} {claims} from {backup}")
+            }
             Action::Compose { project, verb: ComposeVerb::Down, .. } => {
                 format!("Take down the project {project}")
             }
@@ -223,6 +253,11 @@ impl Action {
     /// Whether the action deletes objects.
     fn deletes(&self) -> bool {
         matches!(self, Action::Delete(_) | Action::Compose { verb: ComposeVerb::Down, .. })
+    }
+
+    /// Whether the action deletes objects or replaces data.
+    fn is_dangerous(&self) -> bool {
+        self.deletes() || matches!(self, Action::Restore { .. })
     }
 
     /// Whether the consequences depend on the cluster's state, so that the dialog shows a plan first.
@@ -250,7 +285,7 @@ pub fn small_button(action: &Action) -> Markup {
 fn sized_button(action: &Action, is_small: bool) -> Markup {
     let (icon, label) = action.appearance();
     html! {
-        button.small[is_small].danger[action.deletes()] type="button" aria-haspopup="dialog" title=(action.title())
+        button.small[is_small].danger[action.is_dangerous()] type="button" aria-haspopup="dialog" title=(action.title())
             data-to=(KEY) data-message=(json!(Message::Open { action: action.clone() })) { (icon) (label) }
     }
 }
@@ -305,6 +340,23 @@ mod tests {
             (
                 Action::BackUp { namespace: "shop".into(), claim: "data".into() },
                 "-n shop volume backup data",
+            ),
+            (
+                Action::Verify {
+                    namespace: "shop".into(),
+                    claim: "data".into(),
+                    backup: "5c0e".into(),
+                },
+                "-n shop volume verify data --from=5c0e",
+            ),
+            (
+                Action::Restore {
+                    namespace: "shop".into(),
+                    claim: "data".into(),
+                    backup: "5c0e".into(),
+                    with: vec!["log".into()],
+                },
+                "-n shop volume restore data --from=5c0e --yes",
             ),
             (compose("a_b", ComposeVerb::Restart), "-n shop compose -p a_b restart"),
             (compose("a", ComposeVerb::Stop), "-n shop compose -p a stop"),

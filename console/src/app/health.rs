@@ -108,7 +108,11 @@ fn of_replicas(ty: AppType, object: &Value) -> Health {
     };
     let strategy = &spec["updateStrategy"];
     let is_updating = match ty {
-        AppType::Deployment => updated < count("replicas"),
+        // The last new pods may still be starting when the old ones are gone.
+        AppType::Deployment => {
+            updated < count("replicas")
+                || condition(object, "Progressing")["reason"] == "ReplicaSetUpdated"
+        }
         _ if ty == AppType::ReplicaSet || strategy["type"] == "OnDelete" => false,
         AppType::StatefulSet if status["currentRevision"] == status["updateRevision"] => false,
         _ => updated < desired - number(&strategy["rollingUpdate"]["partition"]),

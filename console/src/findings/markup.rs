@@ -1,5 +1,6 @@
 //! The markup of findings. All their text comes from the cluster.
 
+use crate::app::{AppId, AppType};
 use crate::page::Page;
 use crate::ui::{self, Tone};
 use maud::{Markup, html};
@@ -82,7 +83,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                 }
             }
             details open[is_expanded] {
-                summary { span { (printable(&finding.cause)) } }
+                summary { span { (sentence(&finding.cause)) } }
                 dl {
                     @if !evidence.is_empty() {
                         dt { "Evidence" }
@@ -94,7 +95,10 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                     @if let Some(log) = &finding.log {
                         dt { "Log" }
                         dd { figure.finding-log {
-                            figcaption { "pod/" (printable(&log.pod)) ", container " (printable(&log.container)) }
+                            figcaption {
+                                "pod/" (printable(&log.pod)) ", container " (printable(&log.container)) " · "
+                                a href=(AppId::new(&object.namespace, AppType::Pod, &log.pod).link(&page.route, "logs", &[])) { "Whole log" }
+                            }
                             pre { @for line in &log.lines { (printable(line)) "\n" } }
                         } }
                     }
@@ -103,7 +107,7 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                     @for (position, remedy) in remedies.enumerate() {
                         dt.remedy[position == 0] { @if position == 0 { "Fix" } @else { "Or" } }
                         dd {
-                            p.sentence { (printable(&remedy.action)) }
+                            p.sentence { (sentence(&remedy.action)) }
                             @for command in &remedy.commands { (ui::command(page, escape(command))) }
                         }
                     }
@@ -114,6 +118,18 @@ fn finding(page: &Page, finding: &Finding, is_expanded: bool) -> Markup {
                 }
             }
         }
+    }
+}
+
+/// Shows the parts between backticks as code.
+fn sentence(text: &str) -> Markup {
+    let is_balanced = text.matches('`').count().is_multiple_of(2);
+    html! {
+        @if is_balanced {
+            @for (index, part) in text.split('`').enumerate() {
+                @if index % 2 == 1 { code { (printable(part)) } } @else { (printable(part)) }
+            }
+        } @else { (printable(text)) }
     }
 }
 

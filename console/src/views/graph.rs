@@ -56,8 +56,15 @@ fn binary_ceiling(value: i64) -> i64 {
     steps.find(|step| *step > value).unwrap_or(i64::MAX)
 }
 
+/// Without a choice, the time axis fits the samples.
+fn choice(route: &Route) -> Option<i64> {
+    let chosen = CHOICES.into_iter().find(|(label, _)| *label == route.param(PERIOD));
+    chosen.map(|(_, period)| period)
+}
+
+/// The greatest age of the samples to show, in seconds.
 pub fn chosen_period(route: &Route) -> i64 {
-    CHOICES.into_iter().find(|(label, _)| *label == route.param(PERIOD)).unwrap_or(CHOICES[3]).1
+    choice(route).unwrap_or(CHOICES[3].1)
 }
 
 /// A panel for CPU and one for memory, with the choice of their period.
@@ -68,9 +75,9 @@ pub fn panels(
     graph: impl Fn(&Resource, &Series) -> Markup,
 ) -> Markup {
     let route = &page.route;
-    let choice = html! {
+    let choices = html! {
         @for (label, period) in CHOICES {
-            a.badge.neutral href=(route.with(&[(PERIOD, label)])) aria-current=[(period == chosen_period(route)).then_some("true")] { (label) }
+            a.badge.neutral href=(route.with(&[(PERIOD, label)])) aria-current=[(choice(route) == Some(period)).then_some("true")] { (label) }
         }
     };
     html! {
@@ -79,7 +86,7 @@ pub fn panels(
             _ => {
                 div.columns.graphs {
                     @for resource in [CPU, MEMORY] {
-                        (ui::panel_with(resource.title, choice.clone(), || Ok(graph(&resource, &*series.clone()?))))
+                        (ui::panel_with(resource.title, choices.clone(), || Ok(graph(&resource, &*series.clone()?))))
                     }
                 }
                 @match day {
@@ -158,7 +165,9 @@ pub fn render(
     };
     let current = totals.last().filter(|(age, _)| *age <= MAX_GAP).map_or(0, |(_, total)| *total);
     let top = ceiling(marks.iter().map(|mark| mark.2).fold(peak, i64::max));
-    let period = PERIODS.into_iter().find(|period| *period >= totals[0].0).unwrap_or(totals[0].0);
+    let oldest_age = totals[0].0;
+    let fitting = PERIODS.into_iter().find(|period| *period >= oldest_age).unwrap_or(oldest_age);
+    let period = choice(route).unwrap_or(fitting);
     let (line, area) = paths(&totals, period, top);
     let level = |value: i64| format!("{:.1}%", 100.0 * (1.0 - value as f64 / top as f64));
     html! {

@@ -1,6 +1,7 @@
 //! Finds objects of any kind by a part of their name. The names are read once, and not again for each key.
 
 use super::lists::supports;
+use crate::app::{AppId, AppType};
 use crate::page::{Page, View};
 use crate::route::Route;
 use crate::{icons, ui};
@@ -24,6 +25,8 @@ const PAGE_ROWS: usize = 100;
 
 #[derive(Default)]
 struct Names {
+    /// The Compose projects, which are not objects.
+    projects: BTreeSet<AppId>,
     objects: Vec<ObjectRef>,
     /// The kinds that could not be read, or not completely.
     incomplete: Vec<String>,
@@ -66,29 +69,44 @@ async fn read(http: &Http, namespace: Option<&str>) -> Result<Names> {
             kind: resource.kind.clone(),
             ..ObjectRef::from(item)
         };
-        names.objects.extend(rkube_api::object::list(&list["items"]).iter().map(typed));
+        let items = rkube_api::object::list(&list["items"]);
+        names.objects.extend(items.iter().map(typed));
+        if AppType::of(&resource.api_version(), &resource.kind).is_some() {
+            let parents = items.iter().filter_map(AppId::parent_of);
+            names.projects.extend(parents.filter(|parent| parent.ty == AppType::Compose));
+        }
     }
     Ok(names)
 }
 
 fn results(route: &Route, names: &Names) -> Markup {
     let wanted = route.param(PARAMETER).to_lowercase();
-    let mut found = Vec::from_iter(names.objects.iter().filter(|object| {
-        let name = object.name.to_lowercase();
-        let kind = object.kind.to_lowercase();
+    let matches = |kind: &str, name: &str| {
+        let name = name.to_lowercase();
+        let kind = kind.to_lowercase();
         wanted.split_whitespace().all(|word| name.contains(word) || kind == word)
-    }));
+    };
+    let projects =
+        names.projects.iter().filter(|project| matches(project.ty.word(), &project.name));
+    let projects = Vec::from_iter(projects.take(PAGE_ROWS));
+    let mut found =
+        Vec::from_iter(names.objects.iter().filter(|object| matches(&object.kind, &object.name)));
     // The shortest names are the closest matches, and precede those that controllers derive from them.
     found.sort_by_key(|object| (object.name.len(), &object.name));
     let (range, paging) = ui::paging(route, found.len(), PAGE_ROWS);
     let rows = html! {
+        @if range.start == 0 {
+            @for project in &projects {
+                tr { td { a href=(project.link(route, "", &[])) { (project.name) } } td { (project.ty.title()) } td.muted { (project.namespace) } }
+            }
+        }
         @for object in &found[range] {
             tr { td { a href=(route.link_to(object)) { (object.name) } } td { (object.kind) } td.muted { (object.namespace) } }
         }
     };
     html! {
         section.panel aria-label="Results" {
-            @if found.is_empty() { (ui::empty(icons::SEARCH, "No name matches", "Each word must be in the name, or be the kind.")) }
+            @if found.is_empty() && projects.is_empty() { (ui::empty(icons::SEARCH, "No name matches", "Each word must be in the name, or be the kind.")) }
             @else { (ui::table("Table", &["Name", "Kind", "Namespace"], rows)) (paging) }
         }
         @if !names.incomplete.is_empty() {

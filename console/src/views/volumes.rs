@@ -4,6 +4,7 @@ use crate::action::{self, Action};
 use crate::command::Command;
 use crate::page::{Page, View};
 use crate::route::{NO_NAMESPACE, Route};
+use crate::source::Loaded;
 use crate::ui::{self, Tone};
 use crate::{icons, usage};
 use maud::{Markup, html};
@@ -19,16 +20,11 @@ const PAGE_ROWS: usize = 100;
 pub fn view(page: &Page) -> View {
     let route = &page.route;
     let namespace = page.route.namespace();
-    let arguments = ["volume", "list"].into_iter().chain(namespace.is_none().then_some("-A"));
-    let command = Command::new(namespace.unwrap_or_default(), arguments);
-    let mut json = command.clone();
-    json.arguments.push("--output=json".into());
-    let rows = page.poll(&command.to_string(), POLL_INTERVAL, async move |console| {
-        let output = console.execute(&json, "").await?;
-        serde_json::from_str::<Vec<Row>>(&output.stdout).map_err(|_| Error::Plain(output.stderr))
-    });
+    let rows = rows(page, namespace);
+    let common_gap = rows.as_ref().ok().and_then(|rows| common_gap(rows)).map(String::from);
     let body = html! {
         (ui::header("", "Volumes", html! {}))
+        @if let Some(why) = &common_gap { (ui::notice(Tone::Neutral, html! { "No volume is covered by backups: " (why) })) }
         section.panel aria-label="Volumes" {
             @match rows {
                 Ok(rows) if rows.is_empty() => (ui::empty(icons::VOLUME, "No volumes", "Claims and host paths appear here.")),
@@ -36,9 +32,66 @@ pub fn view(page: &Page) -> View {
                 Err(missing) => div.panel-body { (missing) },
             }
         }
-        (ui::command(page, command))
+        (ui::command(page, list_command(namespace)))
     };
     View { title: "Volumes".into(), body }
+}
+
+fn list_command(namespace: Option<&str>) -> Command {
+    let arguments = ["volume", "list"].into_iter().chain(namespace.is_none().then_some("-A"));
+    Command::new(namespace.unwrap_or_default(), arguments)
+}
+
+/// The volumes of one or all namespaces.
+pub fn rows(page: &Page, namespace: Option<&str>) -> Loaded<Vec<Row>> {
+    let mut command = list_command(namespace);
+    command.arguments.push("--output=json".into());
+    page.poll(&command.to_string(), POLL_INTERVAL, async move |console| {
+        let output = console.execute(&command, "").await?;
+        serde_json::from_str(&output.stdout).map_err(|_| Error::Plain(output.stderr))
+    })
+}
+
+/// The reason for which no volume has backups, if it is the same for all.
+fn common_gap(rows: &[Row]) -> Option<&str> {
+    let why = rows.first()?.not_covered.as_deref()?;
+    rows.iter().all(|row| row.not_covered.as_deref() == Some(why)).then_some(why)
+}
+
+pub fn usage(row: &Row) -> Markup {
+    let used = row.used_bytes.map(|bytes| usage::memory_text(bytes.try_into().unwrap_or(i64::MAX)));
+    html! {
+        (used.as_deref().unwrap_or("–"))
+        @if let Some(size) = &row.size { span.muted { " of " (usage::size_text(size)) } }
+    }
+}
+
+pub fn damage(row: &Row) -> Markup {
+    html! {
+        @if row.lost { " " (ui::badge(Tone::Error, "Lost")) }
+        @if row.unreadable { " " (ui::badge(Tone::Error, "Unreadable")) }
+    }
+}
+
+pub fn last_backup(row: &Row) -> Markup {
+    html! {
+        @if let Some(failure) = &row.failure { (ui::badge(Tone::Error, "Failed")) " " (failure) " " }
+        @if let Some(problem) = &row.problem { (ui::badge(Tone::Warning, "Problem")) " " (problem) " " }
+        @if let Some(time) = row.last_backup { (ui::age(time)) " ago " }
+        @else if row.not_covered.is_none() { span.muted { "No backup yet" } }
+    }
+}
+
+pub fn standby(status: &Status) -> Markup {
+    let (tone, state) = protection(status);
+    html! { (ui::badge(tone, state)) " " (copy(status)) " " span.muted { (status.message) } }
+}
+
+/// The action that backs up a volume, if it can have backups.
+pub fn back_up(row: &Row) -> Option<Action> {
+    let is_possible = row.not_covered.is_none() && !row.lost;
+    is_possible
+        .then(|| Action::BackUp { namespace: row.namespace.clone(), claim: row.name.clone() })
 }
 
 pub fn protection(status: &Status) -> (Tone, &'static str) {
@@ -60,14 +113,16 @@ pub fn copy(status: &Status) -> Markup {
 
 fn table(route: &Route, rows: &[Row]) -> Markup {
     let (range, paging) = ui::paging(route, rows.len(), PAGE_ROWS);
-    let headings = ["Name", "Namespace", "Node", "Used", "Backup", "Standby copy", "Actions"];
-    html! { (ui::table("Table", &headings, html! { @for one in &rows[range] { (row(route, one)) } })) (paging) }
+    let has_notice = common_gap(rows).is_some();
+    let actions = if has_notice { "" } else { "Actions" };
+    let headings = ["Name", "Namespace", "Node", "Used", "Backup", "Standby copy", actions];
+    let headings = Vec::from_iter(headings.into_iter().filter(|heading| !heading.is_empty()));
+    let rows = html! { @for one in &rows[range] { (row(route, one, has_notice)) } };
+    html! { div.stacked { (ui::table("Table", &headings, rows)) } (paging) }
 }
 
-fn row(route: &Route, row: &Row) -> Markup {
+fn row(route: &Route, row: &Row, has_notice: bool) -> Markup {
     let Row { namespace, name, node, .. } = row;
-    let used = row.used_bytes.map(|bytes| usage::memory_text(bytes.try_into().unwrap_or(i64::MAX)));
-    let backup = Action::BackUp { namespace: namespace.clone(), claim: name.clone() };
     html! {
         tr data-key={ (namespace) "/" (name) "/" (node.as_deref().unwrap_or_default()) } {
             td {
@@ -75,27 +130,18 @@ fn row(route: &Route, row: &Row) -> Markup {
                 @if name.contains('/') { (name) } @else {
                     a href=(route.link(&["objects", namespace, "persistentvolumeclaims", name])) { (name) }
                 }
-                @if row.lost { " " (ui::badge(Tone::Error, "Lost")) }
-                @if row.unreadable { " " (ui::badge(Tone::Error, "Unreadable")) }
+                (damage(row))
             }
             td.muted { (namespace) }
             td { @if let Some(node) = node { a href=(route.link(&["objects", NO_NAMESPACE, "nodes", node])) { (node) } } }
-            td { (used.as_deref().unwrap_or("–")) @if let Some(size) = &row.size { span.muted { " of " (size) } } }
+            td { (usage(row)) }
             td.message {
-                @if let Some(failure) = &row.failure { (ui::badge(Tone::Error, "Failed")) " " (failure) " " }
-                @if let Some(problem) = &row.problem { (ui::badge(Tone::Warning, "Problem")) " " (problem) " " }
-                @if let Some(time) = row.last_backup { (ui::age(time)) " ago " }
+                (last_backup(row))
                 @if let Some(time) = row.last_verified { span.muted { "verified " (ui::age(time)) " ago" } " " }
-                @if let Some(why) = &row.not_covered { span.muted { "Not covered: " (why) } }
-                @else if row.last_backup.is_none() { span.muted { "None yet" } }
+                @if let Some(why) = &row.not_covered { span.muted { "Not covered" @if !has_notice { ": " (why) } } }
             }
-            td.message {
-                @if let Some(status) = &row.standby {
-                    @let (tone, state) = protection(status);
-                    (ui::badge(tone, state)) " " (copy(status)) " " span.muted { (status.message) }
-                } @else { span.muted { "–" } }
-            }
-            td { @if row.not_covered.is_none() && !row.lost { (action::small_button(&backup)) } }
+            td.message { @if let Some(status) = &row.standby { (standby(status)) } }
+            @if !has_notice { td { @if let Some(action) = back_up(row) { (action::small_button(&action)) } } }
         }
     }
 }

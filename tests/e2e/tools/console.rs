@@ -1,6 +1,7 @@
 //! `rkubectl console` in a real browser. `failures` watches its overview while a node is killed.
 
 mod application;
+mod backups;
 mod changes;
 mod connection;
 mod lists;
@@ -8,8 +9,8 @@ mod login;
 mod operations;
 mod views;
 
-use crate::Test;
 use crate::cluster::{Cluster, Namespace, program};
+use crate::{StandaloneTest, Test};
 use rkube_testing::browser::{Browser, Locator};
 use rkube_testing::console::Console;
 use serde_json::json;
@@ -30,6 +31,9 @@ pub const TESTS: &[Test] = &[
     ("secret_is_absent_from_the_page_until_revealed", lists::secret),
     ("every_view_escapes_markup_names_its_controls_and_fits_400_pixels", views::all),
 ];
+
+pub const STANDALONE_TESTS: &[StandaloneTest] =
+    &[("volume_is_backed_up_verified_and_restored", backups::restore)];
 
 /// Starts a console as the administrator.
 fn start(cluster: &Cluster, flags: &[&str]) -> Console {

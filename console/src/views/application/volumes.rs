@@ -2,11 +2,12 @@
 
 use super::card::Card;
 use crate::app::Workload;
-use crate::icons;
 use crate::page::Page;
 use crate::source::Missing;
 use crate::ui::Tone;
 use crate::views::volumes::{copy, protection};
+use crate::{icons, usage};
+use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::references::of_pod;
 use rkube_api::object::{is_terminating, text};
@@ -87,8 +88,12 @@ fn claim(page: &Page, object: &ObjectRef) -> Result<Option<State>, Missing> {
     let all = page.watch(&kinds::CLAIM.collection(&object.namespace), |claim: Value| {
         let phase = text(&claim["status"]["phase"]);
         let phase = if is_terminating(&claim) { "Terminating" } else { phase };
-        let size = text(&claim["status"]["capacity"]["storage"]);
-        Some(State { phase: phase.into(), size: size.into(), standby: standby::Status::of(&claim) })
+        let size = if claim["spec"]["storageClassName"] == DIRECTORY_CLASS {
+            "no size limit".into()
+        } else {
+            usage::size_text(text(&claim["status"]["capacity"]["storage"]))
+        };
+        Some(State { phase: phase.into(), size, standby: standby::Status::of(&claim) })
     })?;
     Ok(all.items.get(&key(object)).cloned())
 }

@@ -191,6 +191,16 @@ mod tests {
     }
 
     #[test]
+    fn malformed_quantity_is_placed_at_its_field() {
+        let text = "apiVersion: v1\nkind: ResourceQuota\nspec:\n  hard:\n    memory: 64MB\n";
+        let message = rkube_api::quantity::QuantityError::Format.to_string();
+        let error = Error::Status(Status { message, ..Status::default() }.into());
+        let problems = of_write(&error, &manifest::parse(SOURCE, text).unwrap()[0]);
+        let expected = r#"spec.hard.memory: "64MB" is not a quantity; write 64Mi or 64M"#;
+        assert_eq!(lines(&problems), [(5, expected)]);
+    }
+
+    #[test]
     fn problems_follow_their_lines_until_those_change() {
         let at = |line| Problem::error(Some(Position { line, column: 1 }), "x");
         let problems = [at(1), at(2), at(3), Problem::error(None, "x")];

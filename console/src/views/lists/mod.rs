@@ -32,13 +32,17 @@ pub fn view(page: &Page, name: &str) -> View {
         a href=(page.route.link(&["resources"])) { "Resources" }
         @if let Ok(resource) = &resource { " / " (resource.api_version()) }
     };
-    let can_create = resource.as_ref().is_ok_and(|resource| supports(resource, "create"));
+    let is_one_of = |kinds: &[&str]| resource.as_ref().is_ok_and(|one| kinds.contains(&&*one.kind));
+    // Components create these.
+    let can_create = !is_one_of(&["Event", "Node"])
+        && resource.as_ref().is_ok_and(|resource| supports(resource, "create"));
+    let is_wide = is_one_of(&["Event", "Pod"]);
     let create = html! {
         @if can_create { a.button href=(page.route.link(&["editor"])) { (icons::EDIT) "Create" } }
     };
     let body = html! {
         (ui::header(context, &title, create))
-        (ui::loaded(|| Ok(list(page, &resource?))))
+        div.stack.stacked[is_wide] { (ui::loaded(|| Ok(list(page, &resource?)))) }
     };
     View { title, body }
 }

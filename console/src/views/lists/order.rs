@@ -2,8 +2,8 @@
 
 use super::column::{Column, Content, Entry};
 use super::row::{fraction, is_blank, restarts, seconds};
+use crate::usage;
 use jiff::Timestamp;
-use rkube_api::quantity::Quantity;
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -63,7 +63,7 @@ fn share<'a>((part, whole): (u32, u32)) -> Key<'a> {
 }
 
 fn quantity<'a>(text: &str) -> Option<Key<'a>> {
-    Some(Key::Number((Quantity::parse(text).ok()?.approximate() * 1e9).round() as i128, 0))
+    Some(Key::Number((usage::parse(text)?.approximate() * 1e9).round() as i128, 0))
 }
 
 /// Text in which runs of digits compare as numbers, so that `web-2` precedes `web-10`.
@@ -133,10 +133,11 @@ mod tests {
 
     #[test]
     fn cells_sort_in_their_natural_order() {
-        let cases: [(&str, &[&str]); 8] = [
+        let cases: [(&str, &[&str]); 9] = [
             ("Value", &["-5", "0.5", "9", "10", "2000001000"]),
             ("Capacity", &["900n", "1500u", "250m", "2", "900Mi", "1Gi", "10G"]),
             ("Ready", &["0/1", "0/3", "1/10", "1/2", "0/0", "1/1", "10/10"]),
+            ("Used", &["0", "250 mCPU", "1.5 cores", "12 B", "900 KiB", "1.5 MiB"]),
             ("Restarts", &["0", "2 (5m ago)", "9", "10 (3s ago)"]),
             ("Last Seen", &["9s", "119s", "3m5s", "25m", "4h2m", "12d", "<unknown>"]),
             ("Duration", &["50s", "5m", "2h"]),

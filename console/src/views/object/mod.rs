@@ -1,5 +1,6 @@
 //! One object of any kind, live: a summary, its YAML and its description.
 
+mod claim;
 mod data;
 mod describe;
 mod events;

@@ -1,6 +1,6 @@
 //! The first tab of an object: problems, details, conditions, contents and events.
 
-use super::{Subject, data, events, node, reveal};
+use super::{Subject, claim, data, events, node, reveal};
 use crate::app::AppId;
 use crate::page::Page;
 use crate::route::Route;
@@ -29,6 +29,7 @@ pub fn panels(page: &Page, subject: &Subject, original: &Value) -> Markup {
     html! {
         @if !is_secret { (problems(page, subject)) }
         @if subject.is("Node") { (node::usage(page, object)) }
+        @if subject.is("PersistentVolumeClaim") { (claim::panels(page, subject.namespace, subject.name)) }
         div.columns {
             (ui::panel("Details", || Ok(details(route, subject))))
             (ui::panel("Metadata", || Ok(metadata(route, subject))))
@@ -134,7 +135,7 @@ fn condition_table(conditions: &[Value]) -> Markup {
         @if conditions.len() > MAX_ITEMS { tr { td colspan="5" { (more(conditions.len() - MAX_ITEMS)) } } }
     };
     let headings = ["Type", "Status", "Changed", "Reason", "Message"];
-    html! { div.conditions { (ui::table("Table of conditions", &headings, rows)) } }
+    html! { div.stacked { (ui::table("Table of conditions", &headings, rows)) } }
 }
 
 /// Only a condition's name indicates whether it should be true.

@@ -9,7 +9,7 @@ use crate::ui::Tone;
 use maud::{Markup, html};
 use rkube_why::object::counted;
 use rkube_why::{Report, Severity};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 struct Figure {
     value: String,
@@ -30,7 +30,7 @@ pub fn row(page: &Page, inventory: &Inventory, report: &Loaded<Report>) -> Marku
         section.figures aria-label="Summary" {
             (card(icons::WARNING, "Problems", None, problems))
             (card(icons::NODE, "Nodes", link(&["resources", "nodes"]), nodes(inventory)))
-            (card(icons::APPLICATION, "Workloads", link(&["apps"]), workloads(inventory)))
+            (card(icons::APPLICATION, "Workloads", link(&["apps"]), workloads(inventory, report)))
             (card(icons::POD, "Pods", link(&["resources", "pods"]), pods(inventory)))
             (card(icons::CPU, "CPU", None, cpu))
             (card(icons::MEMORY, "Memory", None, memory))
@@ -139,12 +139,17 @@ fn nodes(inventory: &Inventory) -> Result<Figure, Missing> {
     Ok(readiness(&count(nodes.iter().map(|node| node.tone)), ready, &words))
 }
 
-fn workloads(inventory: &Inventory) -> Result<Figure, Missing> {
-    let counts = count(inventory.workloads()?.into_iter().map(|workload| match workload.ready {
-        ready if ready >= workload.desired => Tone::Ok,
-        0 => Tone::Error,
-        _ => Tone::Warning,
-    }));
+fn workloads(inventory: &Inventory, report: &Loaded<Report>) -> Result<Figure, Missing> {
+    // A workload whose rollout fails can have all its replicas.
+    let findings = report.iter().flat_map(|report| &report.findings);
+    let errors = findings.filter(|finding| finding.severity == Severity::Error);
+    let failing = BTreeSet::from_iter(errors.map(|finding| &finding.object));
+    let counts =
+        count(inventory.workloads()?.into_iter().map(|(object, workload)| match workload.ready {
+            ready if ready >= workload.desired && !failing.contains(&object) => Tone::Ok,
+            0 => Tone::Error,
+            _ => Tone::Warning,
+        }));
     let ready = counts.get(&Tone::Ok).copied().unwrap_or(0);
     Ok(readiness(&counts, ready, &[(Tone::Error, "down"), (Tone::Warning, "degraded")]))
 }
@@ -164,12 +169,14 @@ fn pods(inventory: &Inventory) -> Result<Figure, Missing> {
     Ok(readiness(&counts, counts.get(&Tone::Ok).copied().unwrap_or(0), &words))
 }
 
-/// The load of the nodes that are ready.
+/// The load of the machines whose nodes are ready.
 fn load(inventory: &Inventory) -> Result<Load, Missing> {
     let nodes = inventory.nodes.clone()?;
     let ready = nodes.iter().filter(|node| node.is_ready);
     let names: HashSet<&str> = ready.clone().map(|node| node.name.as_str()).collect();
-    let used = names.iter().filter_map(|name| inventory.usage_of(name)).reduce(|a, b| a + b);
+    let machines = BTreeMap::from_iter(ready.map(|node| (&node.machine, node)));
+    let used = machines.values().filter_map(|node| inventory.usage_of(&node.name));
+    let used = used.reduce(|a, b| a + b);
     let pods = match &inventory.pods {
         Err(missing) if used.is_none() => return Err(missing.clone()),
         pods => pods.as_ref().ok(),
@@ -177,7 +184,7 @@ fn load(inventory: &Inventory) -> Result<Load, Missing> {
     let requested = pods.map(|pods| {
         pods.iter().filter(|pod| names.contains(&*pod.node)).map(|pod| pod.requests).sum()
     });
-    Ok(Load { used, requested, allocatable: ready.map(|node| node.allocatable).sum() })
+    Ok(Load { used, requested, allocatable: machines.values().map(|node| node.allocatable).sum() })
 }
 
 fn of_gauge(gauge: &Gauge) -> Figure {

@@ -9,6 +9,7 @@ use rkube_api::extensions::kept::{self, Control, Rest};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{condition, is_final_phase, name, text};
 use rkube_compose_planner::labels;
+use rkube_why::ObjectRef;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -21,6 +22,10 @@ const PRESSURES: [(&str, &str); 3] = [
     ("DiskPressure", "Low on disk"),
     ("PIDPressure", "Low on PIDs"),
 ];
+
+/// Of the Jobs, only those of Compose services count.
+const WORKLOAD_KINDS: [Kind; 4] =
+    [kinds::DEPLOYMENT, kinds::STATEFUL_SET, kinds::DAEMON_SET, kinds::JOB];
 
 pub struct Inventory {
     pub nodes: Loaded<Objects<Node>>,
@@ -35,9 +40,10 @@ pub struct Inventory {
 impl Inventory {
     pub fn watch(page: &Page) -> Self {
         let path = |kind: Kind| kind.collection(page.route.param("ns"));
-        let services = crate::app::selecting(kinds::JOB, page.route.param("ns"), labels::SERVICE);
-        let workloads =
-            [path(kinds::DEPLOYMENT), path(kinds::STATEFUL_SET), path(kinds::DAEMON_SET), services];
+        let workloads = WORKLOAD_KINDS.map(|kind| match kind {
+            kinds::JOB => crate::app::selecting(kind, page.route.param("ns"), labels::SERVICE),
+            _ => path(kind),
+        });
         let revision = |object: Versioned| Some(object.metadata.resource_version);
         Inventory {
             nodes: page.watch(&path(kinds::NODE), |node: Value| Some(Node::new(&node))),
@@ -61,10 +67,12 @@ impl Inventory {
     }
 
     /// The Deployments, StatefulSets, DaemonSets and Compose services, except those that are stopped or have completed.
-    pub fn workloads(&self) -> Result<Vec<&Workload>, Missing> {
+    pub fn workloads(&self) -> Result<Vec<(ObjectRef, &Workload)>, Missing> {
         let mut all = Vec::new();
-        for loaded in &self.workloads {
-            all.extend(loaded.as_ref().map_err(Missing::clone)?.iter());
+        for (kind, loaded) in WORKLOAD_KINDS.into_iter().zip(&self.workloads) {
+            for ((namespace, name), workload) in &loaded.as_ref().map_err(Missing::clone)?.items {
+                all.push((ObjectRef::new(kind, namespace, name), workload));
+            }
         }
         Ok(all)
     }
@@ -97,6 +105,8 @@ pub struct Node {
     pub tone: Tone,
     pub status: &'static str,
     pub allocatable: Amount,
+    /// The same for the nodes of `rkube up`, each of which reports the resources and the usage of the whole machine.
+    pub machine: String,
 }
 
 impl Node {
@@ -110,7 +120,11 @@ impl Node {
             ("False", _) => (Tone::Error, "Not ready"),
             _ => (Tone::Error, "Unreachable"),
         };
+        let info = &node["status"]["nodeInfo"];
+        let is_rkube = text(&info["kubeletVersion"]).contains("+rkube");
+        let boot = if is_rkube { info["bootID"].as_str() } else { None };
         Node {
+            machine: boot.unwrap_or(name(node)).into(),
             name: name(node).into(),
             is_ready: ready == "True",
             tone,

@@ -53,7 +53,7 @@ async fn a_healthy_cluster_shows_its_load() {
         ("/api/v1/pods", items([pod("web", "a"), pod("db", "a")])),
         ("/apis/metrics.k8s.io/v1beta1/nodes", items([metrics])),
     ];
-    let cpu = "CPU: 1 core used, 500m requested, 2 cores allocatable";
+    let cpu = "CPU: 1 core used, 500 mCPU requested, 2 cores allocatable";
     let parts = ["No problems found<", cpu, "50% ", "of 2 ready", r#"href="/apps/shop/pod/web""#];
     assert_contains(&overview("/", responses).await, &parts);
 }

@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 
 const MAX_WORKLOADS: usize = 10;
 const MAX_PODS: usize = 30;
+/// Of each workload. A few rollouts would otherwise fill the chart.
+const MAX_DELETED_PODS: usize = 3;
 /// Markers within one of this many parts of the axis are merged.
 const MARKER_SLOTS: f64 = 60.0;
 /// The width of the shortest bar, in percent.
@@ -245,7 +247,13 @@ fn choose<'a>(tracks: &[Track<'a>], window: Window) -> Vec<Group<'a>> {
     let share = (1..=MAX_PODS).rfind(|share| rows(*share) <= MAX_PODS).unwrap_or(1);
     let mut groups = Vec::from_iter(ranked.into_iter().map(|(workload, mut all)| {
         all.sort_by_key(|(rank, track)| (*rank, &track.pod.name));
-        let mut tracks = Vec::from_iter(all.iter().take(share).map(|(_, track)| *track));
+        let mut tracks = Vec::from_iter(all.iter().map(|(_, track)| *track));
+        let mut deleted = 0;
+        tracks.retain(|track| {
+            deleted += usize::from(track.deleted().is_some());
+            track.deleted().is_none() || deleted <= MAX_DELETED_PODS
+        });
+        tracks.truncate(share);
         tracks.sort_by_key(|track| (track.pod.created, &track.pod.name));
         Group { workload, tracks, total: all.len() }
     }));

@@ -30,8 +30,9 @@ use maud::{Markup, html};
 use past::Past;
 use pods::{Pod, Track};
 use range::{Range, Window};
+use rkube_api::kinds;
 use rkube_why::ObjectRef;
-use rkube_why::object::counted;
+use rkube_why::object::{counted, time};
 use rkube_wire::history::{VERB, at_prefix};
 use scope::Scope;
 use serde_json::Value;
@@ -41,6 +42,7 @@ use std::time::Duration;
 const PAGE_ENTRIES: usize = 25;
 /// How often a live window is moved.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+const CREATION_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The URL of an object's timeline.
 pub fn link(route: &Route, object: &ObjectRef) -> String {
@@ -84,9 +86,25 @@ pub fn tab(page: &Page, app: &App) -> Markup {
     ui::loaded(|| content(page, &Scope::application(page, app)?))
 }
 
-fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
+/// The page's route. If that has no range and the cluster is new, it gets one that is not mostly empty.
+fn route_with_range(page: &Page, now: Timestamp) -> Result<Route, Missing> {
     let route = &page.route;
+    if !route.param("since").is_empty() || !route.param("until").is_empty() {
+        return Ok(route.clone());
+    }
+    let created = page.poll("creation of the cluster", CREATION_INTERVAL, async |console| {
+        // A user who may not read this gets the default range.
+        let first = console.http.get(&kinds::NAMESPACE.path("", "default")).await.ok();
+        Ok(first.and_then(|namespace| time(&namespace["metadata"]["creationTimestamp"])))
+    })?;
+    let preset = created.and_then(|created| range::fitting_preset(now.duration_since(created)));
+    let fitted = preset.and_then(|since| Route::parse(&route.with(&[("since", since)])));
+    Ok(fitted.unwrap_or_else(|| route.clone()))
+}
+
+fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
     let now = Timestamp::now();
+    let route = &route_with_range(page, now)?;
     let range = match Range::parse(route, now) {
         Ok(range) => range,
         Err(error) => {
@@ -155,7 +173,9 @@ fn content(page: &Page, scope: &Scope) -> Result<Markup, Missing> {
             }
         })
     });
-    Ok(html! { (limits(&past)) (chart) (list) @if known.is_some() { (command(page, scope)) } })
+    Ok(
+        html! { (limits(&past)) (chart) (list) @if known.is_some() { (command(page, route, scope)) } },
+    )
 }
 
 /// A collection at the end of the window, or in the present if the history does not have it.
@@ -240,8 +260,7 @@ fn limits(past: &Loaded<Past>) -> Markup {
 }
 
 /// The command that lists the same changes. A Compose project has that of its namespace.
-fn command(page: &Page, scope: &Scope) -> Markup {
-    let route = &page.route;
+fn command(page: &Page, route: &Route, scope: &Scope) -> Markup {
     let mut arguments = vec!["history".to_owned()];
     match &scope.objects[..] {
         [object] => arguments.push(object.to_string()),

@@ -33,6 +33,15 @@ pub fn since(route: &Route) -> &str {
     Some(route.param("since")).filter(|since| !since.is_empty()).unwrap_or(DEFAULT_SINCE)
 }
 
+/// A preset that is shorter than the default, and covers the whole life of a cluster of this age.
+pub fn fitting_preset(age: SignedDuration) -> Option<&'static str> {
+    match age.as_mins() {
+        ..5 => Some("5m"),
+        5..15 => Some("15m"),
+        _ => None,
+    }
+}
+
 impl Range {
     pub fn parse(route: &Route, now: Timestamp) -> Result<Range> {
         let invalid = |name: &str, why: &str| {

@@ -17,6 +17,11 @@ fn search(browser: &Browser, words: &str, name: &str) {
 /// Opens the dialog of an action, and confirms it.
 fn execute(browser: &Browser, label: &str) {
     browser.main().find("button", label).click();
+    confirm(browser, label);
+}
+
+/// Confirms the open dialog, and closes it after the action has succeeded.
+pub fn confirm(browser: &Browser, label: &str) {
     let dialog = browser.page().with_text("dialog", "");
     dialog.find("button", label).click();
     dialog.shows("Done").find("button", "Close").click();
@@ -66,7 +71,7 @@ pub fn all(cluster: &Cluster) {
     browser.find("region", "Volumes").with_text("tr", "notes").shows("Not covered");
     menu.find("link", "Pods").click();
     browser.main().find("link", "Memory").click();
-    browser.main().with_text("tbody tr:first-child", "").shows("web-").shows("Mi");
+    browser.main().with_text("tbody tr:first-child", "").shows("web-").shows("iB");
 
     let node = run("get pods -l app=web -o jsonpath={..nodeName}");
     let day = format!("/rkube/v1/usage?node={node}");
