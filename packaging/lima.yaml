@@ -1,4 +1,4 @@
-# A Lima VM that runs a single-machine cluster of the latest release. Not tested; see docs/macos-windows.md.
+# A Lima VM that runs a single-machine cluster of the latest release. Not tested; see docs/local-clusters.md.
 images:
 - location: https://cloud.debian.org/images/cloud/trixie/latest/debian-13-genericcloud-arm64.qcow2
   arch: aarch64

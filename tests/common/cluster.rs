@@ -46,6 +46,8 @@ pub struct Cluster {
     images: PathBuf,
     /// Environment variables for `rkube up`, which its agents inherit.
     pub environment: Vec<(&'static str, &'static str)>,
+    /// Further flags of `rkube up`.
+    pub flags: Vec<String>,
     up: Mutex<Option<Child>>,
 }
 
@@ -70,6 +72,7 @@ impl Cluster {
             nodes,
             images: images.to_owned(),
             environment: Vec::new(),
+            flags: Vec::new(),
             up: Mutex::new(None),
         }
     }
@@ -87,6 +90,7 @@ impl Cluster {
             .arg(&self.images)
             .args(["--node-monitor-grace-period", "15", "--default-toleration-seconds", "5"])
             .args(["--scheduler-config", SCHEDULER])
+            .args(&self.flags)
             .envs(self.environment.iter().copied());
         let mut child = spawn_with_log(&mut command, log);
         let deadline = Instant::now() + Duration::from_secs(90);

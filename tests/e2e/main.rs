@@ -58,6 +58,7 @@ const SHARDS: &[Shard] = &[
             ("compose_updates", OnCluster(compose_updates::TESTS)),
             ("compose_domains", OnCluster(compose_domains::TESTS)),
             ("compose_schedules", OnCluster(compose_schedules::TESTS)),
+            ("first_mistakes", OnCluster(docker::first_mistakes::TESTS)),
             ("shared_images", OnCluster(shared_images::TESTS)),
             ("tenants", OnCluster(tenants::TESTS)),
         ],
@@ -150,6 +151,7 @@ const SHARDS: &[Shard] = &[
         groups: &[
             ("runtime", Standalone(runtime::STANDALONE_TESTS)),
             ("hosts", Standalone(hosts::STANDALONE_TESTS)),
+            ("console", Standalone(console::STANDALONE_TESTS)),
             ("small_machine", Standalone(small_machine::TESTS)),
             ("subnets", Standalone(subnets::TESTS)),
             ("addresses", Standalone(addresses::TESTS)),

@@ -19,7 +19,8 @@ END
 in_shop() { on a "rkubectl compose -p shop exec -T db sh -c '$1'"; }
 sum=$(in_shop 'dd if=/dev/zero of=/data/hot bs=1M count=30; head -c 100000 /dev/urandom | tee /data/orders | sha256sum')
 has_orders() { [ "$(in_shop 'sha256sum </data/orders')" = "$sum" ]; }
-run_page volume-backup
+run_sections backup 'Include the volumes' 'Check and verify the backups' 'Restore a volume'
+run_sections storage 'Move a volume'
 within 120 has_orders
 
 log "the agent is killed while the pod is frozen under cgroup v2"

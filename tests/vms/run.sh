@@ -40,6 +40,15 @@ run_page() {
     done 3< <(sed -n "${2:-}p" "$root/docs/$1.md" | grep '^ *[abc]\$ ')
 }
 
+# run_sections PAGE HEADING...: runs the text below each heading, without its subsections.
+run_sections() {
+    local heading
+    for heading in "${@:2}"; do
+        grep -q "^#* $heading\$" "$root/docs/$1.md"
+        run_page "$1" "/^#* $heading\$/,/^#/"
+    done
+}
+
 # run_on_laptop PAGE ADDRESS: runs the lines of a part of a page that begin with the laptop's prompt, in this namespace.
 run_on_laptop() {
     local line
@@ -109,6 +118,7 @@ if [ "$1" = tutorial ]; then
     exit
 fi
 run_page install
+run_sections machines 'Add a member by hand'
 run_page high-availability
 if [ "$1" = play ]; then
     log "ready: tests/vms/run.sh ssh a (or b, c); Ctrl-C stops and deletes the VMs"
@@ -117,7 +127,7 @@ fi
 case $1 in
 standby) . "$root/tests/vms/standby.sh" ;;
 disaster)
-    run_page backup '1,/^## Create a backup manually/'
+    run_sections backup 'Enable backups by hand'
     . "$root/tests/vms/disaster.sh"
     ;;
 *) . "$root/tests/vms/trials.sh" ;;

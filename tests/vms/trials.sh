@@ -70,11 +70,12 @@ within 300 is_healthy
 
 . "$root/tests/vms/standby.sh"
 
-run_page backup
+run_sections backup 'Enable backups by hand' 'Back up the objects now' 'Restore the objects'
 within 300 is_healthy
 
 . "$root/tests/vms/disaster.sh"
 
+run_sections machines 'Remove a machine by hand'
 run_page uninstall
 for machine in a b c; do
     log "$machine is back in its original state"

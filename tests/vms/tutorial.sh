@@ -43,7 +43,6 @@ kill -KILL $! || true
 cd checkout
 run_on_laptop tutorial '1,/^## Switch off/'
 rkubectl config get-contexts other
-within 60 rkubectl volume backup -n counter data
 visit=$(date +%s)
 status() { rkubectl get -n counter pvc data -o jsonpath='{.metadata.annotations.rkube\.dev/standby-status\.v1}' | jq -er "$1"; }
 within 200 eval '[ "$(status .state)" = protected ] && (($(date -d "$(status .copiedAt)" +%s) > visit))'

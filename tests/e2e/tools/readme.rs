@@ -1,4 +1,4 @@
-//! Runs the examples in the README's "Try it" section verbatim in a shell.
+//! Runs the examples of the README, of the quick start and of the beginning of the tutorial verbatim in a shell.
 
 use crate::Test;
 use crate::cluster::{Cluster, at_a_terminal};
@@ -22,32 +22,50 @@ enum Outcome {
     Interrupted,
 }
 
-/// For each example: the start of its command, its outcome, and a substring of its output.
-const EXPECTED: &[(&str, Outcome, &str)] = &[
-    ("rkubectl apply -f manifests/deploy.yaml", Outcome::Succeeds, "deployment.apps/web created"),
-    ("rkubectl get pods", Outcome::Interrupted, "Running"),
-    ("rkubectl describe", Outcome::Eventually, "3 available"),
-    ("rkubectl exec deploy/web", Outcome::Eventually, "Hello from rkube"),
-    ("rkubectl apply -f manifests/ingress.yaml", Outcome::Succeeds, "/web created"),
-    ("curl http://localhost/", Outcome::Eventually, "web version 1"),
-    ("rkubectl console", Outcome::Interrupted, "#code="),
-    ("rkubectl logs", Outcome::Interrupted, "response:200"),
-    ("rkubectl exec -it", Outcome::Succeeds, "answer 42"),
+/// The start of an example's command, its outcome, and a substring of its output.
+type Example = (&'static str, Outcome, &'static str);
+
+const OF_README: &[Example] = &[
+    ("rkubectl apply", Outcome::Succeeds, "deployment.apps/web created"),
     ("rkubectl scale", Outcome::Succeeds, "scaled"),
-    ("rkubectl set image", Outcome::Succeeds, "image updated"),
     ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
-    ("rkubectl rollout undo", Outcome::Succeeds, "rolled back"),
-    ("rkubectl plan", Outcome::Differs, "spec.replicas: 10 -> 3"),
+    ("curl", Outcome::Succeeds, "web version 1"),
     ("rkubectl set image", Outcome::Succeeds, "image updated"),
-    ("rkubectl why", Outcome::Eventually, "web=registry.rkube.local/web:1"),
-    ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/wbe:1"),
+    ("sleep 5; rkubectl why", Outcome::Eventually, "Fix: use registry.rkube.local/web:1"),
     ("rkubectl undo", Outcome::Succeeds, "restored"),
     ("rkube node kill", Outcome::Succeeds, ""),
-    // The rollback may still be in progress, so either version may respond.
-    ("curl -f --fail-early", Outcome::Succeeds, "Hello from rkube"),
-    ("rkubectl get nodes -w", Outcome::Interrupted, "NotReady"),
+    ("curl", Outcome::Succeeds, "20"),
+    ("rkubectl wait", Outcome::Succeeds, "condition met"),
     ("rkubectl why -A", Outcome::Succeeds, "node/node-2: its agent has stopped reporting"),
     ("rkube node start", Outcome::Succeeds, ""),
+    ("cp -r manifests/guestbook target && cd target/guestbook", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait", Outcome::Succeeds, "localhost:8080"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Hello, visitor 1"),
+    ("sed -i", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait --build", Outcome::Succeeds, "Recreated"),
+    ("curl http://localhost:8080/", Outcome::Eventually, "Welcome, visitor 2"),
+    ("rkubectl docker run", Outcome::Succeeds, "hello"),
+];
+
+const OF_TUTORIAL: &[Example] = &[
+    ("echo", Outcome::Succeeds, ""),
+    ("rkubectl compose up --wait", Outcome::Succeeds, "https://guestbook.localhost"),
+    ("rkubectl -n guestbook get secret", Outcome::Succeeds, ""),
+    ("curl", Outcome::Eventually, "Welcome, visitor 3"),
+];
+
+const OF_QUICK_START: &[Example] = &[
+    ("rkubectl get pods", Outcome::Interrupted, "Running"),
+    ("rkubectl describe", Outcome::Eventually, "6 available"),
+    ("rkubectl exec deploy/web", Outcome::Eventually, "Hello from rkube"),
+    ("rkubectl logs", Outcome::Interrupted, "response:200"),
+    ("rkubectl exec -it", Outcome::Succeeds, "answer 42"),
+    ("rkubectl console", Outcome::Interrupted, "#code="),
+    ("rkubectl set image", Outcome::Succeeds, "image updated"),
+    ("rkubectl rollout status", Outcome::Succeeds, "successfully rolled out"),
+    ("rkubectl history", Outcome::Succeeds, "-> registry.rkube.local/web:2"),
+    ("rkubectl rollout undo", Outcome::Succeeds, "rolled back"),
+    ("rkubectl plan", Outcome::Differs, "spec.replicas: 6 -> 3"),
     ("rkubectl delete -f", Outcome::Succeeds, "\"web\" deleted"),
     ("rkubectl apply -f manifests/shop.yaml", Outcome::Succeeds, "statefulset.apps/db created"),
     ("rkubectl wait", Outcome::Succeeds, "condition met"),
@@ -55,40 +73,57 @@ const EXPECTED: &[(&str, Outcome, &str)] = &[
     ("rkubectl get pvc,pods", Outcome::Succeeds, "Bound"),
     ("rkubectl exec deploy/shop", Outcome::Eventually, "1000 orders"),
     ("rkubectl delete pod", Outcome::Succeeds, "\"db-0\" deleted"),
-    ("cp -r manifests/guestbook target && cd target/guestbook", Outcome::Succeeds, ""),
-    ("rkubectl compose up --wait", Outcome::Succeeds, "localhost:8080"),
-    ("curl http://localhost:8080/", Outcome::Eventually, "Hello, visitor 1"),
-    ("sed -i", Outcome::Succeeds, ""),
-    ("rkubectl compose up --wait --build", Outcome::Succeeds, "Recreated"),
-    ("curl http://localhost:8080/", Outcome::Eventually, "Welcome, visitor 2"),
-    ("rkubectl compose down -v", Outcome::Succeeds, "Removed"),
 ];
 
+/// The lines of a section's `sh` blocks, and those with a prompt in its `console` blocks.
+fn commands<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+    let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect(heading);
+    let mut commands = Vec::new();
+    for block in section.split("```") {
+        if let Some(script) = block.strip_prefix("sh\n") {
+            commands.extend(script.lines());
+        } else if let Some(session) = block.strip_prefix("console\n") {
+            commands.extend(session.lines().filter_map(|line| line.trim().strip_prefix("$ ")));
+        }
+    }
+    commands
+}
+
 fn examples(cluster: &Cluster) {
-    let readme = include_str!("../../../README.md");
-    let section = readme.split("\n## ").find(|section| section.starts_with("Try it")).unwrap();
-    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    // The first line sets PATH and KUBECONFIG, which `Shell::start` does for the test's cluster.
-    let lines: Vec<&str> = blocks.flat_map(str::lines).skip(1).collect();
-    assert_eq!(lines.len(), EXPECTED.len(), "{lines:#?}");
     let checkout = tempfile::tempdir().expect("a directory");
     let root = checkout.path();
     let manifests = Path::new(env!("CARGO_MANIFEST_DIR")).join("manifests");
     std::os::unix::fs::symlink(manifests, root.join("manifests")).expect("a link");
     std::fs::create_dir(root.join("target")).expect("a directory");
-    let mut dir = root.to_owned();
-    for (line, (start, end, output)) in lines.iter().zip(EXPECTED) {
-        assert!(line.starts_with(start), "the README has {line:?} instead of {start:?}");
+
+    // The first line sets PATH and KUBECONFIG, which `Shell::start` does for the test's cluster.
+    let readme = commands(include_str!("../../../README.md"), "Try it");
+    check_all(cluster, root, &readme[1..], OF_README);
+
+    let guestbook = root.join("target/guestbook");
+    let tutorial = commands(include_str!("../../../docs/tutorial.md"), "Add HTTPS");
+    check_all(cluster, &guestbook, &tutorial, OF_TUTORIAL);
+    check(cluster, &guestbook, "rkubectl compose down -v", Outcome::Succeeds, "Removed");
+
+    let quick_start = commands(include_str!("../../../docs/quick-start.md"), "Look around");
+    check_all(cluster, root, &quick_start, OF_QUICK_START);
+    // The page promises that the database comes back with its data.
+    let count = "rkubectl exec db-0 -- psql --host=localhost -qtAc 'select count(*) from orders'";
+    check(cluster, root, count, Outcome::Eventually, "1000");
+    let clean = "rkubectl delete -f manifests/shop.yaml && rkubectl delete pvc --all";
+    check(cluster, root, clean, Outcome::Succeeds, "deleted");
+}
+
+fn check_all(cluster: &Cluster, dir: &Path, lines: &[&str], expected: &[Example]) {
+    assert_eq!(lines.len(), expected.len(), "{lines:#?}");
+    let mut dir = dir.to_owned();
+    for (line, (start, end, output)) in lines.iter().zip(expected) {
+        assert!(line.starts_with(start), "the page has {line:?} instead of {start:?}");
         check(cluster, &dir, line, *end, output);
         if let Some((_, subdirectory)) = line.split_once(" && cd ") {
             dir.push(subdirectory);
         }
     }
-    // The README promises that the database comes back with its data.
-    let count = "rkubectl exec db-0 -- psql --host=localhost -qtAc 'select count(*) from orders'";
-    check(cluster, root, count, Outcome::Eventually, "1000");
-    let clean = "rkubectl delete -f manifests/shop.yaml && rkubectl delete pvc --all";
-    check(cluster, root, clean, Outcome::Succeeds, "deleted");
 }
 
 fn check(cluster: &Cluster, dir: &Path, line: &str, end: Outcome, expected: &str) {
