@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, copy_bidirectional};
 use tokio::net::TcpStream;
 
 /// Reads the ClientHello, and returns its server name and all bytes read. rustls limits its length. The name is empty if
-/// the client sends none, or speaks a protocol that rustls does not know.
-pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
+/// the client sends none, and `None` if it speaks a protocol that rustls does not know.
+pub async fn read_hello(stream: &mut TcpStream) -> Result<(Option<String>, Vec<u8>)> {
     let mut acceptor = Acceptor::default();
     let mut read = Vec::with_capacity(2048);
     let mut parsed = 0;
@@ -20,31 +20,31 @@ pub async fn read_hello(stream: &mut TcpStream) -> Result<(String, Vec<u8>)> {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         parsed += acceptor.read_tls(&mut &read[parsed..])?;
-        let name = match acceptor.accept() {
+        let accepted = match acceptor.accept() {
             Ok(None) => continue,
-            Ok(Some(accepted)) => {
-                accepted.client_hello().server_name().map(str::to_ascii_lowercase)
-            }
-            Err(_) => None,
+            Ok(Some(accepted)) => accepted,
+            Err(_) => return Ok((None, read)),
         };
-        return Ok((name.unwrap_or_default(), read));
+        let name = accepted.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+        return Ok((Some(name), read));
     }
 }
 
 /// Connects to a backend of the TLSRoute for a server name, or to the load balancer that gets unknown names. `None` if
-/// the proxy terminates TLS.
+/// the proxy terminates TLS. Only such a load balancer gets a connection without a ClientHello.
 pub async fn backend(
     core: &Core,
     socket: Socket,
-    server: &str,
+    server: Option<&str>,
     client: IpAddr,
 ) -> Result<Option<TcpStream>> {
     let routing = core.routing.read().clone();
-    let running = match (routing.fallback(socket, server), routing.passthrough(socket, server)) {
-        (Some(balancer), _) => balancer,
-        (None, Some(target)) => routing.choose(target).ok_or(ErrorKind::NotFound)?.1,
-        (None, None) => return Ok(None),
-    };
+    if let Some(balancer) = routing.fallback(socket, server.unwrap_or_default()) {
+        return dial(&core.pool, balancer, client).await.map(Some);
+    }
+    let server = server.ok_or(ErrorKind::InvalidData)?;
+    let Some(target) = routing.passthrough(socket, server) else { return Ok(None) };
+    let (_, running) = routing.choose(target).ok_or(ErrorKind::NotFound)?;
     dial(&core.pool, running, client).await.map(Some)
 }
 

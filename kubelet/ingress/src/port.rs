@@ -204,7 +204,7 @@ async fn serve_tls(
     let (hello, backend) = if may_pass {
         let (server, hello) =
             timeout(HANDSHAKE_TIMEOUT, passthrough::read_hello(&mut stream)).await??;
-        (hello, passthrough::backend(&core, state.socket, &server, from).await?)
+        (hello, passthrough::backend(&core, state.socket, server.as_deref(), from).await?)
     } else {
         (Vec::new(), None)
     };
