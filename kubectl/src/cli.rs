@@ -7,6 +7,7 @@ pub mod groups;
 
 use crate::cmd;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use rkube_kubectl_core::error::did_you_mean;
 use rkube_kubectl_core::flags::GlobalFlags;
 
 /// rkubectl controls a Kubernetes cluster.
@@ -318,7 +319,7 @@ fn kubectl_usage_error(error: &clap::Error, args: &[String]) -> Option<String> {
             let hint = if near.is_empty() {
                 String::new()
             } else {
-                format!("\n\n{}", equivalents::did_you_mean(&near))
+                format!("\n\n{}", did_you_mean(&near))
             };
             Some(format!("error: unknown command {name:?} for {path:?}{hint}"))
         }

@@ -217,6 +217,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-compose-planner",
             "rkube-dockerfile",
             "rkube-kubectl-core",
+            "rkube-process",
             "rkube-wire",
             "rkube-why",
         ],

@@ -130,7 +130,8 @@ fn invalid_yaml_is_rejected_with_its_position() {
             "a:\n  b: |\n  \tx\n",
             3,
             3,
-            "while scanning a block scalar, found a tab character where an indentation space is expected",
+            "while scanning a block scalar, found a tab character where an indentation space is expected; \
+             line 3 is indented with a tab; use spaces",
         ),
         ("a: x\nb: \u{7}\n", 2, 4, "control characters are not allowed"),
     ] {

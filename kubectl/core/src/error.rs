@@ -134,6 +134,11 @@ pub fn found(result: Result<Value>) -> Result<Option<Value>> {
     }
 }
 
+/// Suggests commands, as kubectl does.
+pub fn did_you_mean(commands: &[String]) -> String {
+    format!("Did you mean this?\n\t{}", commands.join("\n\t"))
+}
+
 impl From<std::io::Error> for Error {
     fn from(e: std::io::Error) -> Self {
         Error::Message(e.to_string())

@@ -1,5 +1,6 @@
 //! What a user means who types a command of Docker, or one of the other program.
 
+use rkube_kubectl_core::error::did_you_mean;
 use rkube_process::manual;
 
 /// The commands that `rkubectl docker` has under Docker's names.
@@ -103,10 +104,6 @@ pub fn of_misused_command(words: &[String]) -> Option<String> {
         _ => return None,
     };
     Some(did_you_mean(&[format!("rkubectl {meant}")]))
-}
-
-pub(crate) fn did_you_mean(commands: &[String]) -> String {
-    format!("Did you mean this?\n\t{}", commands.join("\n\t"))
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! Suggests a command after a failure, if the user has typed a name in another form than the command takes.
 
-use crate::cli::equivalents::did_you_mean;
 use rkube_api::extensions::compose::{PROJECT, SERVICE};
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::client::{escape, query};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::discovery;
-use rkube_kubectl_core::error::Error;
+use rkube_kubectl_core::error::{Error, did_you_mean};
 use rkube_why::remedy::command;
 
 /// The kinds whose objects users know by name.

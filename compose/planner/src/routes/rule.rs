@@ -44,9 +44,9 @@ impl<'a> Url<'a> {
             _ => return None,
         };
         let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-            Some((host, port)) => (host, port.parse().ok()?),
-            None => (authority, default_port),
+        let (host, port) = match authority.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
+            _ => (authority, default_port),
         };
         let is_plain = !host.is_empty() && !host.contains('@') && !text.contains('$');
         is_plain.then_some(Url { scheme, host, port, rest })

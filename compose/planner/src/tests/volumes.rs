@@ -61,7 +61,7 @@ fn volume_chooses_its_class_and_size() {
     );
     for (keys, expected) in [
         ("external: true, x-rkube: {class: standby}", "gets no new claim"),
-        ("x-rkube: {class: standby, size: 2GB}", "expected a size"),
+        ("x-rkube: {class: standby, size: large}", "expected a size"),
         ("x-rkube: {size: 2Gi}", "no size limit"),
     ] {
         assert!(rejections(&text(keys)).concat().contains(expected), "{keys}");

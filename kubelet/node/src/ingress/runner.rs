@@ -137,9 +137,10 @@ impl ProxyRunner {
 
     /// What the rest of the node must know about the proxy, after [`ProxyRunner::serve`].
     pub fn local_proxy(&self, table: &Table, around: &ClusterView) -> LocalProxy {
-        let Some(proxy) = self.proxy.as_ref().filter(|_| table.has_hosts()) else {
+        let Some(proxy) = &self.proxy else { return LocalProxy::default() };
+        if !table.has_hosts() {
             return LocalProxy::default();
-        };
+        }
         let mut sockets = self.settings.sockets();
         sockets.retain(|socket| proxy.is_open(*socket));
         let mut local = LocalProxy {

@@ -167,7 +167,7 @@ impl<'a> Backend<'a> {
             self.change(format!("route to the Service's port {number}"), "port", &value)
         });
         let change =
-            compose::open_port(service, &plain(self.port)).filter(|_| ports.is_empty()).or(change);
+            if ports.is_empty() { compose::open_port(service, &plain(self.port)) } else { change };
         let existing = joined(ports.iter().map(|port| match port["name"].as_str() {
             Some(name) => format!("{} ({name})", port["port"]),
             None => port["port"].to_string(),

@@ -213,7 +213,7 @@ fn expiry_and_failed_renewal_are_reported_in_time() {
     assert_eq!(codes(&explain(17, Value::Null)), ["CertificateExpiring"]);
     assert_eq!(codes(&explain(17, failing("ForeignSecret"))), ["CertificateExpiring"]);
     assert_eq!(codes(&explain(29, failing("Caa"))), ["CertificateNotRenewed"]);
-    assert_has(&explain(29, failing("Wildcard")), &["install cert-manager"]);
+    assert_has(&explain(29, failing("Wildcard")), &["add the domain to dns-domains"]);
 }
 
 fn annotated(pairs: &[(&str, &str)]) -> Value {
