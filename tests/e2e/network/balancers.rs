@@ -3,6 +3,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::run::{eventually, run};
+use jiff::Timestamp;
 use nix::sched::{CloneFlags, setns};
 use std::fs::File;
 use std::io::{Read, Write};
@@ -325,6 +326,12 @@ fn behind_ingress(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "patch", "ingress", "site", "--type=json", "-p", host]).ok();
     let ip = &addresses(cluster, ns, "web", 3)[0];
     until_page("the load balancer", "Hello from ", || page(&format!("{ip}:80")));
+    // An Ingress of the same second would count as older than the Service.
+    let created = cluster.get(&["-n", ns, "svc/web"], "{.metadata.creationTimestamp}");
+    let created: Timestamp = created.parse().expect("a time");
+    eventually("the next second", 5, || {
+        (Timestamp::now().as_second() > created.as_second()).then_some(())
+    });
     cluster.rkubectl(&["-n", ns, "create", "ingress", "all", "--rule", "/*=web:80"]).ok();
     eventually("the rule without a host is reported", 30, || {
         let report = cluster.rkubectl(&["-n", ns, "why", "ingress/all"]).stdout;
