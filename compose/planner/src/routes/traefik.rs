@@ -190,11 +190,13 @@ impl<'l, 'a> Labels<'l, 'a> {
         Some(())
     }
 
-    /// The public entry points among those that a label names, or among all.
+    /// The public entry points among those that a label names, or among the default ones.
     fn entry_points(&self, label: Option<&Label>, router: &Key) -> Vec<&EntryPoint> {
         let entry_points = &self.options.entry_points;
+        let has_defaults = entry_points.values().any(|entry| entry.is_default);
+        let defaults = entry_points.values().filter(|entry| entry.is_default || !has_defaults);
         let mut found = match label {
-            None => Vec::from_iter(entry_points.values().map(Some)),
+            None => Vec::from_iter(defaults.map(Some)),
             Some(label) => items(&label.value)
                 .map(|name| entry_points.get(&name.to_ascii_lowercase()))
                 .collect(),

@@ -11,6 +11,8 @@ pub struct EntryPoint {
     pub reach: Reach,
     /// Whether clients connect with TLS, so that a router without it gets no requests.
     pub is_for_https: bool,
+    /// If any entry point has this, routers that name none use only those.
+    pub is_default: bool,
     /// The default of the routers.
     pub tls: Option<Tls>,
     /// Whether all requests are redirected to HTTPS.
@@ -30,6 +32,7 @@ impl EntryPoint {
         EntryPoint {
             reach,
             is_for_https: tls.is_some(),
+            is_default: false,
             tls,
             redirects: false,
             middlewares: String::new(),
@@ -116,6 +119,7 @@ impl Options {
                         };
                         entry.is_for_https = port.ends_with("443");
                     }
+                    ["asdefault"] => entry.is_default = is_true(value),
                     ["http", "redirections", "entrypoint", "to" | "permanent"] => {
                         entry.redirects = true
                     }

@@ -54,6 +54,19 @@ fn site_starts_first_only_where_that_is_safe() {
 }
 
 #[test]
+fn router_without_entry_points_uses_the_default_ones() {
+    let with_flags = |flags: &str| {
+        let proxy = TRAEFIK.replace("--providers.docker,", flags);
+        project(&proxy, "R.a.rule=Host(`a.example`)")
+    };
+    let secure =
+        "--entrypoints.websecure.asDefault=true, --entrypoints.websecure.http.tls.certresolver=le,";
+    assert_eq!(routes(&planned(&with_flags(secure))), ["https://a.example 3000 acme redirect"]);
+    let private = rejections(&with_flags("--entrypoints.admin.asDefault=true,"));
+    assert!(private.concat().contains("private"), "{private:?}");
+}
+
+#[test]
 fn labels_become_routes() {
     let cases: [(_, _, &[&str]); 7] = [
         (
