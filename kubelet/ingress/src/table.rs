@@ -135,7 +135,7 @@ impl Table {
     }
 
     /// Whether a socket has a fallback.
-    pub fn shares(&self, socket: Socket) -> bool {
+    pub(crate) fn shares(&self, socket: Socket) -> bool {
         self.fallbacks.contains_key(&socket)
     }
 

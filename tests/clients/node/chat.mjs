@@ -9,6 +9,7 @@ const lookup = (_name, options, found) => (options.all ? found(null, [{ address,
 async function replica() {
   const options = { agent: new Agent({ lookup }), withCredentials: true, reconnection: false, forceNew: true };
   const socket = io(`http://${host}`, options);
+  socket.on("connect_error", (error) => console.error("failed to connect:", error.message, error.description));
   try {
     return await socket.timeout(20_000).emitWithAck("who");
   } finally {

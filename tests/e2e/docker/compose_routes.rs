@@ -292,6 +292,8 @@ fn assert_sites(nodes: &[String], version: u8) {
             "a: b",
             &["308", "location: https://wiki.localhost/a?b"],
         );
-        replicas_reached(node).expect("all clients connect");
+        if let Err(errors) = replicas_reached(node) {
+            panic!("not all clients connect to version {version} at {node} of {nodes:?}: {errors}");
+        }
     }
 }

@@ -139,7 +139,8 @@ pub fn listen(cluster: &Cluster, node: &str, port: u16) -> mpsc::Sender<()> {
                 Ok((mut stream, _)) => {
                     let _ = stream.write_all(b"own");
                     let _ = stream.shutdown(std::net::Shutdown::Write);
-                    let _ = stream.read(&mut [0; 64]);
+                    // Unread data would reset the connection.
+                    let _ = stream.read_to_end(&mut Vec::new());
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(5)),
             }
@@ -161,6 +162,16 @@ fn programs(cluster: &Cluster) {
     until_page(&first, "own", || page(&first));
     assert_eq!(on_node(cluster, "node-1", || page("127.0.0.1:8101")), "own");
     assert_eq!(on_node(cluster, "node-1", || page(&first)), "own");
+    // The second connection meets the first one's socket in TIME_WAIT.
+    let twice = |place: &str| {
+        let fetch = || {
+            run("curl", &["-sS", "--http0.9", "--noproxy", "*", "--local-port", "24101", place])
+                .ok()
+        };
+        [fetch(), fetch()]
+    };
+    assert_eq!(twice(&first), ["own", "own"]);
+    assert_eq!(on_node(cluster, "node-1", || twice("127.0.0.1:8101")), ["own", "own"]);
     assert!(page(&second).contains("Hello from "));
     eventually("`why` names the port", 30, || {
         let report = cluster.rkubectl(&["-n", ns, "why", "svc/web"]).ok();
@@ -335,7 +346,7 @@ fn behind_ingress(cluster: &Cluster) {
     cluster.rkubectl(&["-n", ns, "create", "ingress", "all", "--rule", "/*=web:80"]).ok();
     eventually("the rule without a host is reported", 30, || {
         let report = cluster.rkubectl(&["-n", ns, "why", "ingress/all"]).stdout;
-        report.contains("HostsGoToLoadBalancer").then_some(())
+        report.contains("its rules without a host get no requests").then_some(())
     });
     cluster.rkubectl(&["-n", ns, "delete", "ingress", "site", "all"]).ok();
     until_page("the load balancer alone", "Hello from ", || page(&format!("{ip}:80")));

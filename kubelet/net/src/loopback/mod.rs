@@ -217,6 +217,8 @@ table {TABLE} {{
     {dns}
     fib daddr type != local return
     socket wildcard <= 1 return
+    # A socket of a host process in TIME_WAIT, which the previous rule does not match.
+    socket transparent 0 return
 {}{v6}  }}
 }}
 ",

@@ -20,8 +20,9 @@ pub(super) const ADDRESSES: &str = "addresses";
 pub(super) const NODE_PORTS: &str = "node-ports";
 /// The verdict map from protocol and port to a chain, for Services that use this node as their load balancer.
 pub(super) const BALANCERS: &str = "balancers";
-/// Leaves a port to the local process that listens on it.
-pub(super) const UNLESS_TAKEN: &str = "socket wildcard <= 1 return";
+/// Leaves a port to the local process that listens on it. Unlike `wildcard`, the key `transparent` also matches the socket
+/// in TIME_WAIT that the lookup finds if a client reuses its port.
+pub(super) const UNLESS_TAKEN: &str = "socket transparent <= 1 return";
 
 /// Up to this many endpoints get one rule each in a chain. A map selects an endpoint in a single step, but the kernel
 /// creates maps more slowly the more it has.
@@ -407,7 +408,7 @@ mod tests {
         let chain = &action(&rules, BALANCERS, "tcp . 80").unwrap();
         assert_eq!(
             rules.own.chains[chain],
-            "socket wildcard <= 1 return\ngoto service/shop/web/tcp/80\n"
+            "socket transparent <= 1 return\ngoto service/shop/web/tcp/80\n"
         );
         // The address itself gets no rule: each node handles its own port.
         assert_eq!(action(&rules, ADDRESSES, "10.0.0.1 . tcp . 80"), None);

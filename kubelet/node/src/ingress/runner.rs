@@ -191,8 +191,10 @@ impl ProxyRunner {
             proxy.update(table.clone(), next.1.clone(), secrets.of(table));
             self.applied = Some(next);
         }
+        // The table may not know a load balancer yet. A port that closed for it would send it the requests for all hosts.
+        let balancers = self.balancers(around.services, around.here);
         let errors = proxy.open(|at| {
-            if table.shares(at) {
+            if table.has_hosts() && balancers.contains_key(&at) {
                 Ok(())
             } else {
                 around.may_open(&self.users(at, table, around), at.port)
