@@ -1,12 +1,13 @@
 //! The running builds of a node, and their cancellation.
 
 use anyhow::anyhow;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-/// The builds of a node. Each holds a receiver of the reason for which it must stop.
+/// The builds of a node that are not cancelled. Each holds a receiver of the reason for which it must stop.
 #[derive(Default)]
 pub struct RunningBuilds {
-    reason: watch::Sender<String>,
+    reason: Mutex<watch::Sender<String>>,
     registered: Notify,
 }
 
@@ -15,13 +16,13 @@ pub struct RunningBuild(watch::Receiver<String>);
 
 impl RunningBuilds {
     pub fn register(&self) -> RunningBuild {
-        let build = RunningBuild(self.reason.subscribe());
+        let build = RunningBuild(self.reason.lock().subscribe());
         self.registered.notify_one();
         build
     }
 
     pub fn count(&self) -> usize {
-        self.reason.receiver_count()
+        self.reason.lock().receiver_count()
     }
 
     pub async fn wait_for_any(&self) {
@@ -30,10 +31,12 @@ impl RunningBuilds {
         }
     }
 
-    /// Cancels the builds that run now, and waits until no build is left.
+    /// Cancels the builds that run now, and waits until they have ended. Waiting for later ones too would leave
+    /// those unsupervised.
     pub async fn preempt(&self, reason: String) {
-        self.reason.send_replace(reason);
-        self.reason.closed().await;
+        let cancelled = std::mem::take(&mut *self.reason.lock());
+        cancelled.send_replace(reason);
+        cancelled.closed().await;
     }
 }
 
@@ -66,7 +69,8 @@ mod tests {
         let reason = running.preemption().now_or_never().unwrap();
         assert!(reason.to_string().starts_with("no memory, and cancelled the build"));
         assert!(later.preemption().now_or_never().is_none());
-        drop((running, later));
+        drop(running);
         assert!(preempted.now_or_never().is_some());
+        assert_eq!(builds.count(), 1);
     }
 }
