@@ -26,7 +26,7 @@ fn clean_and_use_again() {
     machine.serve(&[]);
     let second = machine.container_after(&first);
     // Delete the node's data while its containers run; the next node must stop them.
-    machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
+    machine.kill_server();
     let agent = machine.data().join("agent").display().to_string();
     machine.run(&["rm", "-rf", &agent]);
     machine.serve(&[]);

@@ -155,7 +155,7 @@ fn changed_oci_runtime() {
         if mountpoint -q $dir; then umount $dir; mount --bind $dir/../systemd $dir; fi",
     );
     let restart = |flags: &[&str], expected: &str| {
-        machine.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
+        machine.kill_server();
         machine.serve(flags);
         let log = || std::fs::read_to_string(machine.dir.path().join("log")).unwrap();
         eventually(expected, 30, || log().contains(expected).then_some(()));

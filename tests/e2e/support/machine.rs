@@ -91,6 +91,14 @@ impl Machine {
         self.apply_pod();
     }
 
+    /// Kills the server, and waits until it has released its data directory. Its containers keep running.
+    pub fn kill_server(&self) {
+        self.run(&["pkill", "-KILL", "-x", "rkube"]).ok();
+        for mut server in self.servers.lock().unwrap().drain(..) {
+            server.wait().expect("a child");
+        }
+    }
+
     /// Creates the pod `p`, retrying until the server is up.
     pub fn apply_pod(&self) {
         eventually("the pod is accepted", 60, || {
