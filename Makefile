@@ -268,12 +268,13 @@ audit:
 ## Run the library and scenario tests with the newest crates that Cargo.toml allows, which `cargo install`
 ## uses without --locked. Works on a copy of the tree, so that Cargo.lock is not modified
 NEWEST := target/newest
-newest:
-	rm -rf $(NEWEST)/tree && mkdir -p $(NEWEST)/tree
+newest: clients
+	rm -rf $(NEWEST)/tree && mkdir -p $(NEWEST)/tree/target
+	ln -s $(abspath $(CLIENTS)) $(NEWEST)/tree/target
 	git ls-files -z --cached --others --exclude-standard \
 		| tar --create --null --files-from=- --ignore-failed-read | tar --extract -C $(NEWEST)/tree
 	cd $(NEWEST)/tree && cargo update && RKUBE_COMMIT=$$(git rev-parse HEAD) CARGO_TARGET_DIR=$(abspath $(NEWEST)/target) \
-		cargo test --workspace --lib --test scenario
+		cargo test --no-fail-fast --workspace --lib --test scenario
 
 ## Simulate whole control planes under user actions and injected faults, one for each of SEEDS (a count or a range)
 # 32 concurrent simulations keep two cores busy. Data directories are in memory, because the disk is not under test.
