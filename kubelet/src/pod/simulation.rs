@@ -173,6 +173,16 @@ fn ready(status: &PodStatus) -> &PodCondition {
 }
 
 #[test]
+fn only_a_slow_start_is_reported_as_being_created() {
+    let starting = one_container();
+    assert_eq!(report(&starting, 0), None);
+    let recheck = plan(&starting, &Node::default(), at(0)).recheck_after;
+    assert_eq!(recheck.unwrap().as_millis(), 300);
+    assert_eq!(report(&starting, 1).unwrap().phase.unwrap(), "Pending");
+    assert_eq!(report(&running(), 0).unwrap().phase.unwrap(), "Running");
+}
+
+#[test]
 fn status_changed_by_another_writer_is_restored() {
     let mut state = running();
     let first = report(&state, 0).unwrap();

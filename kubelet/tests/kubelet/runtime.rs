@@ -44,7 +44,7 @@ async fn pod_marked_unready_by_another_writer_is_ready_again() {
     conditions.iter_mut().find(|c| c["type"] == "Ready").unwrap()["status"] = "False".into();
     node.api.put(APP, marked);
     node.api.until(APP, "ready", |pod| condition(pod, "Ready") == "True").await;
-    assert_eq!(node.api.writes("pods/web/status").len(), 2);
+    assert_eq!(node.running_reports("web"), 2);
 }
 
 #[tokio::test]
