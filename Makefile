@@ -344,7 +344,7 @@ vms-image: images package
 ## Test a rolling upgrade of three members and a node from commit FROM to the current tree, and a Compose project of FROM
 FROM ?= 85ef82b7
 test-upgrade: packages images target/earlier/$(FROM)/rkube
-	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored upgrade \
+	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored '(make test-upgrade)' \
 		$$(git cat-file -e $(FROM):compose 2>/dev/null || echo --skip compose_project)
 
 target/earlier/%/rkube:
