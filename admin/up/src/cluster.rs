@@ -3,6 +3,7 @@
 use crate::args::UpArgs;
 use crate::control::{Call, Control, Request, Verb};
 use crate::control_plane::{self, ControlPlane};
+use crate::ended_containers::EndedContainers;
 use crate::host::Host;
 use crate::localhost::{self, Publisher};
 use crate::names::Names;
@@ -76,7 +77,7 @@ impl Cluster {
         })
     }
 
-    /// Starts everything and returns once every node is Ready.
+    /// Starts everything and returns once every node is Ready and has reported the state of its pods.
     pub async fn start(&mut self, progress: &mut Progress) -> Result<()> {
         if !self.args.simulate {
             progress.step("network");
@@ -103,13 +104,19 @@ impl Cluster {
         }
 
         progress.step("nodes");
+        let names: Vec<String> = self.nodes.iter().map(|n| n.name.clone()).collect();
+        // A simulated node continues to report the containers of its pods.
+        let real_nodes = if self.args.simulate { Vec::new() } else { names.clone() };
+        let ended = EndedContainers::find(self.client()?, real_nodes).await?;
         self.start_nodes(mirrors).await?;
-        let names: Vec<&str> = self.nodes.iter().map(|n| n.name.as_str()).collect();
         let how = if self.args.simulate { "simulated" } else { "started" };
         progress.done(&format!("nodes {} {how}", names.join(", ")));
 
         progress.step("waiting until every node is Ready");
         self.wait_for_nodes().await?;
+        for pod in ended.wait_until_reported().await? {
+            println!("  warning: the status of pod {pod} is still that of the previous run");
+        }
         progress.done("every node is Ready");
         Ok(())
     }

@@ -17,6 +17,7 @@ mod command;
 mod control;
 mod control_plane;
 mod data_dir;
+mod ended_containers;
 mod host;
 mod launch;
 mod leftovers;

@@ -12,6 +12,7 @@ pub const TESTS: &[StandaloneTest] = &[
     ("rotate_all_revokes_stolen_keys_immediately", all_rotated),
     ("node_changes_address_and_is_revoked", moved_and_revoked),
     ("installed_without_systemd_and_without_a_registry", installed),
+    ("up_is_ready_when_ended_containers_are_reported", up_again),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
     ("compose_project_is_taken_over (make test-upgrade)", compose_project),
 ];
@@ -367,6 +368,39 @@ fn upgraded() {
     machine.cleanup();
 }
 
+/// Starts `rkube up` with one node, and returns as soon as it is ready.
+fn start_up(machine: &Machine, program: &str) {
+    let images = demo_images().display().to_string();
+    let up = format!("setsid -f {program} up --nodes=1 --registry-images={images} >log 2>&1");
+    machine.shell(&up).ok();
+    let wait = "timeout 60 sh -c 'until grep -q ^ready: log; do sleep 0.01; done'";
+    machine.shell(&format!("{wait} || {{ cat log; false; }}")).ok();
+}
+
+fn stop_up(machine: &Machine) {
+    machine.shell("pkill -INT -o -f '^[^ ]*rkube up'").ok();
+    until(machine, "! pgrep -f '^[^ ]*rkube up'");
+}
+
+/// The first command after `ready:` must not take the containers of the previous run for running.
+fn up_again() {
+    let machine = Machine::start();
+    let file = "name: again
+services:
+  job: {image: 'registry.rkube.local/web:1', entrypoint: [sleep, '600'], stop_grace_period: 0s}";
+    std::fs::write(machine.data().with_file_name("compose.yaml"), file).unwrap();
+    start_up(&machine, "rkube");
+    machine.shell("rkubectl compose up --wait --scale job=4").ok();
+    for _ in 0..3 {
+        stop_up(&machine);
+        start_up(&machine, "rkube");
+        assert_eq!(machine.shell("rkubectl compose ps --quiet").ok(), "");
+        machine.shell("! grep 'previous run' log && rkubectl compose start").ok();
+        machine.shell("rkubectl compose exec job true").ok();
+    }
+    stop_up(&machine);
+}
+
 /// A project that the earlier release has started and partly stopped keeps its data under every command of this one.
 fn compose_project() {
     let earlier = std::env::var("RKUBE_EARLIER").expect("the binary of an earlier version");
@@ -379,27 +413,14 @@ services:
   job: {<<: *app, volumes: [/data]}
   stopped: {<<: *app, restart: always, volumes: [/data]}";
     std::fs::write(machine.data().with_file_name("compose.yaml"), file).unwrap();
-    let start = |program: &str| {
-        let images = demo_images().display().to_string();
-        machine
-            .shell(&format!(
-                "setsid -f {program} up --nodes=1 --registry-images={images} >log 2>&1"
-            ))
-            .ok();
-        until(&machine, "grep ^ready: log");
-    };
-    let stop = || {
-        machine.shell("pkill -INT -o -f '^[^ ]*rkube up'").ok();
-        until(&machine, "! pgrep -f '^[^ ]*rkube up'");
-    };
     let each =
         |script: &str| machine.shell(&format!("for s in db job stopped; do {script}; done")).ok();
-    start(&earlier);
+    start_up(&machine, &earlier);
     machine.shell(&format!("{earlier}ctl compose up --wait")).ok();
     each(&format!("{earlier}ctl compose exec $s touch /data/$s"));
     machine.shell(&format!("{earlier}ctl compose stop stopped")).ok();
-    stop();
-    start("rkube");
+    stop_up(&machine);
+    start_up(&machine, "rkube");
     let commands = [
         "start",
         "restart",
@@ -412,5 +433,5 @@ services:
         assert_eq!(each("rkubectl compose exec $s ls /data"), "db\njob\nstopped\n", "{command}");
     }
     assert_eq!(machine.shell("rkubectl compose down -v; rkubectl get pvc -n old -o name").ok(), "");
-    stop();
+    stop_up(&machine);
 }
