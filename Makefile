@@ -148,7 +148,10 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
 OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-docker-client test-s3 test-userns test-containerd-upgrade
+# Even an empty value is part of the hash, so the tests could not reuse the artifacts of `make build`.
+ifneq ($(LINTER),)
 $(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
+endif
 # Use the same property test cases in every run; `make properties` tries new ones.
 $(TEST_TARGETS): export PROPTEST_RNG_SEED ?= 1
 TIMED := tests/timed.sh
