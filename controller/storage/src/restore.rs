@@ -66,7 +66,7 @@ pub async fn replace(
     let only_if_lost = matches!(source, Source::BackupIfLost);
     if only_if_lost && !is_lost(cluster, inventory, inventory.local(name)?).await? {
         // A client restores the lost claims one by one, and an earlier one may have been in the same set.
-        return Ok(vec![format!("persistentvolumeclaim/{name} has its data")]);
+        return skip(cluster, inventory.local(name)?).await;
     }
     let selection = select(cluster, inventory, name, &source).await?;
     let provisioned = provision(cluster, inventory, &selection).await?;
@@ -113,6 +113,20 @@ async fn is_lost(cluster: &Cluster, inventory: &Inventory, local: LocalClaim<'_>
     let mut node = Node::connect(cluster, local.node()).await?;
     let exists: bool = node.run(Task::Find { volume: local.volume_name() }).await?;
     Ok(!exists)
+}
+
+/// Says why a claim that is not lost stays as it is.
+async fn skip(cluster: &Cluster, local: LocalClaim<'_>) -> Result<Vec<String>> {
+    let name = local.name();
+    let is_readable = replacement::inspect(cluster, local).await?.is_some();
+    if is_readable {
+        return Ok(vec![format!("persistentvolumeclaim/{name} has its data")]);
+    }
+    let warning = format!(
+        "skipped claim {name}: its node has the volume, and cannot open it; without --lost, the command replaces it"
+    );
+    cluster.warn(warning).await?;
+    Ok(Vec::new())
 }
 
 /// The node that has all data of the items that is not lost. Sorts the items of that node first.

@@ -29,10 +29,11 @@ pub struct Backup {
 #[derive(Clone, Debug)]
 pub struct Application {
     pub class: Class,
-    /// These four are those of the last observation.
+    /// These five are those of the last observation.
     pub node: Machine,
     pub is_running: bool,
     pub is_lost: bool,
+    pub is_unreadable: bool,
     pub is_divided: bool,
     /// What the next pod may find. There are several only after a failover.
     allowed: BTreeSet<Version>,
@@ -86,6 +87,7 @@ impl Application {
             node,
             is_running: false,
             is_lost: false,
+            is_unreadable: false,
             is_divided: false,
             allowed: BTreeSet::from([Version::new()]),
             history: vec![Period {
@@ -193,6 +195,7 @@ impl Application {
         self.node = seen.node;
         self.is_running = seen.running.is_some();
         self.is_lost = seen.is_lost;
+        self.is_unreadable = seen.is_unreadable;
         self.is_divided = seen.is_divided;
     }
 

@@ -337,7 +337,8 @@ impl<'a> Operator<'a> {
         let node = self.model.applications[index].node;
         let is_node_off = self.model.nodes.contains(&node) && !self.model.powered.contains(&node);
         let application = &self.model.applications[index];
-        let may_have_two_nodes = !application.is_lost || !self.model.are_all_nodes_on();
+        let has_all_volumes = !application.is_lost || application.is_unreadable;
+        let may_have_two_nodes = has_all_volumes || !self.model.are_all_nodes_on();
         let is_divided = application.is_divided && may_have_two_nodes;
         let is_blocked = is_node_off || is_divided || has_error(&result, HAS_DIVERGED_DATA);
         assert!(may_be_damaged || is_blocked, "the restore failed");

@@ -75,6 +75,8 @@ pub struct Observation {
     pub node: Machine,
     /// Whether a claim says `lost` or `unreadable`.
     pub is_lost: bool,
+    /// Whether a claim says `unreadable`, so that its node still has the volume.
+    pub is_unreadable: bool,
     /// Whether the claims are on different nodes.
     pub is_divided: bool,
     /// Whether each claim says `covered`.

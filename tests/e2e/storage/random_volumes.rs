@@ -265,7 +265,8 @@ impl World for RealWorld {
                 seen.running = None;
             }
             seen.node = text(&rows[0]["node"]).parse().unwrap();
-            seen.is_lost = rows.iter().any(|row| row["lost"] == true || row["unreadable"] == true);
+            seen.is_unreadable = rows.iter().any(|row| row["unreadable"] == true);
+            seen.is_lost = seen.is_unreadable || rows.iter().any(|row| row["lost"] == true);
             seen.is_divided = rows[0]["node"] != rows[1]["node"];
             seen.covered = CLAIMS.map(|claim| says_covered(&table, &namespace, claim));
             seen.failover = failover(&rows[0]["standby"]);

@@ -49,6 +49,21 @@ async fn recovery_takes_the_newest_moment_that_all_claims_have() {
 }
 
 #[tokio::test]
+async fn recovery_does_not_say_that_an_unreadable_volume_has_its_data() {
+    let site = Site::start().await;
+    let application = site.application("a").await;
+    application.back_up("saved").await;
+    lose_all(&application).await;
+    // The directory of the volume remains.
+    let remains = (application.volume_name("data"), Vec::new());
+    site.nodes.state.lock().disks.get_mut("a").unwrap().diverged.extend([remains]);
+
+    let output = application.output("data", LOST).await;
+    assert!(output.starts_with("skipped claim data: its node has the volume"), "{output}");
+    assert_eq!(application.read().await, "a:lost a:lost");
+}
+
+#[tokio::test]
 async fn recovery_replaces_no_data_that_is_present() {
     let site = Site::start().await;
     let application = site.application("a").await;

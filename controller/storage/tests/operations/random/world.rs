@@ -360,6 +360,7 @@ impl World for FakeWorld {
             observations.push(Observation {
                 node: rows[0].node.as_ref().unwrap().parse().unwrap(),
                 is_lost: rows.iter().any(|row| row.lost || row.unreadable),
+                is_unreadable: rows.iter().any(|row| row.unreadable),
                 is_divided: rows[0].node != rows[1].node,
                 covered: [&rows[0], &rows[1]].map(is_covered),
                 started: std::mem::take(&mut self.cluster.workloads[index].started),
