@@ -32,6 +32,9 @@ impl EndedContainers {
 
     /// Waits until none of them is shown as running. After a timeout, returns the pods that still show one.
     pub async fn wait_until_reported(&self) -> Result<BTreeSet<String>> {
+        if self.ids.is_empty() {
+            return Ok(BTreeSet::new());
+        }
         let deadline = Instant::now() + REPORT_TIMEOUT;
         loop {
             let mut outdated = shown_as_running(&self.pods, &self.nodes).await?;

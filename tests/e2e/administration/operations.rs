@@ -3,8 +3,9 @@
 
 use crate::StandaloneTest;
 use crate::cluster::demo_images;
-use crate::run::eventually;
+use crate::run::{eventually, poll_until};
 use crate::support::machine::Machine;
+use std::time::{Duration, Instant};
 
 pub const TESTS: &[StandaloneTest] = &[
     ("certificates_renew_over_years_without_restarts", years),
@@ -373,8 +374,10 @@ fn start_up(machine: &Machine, program: &str) {
     let images = demo_images().display().to_string();
     let up = format!("setsid -f {program} up --nodes=1 --registry-images={images} >log 2>&1");
     machine.shell(&up).ok();
-    let wait = "timeout 60 sh -c 'until grep -q ^ready: log; do sleep 0.01; done'";
-    machine.shell(&format!("{wait} || {{ cat log; false; }}")).ok();
+    let log = || std::fs::read_to_string(machine.data().with_file_name("log")).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let is_ready = poll_until(deadline, Duration::from_millis(10), || log().contains("\nready:"));
+    assert!(is_ready, "`rkube up` is not ready:\n{}", log());
 }
 
 fn stop_up(machine: &Machine) {
