@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use rkube_api::object::typed::container_statuses;
 use rkube_api::quantity::Quantity;
 use rkube_runtime::Pod;
 use std::borrow::Cow;
@@ -20,8 +21,7 @@ pub fn counted(pod: &Pod) -> Cow<'_, PodSpec> {
     let infeasible = conditions
         .into_iter()
         .any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
-    let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    for known in all {
+    for known in container_statuses(status) {
         let Some(desired) = find(&counted, &known.name).map(requests_of) else { continue };
         let effective = count(&desired, known, infeasible);
         if effective != desired

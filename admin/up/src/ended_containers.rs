@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
+use rkube_api::object::typed::container_statuses;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,6 +64,6 @@ async fn shown_as_running(pods: &Api<Pod>, nodes: &[String]) -> Result<BTreeMap<
 fn running_ids(pod: &Pod) -> impl Iterator<Item = String> {
     let is_running =
         |status: &&ContainerStatus| status.state.as_ref().is_some_and(|s| s.running.is_some());
-    let lists = pod.status.iter().flat_map(|s| [&s.init_container_statuses, &s.container_statuses]);
-    lists.flatten().flatten().filter(is_running).filter_map(|status| status.container_id.clone())
+    let statuses = pod.status.iter().flat_map(container_statuses);
+    statuses.filter(is_running).filter_map(|status| status.container_id.clone())
 }

@@ -1,6 +1,6 @@
 //! The rules of the parent module, for the structs of k8s-openapi.
 
-use k8s_openapi::api::core::v1::{Container, Node, PodStatus};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Node, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 /// The value of an annotation, or `""`.
@@ -26,6 +26,11 @@ pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
 /// Whether a pod with this status has succeeded or failed.
 pub fn is_finished(status: Option<&PodStatus>) -> bool {
     status.and_then(|status| status.phase.as_deref()).is_some_and(super::is_final_phase)
+}
+
+/// The statuses of a pod's regular containers, and then those of its init containers.
+pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+    status.container_statuses.iter().chain(&status.init_container_statuses).flatten()
 }
 
 /// Whether a node has a condition with this status.

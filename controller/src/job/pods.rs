@@ -7,7 +7,7 @@ use crate::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::Patch;
-use rkube_api::object::typed::find_annotation;
+use rkube_api::object::typed::{container_statuses, find_annotation};
 use rkube_runtime::Pod;
 use serde_json::{Value, json};
 
@@ -83,7 +83,5 @@ pub(super) fn restarts(pod: &Pod) -> i32 {
     if !matches!(phase(pod), "Running" | "Pending") {
         return 0;
     }
-    let Some(status) = pod.status.as_ref() else { return 0 };
-    let init = status.init_container_statuses.iter().flatten();
-    init.chain(status.container_statuses.iter().flatten()).map(|s| s.restart_count).sum()
+    pod.status.iter().flat_map(container_statuses).map(|status| status.restart_count).sum()
 }

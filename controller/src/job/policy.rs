@@ -5,6 +5,7 @@ use crate::common::{name, namespace};
 use k8s_openapi::api::batch::v1::{
     PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
 };
+use rkube_api::object::typed::container_statuses;
 use rkube_runtime::Pod;
 
 /// The result of applying the pod failure policy to a failed pod.
@@ -45,9 +46,7 @@ fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
     let meta = &pod.metadata;
     let key = format!("{}/{}", namespace(meta), name(meta));
     if let Some(wanted) = &rule.on_exit_codes {
-        let containers = status.container_statuses.iter().flatten();
-        let mut containers = containers.chain(status.init_container_statuses.iter().flatten());
-        return containers.find_map(|container| {
+        return container_statuses(status).find_map(|container| {
             let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
             let named = wanted.container_name.as_ref().is_none_or(|name| *name == container.name);
             (named && code != 0 && fits(wanted, code)).then(|| {

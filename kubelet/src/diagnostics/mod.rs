@@ -17,6 +17,7 @@ use crate::pod::spec::labels::POD_UID;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, Pod};
 use kube::ResourceExt;
+use rkube_api::object::typed::container_statuses;
 use rkube_cri::{ContainerState, Runtime};
 use rkube_wire::diagnostics::{OomKill, Socket};
 use samples::Samples;
@@ -146,7 +147,5 @@ fn container_id(end: &ContainerStateTerminated) -> Option<&str> {
 }
 
 fn status_of<'a>(pod: &'a Pod, container: &str) -> Option<&'a ContainerStatus> {
-    let status = pod.status.as_ref()?;
-    let all = status.init_container_statuses.iter().chain(&status.container_statuses);
-    all.flatten().find(|status| status.name == container)
+    container_statuses(pod.status.as_ref()?).find(|status| status.name == container)
 }

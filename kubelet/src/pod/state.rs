@@ -20,6 +20,7 @@ use crate::pod::spec::labels::RESOURCES;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
+use rkube_api::object::typed::container_statuses;
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -542,10 +543,7 @@ impl State {
     /// changes them.
     fn recall_probes(&mut self) {
         let pod = self.pod.clone();
-        let status = pod.status.as_ref();
-        let init = status.and_then(|s| s.init_container_statuses.as_ref()).into_iter().flatten();
-        let main = status.and_then(|s| s.container_statuses.as_ref()).into_iter().flatten();
-        for known in init.chain(main) {
+        for known in pod.status.iter().flat_map(container_statuses) {
             let Some(current) = self.current(&known.name) else { continue };
             let full_id = format!("containerd://{}", current.id);
             if current.state == ContainerState::Running && known.container_id == Some(full_id) {

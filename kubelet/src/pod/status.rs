@@ -18,6 +18,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 use rkube_api::extensions::kept;
+use rkube_api::object::typed::container_statuses;
 use rkube_cri::{self as cri, ContainerState as Cri};
 use rkube_runtime::clock::whole_seconds;
 use std::collections::BTreeMap;
@@ -107,9 +108,8 @@ fn own(status: &PodStatus) -> PodStatus {
 
 /// Whether a status only reports that all containers are being created.
 pub fn is_being_created(status: &PodStatus) -> bool {
-    let containers = status.container_statuses.iter().chain(&status.init_container_statuses);
     status.phase.as_deref() == Some("Pending")
-        && containers.flatten().all(|container| {
+        && container_statuses(status).all(|container| {
             let waiting = container.state.as_ref().and_then(|s| s.waiting.as_ref());
             let reason = waiting.and_then(|w| w.reason.as_deref());
             matches!(reason, Some("ContainerCreating" | "PodInitializing"))

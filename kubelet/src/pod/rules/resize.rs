@@ -8,6 +8,7 @@ use crate::pod::spec::containers::specs;
 use crate::pod::spec::resources::Amount;
 use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
+use rkube_api::object::typed::container_statuses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -40,8 +41,7 @@ pub fn amounts(pod: &Pod) -> Amounts {
 pub fn recall(pod: &Pod) -> Amounts {
     let mut amounts = amounts(pod);
     let Some(status) = &pod.status else { return amounts };
-    let all = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-    for known in all {
+    for known in container_statuses(status) {
         let allocated = known.allocated_resources.as_ref();
         if let (Some(known_amounts), Some(entry)) = (&known.resources, amounts.get_mut(&known.name))
         {
