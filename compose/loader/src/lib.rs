@@ -27,6 +27,7 @@ mod paths;
 mod project;
 mod render;
 mod schema;
+mod settings;
 mod shell;
 mod short;
 #[cfg(test)]
@@ -36,9 +37,10 @@ mod units;
 mod yaml;
 
 pub use error::{Error, Location, suggestion};
-pub use files::{Disk, Files, Memory};
-pub use paths::join as join_paths;
+pub use files::{Disk, Entry, Files, Memory};
+pub use paths::{clean_target, join as join_paths};
 pub use project::{Options, Project, load, project_name};
+pub use settings::{Setting, parse_settings};
 
 /// Variables by name.
 type Environment = std::collections::BTreeMap<String, String>;

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::error::{Error, Location, suggestion};
-use crate::files::{Files, Memory};
+use crate::files::{Entry, Files, Memory};
 use crate::paths::Scope;
 use crate::render::{escape_dollars, render};
 use crate::schema::{PROJECT, SERVICE};
@@ -51,6 +51,8 @@ pub struct Project {
     pub environment: BTreeMap<String, String>,
     /// The services of inactive profiles, in the shape of `model`. Their `env_file` has not been read.
     pub disabled_services: BTreeMap<String, Value>,
+    /// The contents of some paths that services mount. It is empty after loading; the planner adds those that it needs.
+    pub mounted: BTreeMap<PathBuf, Entry>,
     tree: Node,
 }
 
@@ -94,7 +96,18 @@ fn load_in(context: &mut Context, options: &Options) -> Result<Project, Error> {
     let disabled_services =
         disabled.iter().map(|(n, s)| (n.clone(), render(s, &SERVICE))).collect();
     let warnings = std::mem::take(&mut context.warnings);
-    Ok(Project { name, directory, files, model, warnings, environment, disabled_services, tree })
+    let mounted = BTreeMap::new();
+    Ok(Project {
+        name,
+        directory,
+        files,
+        model,
+        warnings,
+        environment,
+        disabled_services,
+        mounted,
+        tree,
+    })
 }
 
 /// Determines only the name of the project. If the options or the environment give the name, no Compose file is

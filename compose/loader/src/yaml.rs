@@ -20,11 +20,15 @@ const MAX_DOCUMENTS: usize = 100;
 /// Reads the documents of a file, each of which is a mapping. Empty documents are skipped.
 pub fn read(context: &mut Context, path: &Path) -> Result<Vec<Node>, Error> {
     let text = context.read(path)?;
-    let at = context.start_of(path);
+    parse(context, context.start_of(path), &text)
+}
+
+/// Like [`read`], for a text that starts at a location.
+pub fn parse(context: &mut Context, at: Location, text: &str) -> Result<Vec<Node>, Error> {
     let (open, anchors, documents) = Default::default();
     let mut builder =
         Builder { context, at, open, anchors, documents, is_extension_a_template: false };
-    yaml::parse_events(&text, &mut builder)
+    yaml::parse_events(text, &mut builder)
         .map_err(|error| builder.at.on_line(error.line).error(error.message))?;
     let mut documents = builder.documents;
     documents.retain(|document| !document.is_null());

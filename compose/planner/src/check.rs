@@ -4,7 +4,7 @@ use crate::model::{Build, FileSource, Service};
 use crate::planner::Planner;
 use crate::report::{Key, Report};
 use crate::{Diagnostic, Image, Inputs, Model, Rejections, keys, routes};
-use rkube_compose_loader::Project;
+use rkube_compose_loader::{Entry, Files, Project};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -14,6 +14,20 @@ use std::collections::BTreeMap;
 pub struct Checked {
     pub model: Model,
     pub warnings: Vec<Diagnostic>,
+}
+
+/// Adds to a project the files that configure a proxy which is left out. One file can name others, so the translation is
+/// repeated until it needs no further one.
+pub fn read_proxy_files(project: &mut Project, files: &dyn Files) {
+    loop {
+        let report = Report::new(project);
+        model(project, &report);
+        let unread = report.unread_paths();
+        if unread.is_empty() {
+            return;
+        }
+        project.mounted.extend(unread.iter().map(|path| (path.clone(), Entry::read(files, path))));
+    }
 }
 
 /// Checks a project's keys against the table, and their values by planning it with placeholders for the inputs.

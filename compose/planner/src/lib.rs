@@ -1,8 +1,9 @@
 //! Turns a Compose project into Kubernetes objects, without I/O.
 //!
-//! [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed [`Model`]. The client
-//! then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply. Commands that work
-//! without the project's files read the labels and the [`WorkloadRecord`](labels::WorkloadRecord) of those objects.
+//! After [`read_proxy_files`], [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed
+//! [`Model`]. The client then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply.
+//! Commands that work without the project's files read the labels and the [`WorkloadRecord`](labels::WorkloadRecord) of
+//! those objects.
 
 mod check;
 mod constraints;
@@ -39,7 +40,7 @@ mod workload;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Checked, check};
+pub use check::{Checked, check, read_proxy_files};
 pub use container::signal_number;
 pub use inputs::{Binds, Image, Inputs};
 pub use labels::PublishedPort;
@@ -48,5 +49,5 @@ pub use one_off::{OneOff, OneOffPlan, plan_one_off};
 pub use order::dependency_order;
 pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
 pub use report::{Diagnostic, Rejections};
-pub use routes::PROXY_LABELS;
+pub use routes::{PROXY_LABELS, has_exact_path};
 pub use storage::external_claim;

@@ -9,7 +9,7 @@ use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, engine_socket, names};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The mode of every `emptyDir` in memory.
@@ -221,9 +221,7 @@ impl Planner<'_> {
 
     /// Whether a path stands for files of the client, rather than for those of whichever node runs the pod.
     fn is_clients(&self, path: &str) -> bool {
-        Path::new(path).starts_with(&self.project.directory)
-            || self.relative_binds.contains(path)
-            || !path.starts_with('/')
+        is_clients(path, &self.project.directory, &self.relative_binds)
     }
 
     /// Sources that contain one another share the claim of the outermost one, so that they see the same files. If no
@@ -302,4 +300,11 @@ fn relative(path: &Path, base: &Path) -> String {
     let down = path.components().skip(common).map(|part| part.as_os_str().to_string_lossy());
     let parts = Vec::from_iter(up.chain(down));
     if parts.is_empty() { ".".into() } else { parts.join("/") }
+}
+
+/// Whether the source of a bind mount stands for files of the client. `relative` are those that were written so.
+pub(crate) fn is_clients(path: &str, project_directory: &Path, relative: &BTreeSet<&str>) -> bool {
+    Path::new(path).starts_with(project_directory)
+        || relative.contains(path)
+        || !path.starts_with('/')
 }

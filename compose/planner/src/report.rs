@@ -1,8 +1,10 @@
 //! Rejections and warnings, each with the key, file and line that it concerns.
 
-use rkube_compose_loader::Project;
+use rkube_compose_loader::{Entry, Location, Project};
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fmt;
+use std::path::{Path, PathBuf};
 
 /// A problem with one key of a project.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -14,6 +16,8 @@ pub struct Diagnostic {
     pub message: String,
     /// The number of further keys with the same warning.
     pub repeats: usize,
+    /// The parts of `key`, which may contain dots themselves.
+    path: Vec<String>,
 }
 
 impl fmt::Display for Diagnostic {
@@ -39,6 +43,8 @@ pub(crate) struct Report<'a> {
     project: &'a Project,
     rejections: RefCell<Vec<Diagnostic>>,
     warnings: RefCell<Vec<Diagnostic>>,
+    /// The paths that were needed, and that [`Project::mounted`] lacks.
+    unread: RefCell<BTreeSet<PathBuf>>,
 }
 
 /// A key about which diagnostics can be reported.
@@ -46,16 +52,23 @@ pub(crate) struct Report<'a> {
 pub(crate) struct Key<'a> {
     report: &'a Report<'a>,
     path: Vec<String>,
+    /// The location of a key that is not in a Compose file.
+    location: Option<Location>,
 }
 
 impl<'a> Report<'a> {
     pub fn new(project: &'a Project) -> Self {
-        Report { project, rejections: RefCell::default(), warnings: RefCell::default() }
+        let (rejections, warnings, unread) = Default::default();
+        Report { project, rejections, warnings, unread }
+    }
+
+    pub fn unread_paths(&self) -> BTreeSet<PathBuf> {
+        self.unread.take()
     }
 
     /// The top level of the project.
     pub fn root(&'a self) -> Key<'a> {
-        Key { report: self, path: Vec::new() }
+        Key { report: self, path: Vec::new(), location: None }
     }
 
     /// The result and the warnings, unless something was rejected. Equal warnings are merged.
@@ -89,6 +102,24 @@ impl<'a> Key<'a> {
         list.iter().enumerate().map(|(index, item)| (self.at(child).at(index), item)).collect()
     }
 
+    /// A key of another file than a Compose file.
+    pub fn in_file(&self, location: &Location, name: &str) -> Key<'a> {
+        Key { report: self.report, path: vec![name.into()], location: Some(location.clone()) }
+    }
+
+    pub fn project(&self) -> &'a Project {
+        self.report.project
+    }
+
+    /// What a path of the client holds. `None` if it has not been read, which the report records.
+    pub fn mounted(&self, path: &Path) -> Option<&'a Entry> {
+        let entry = self.project().mounted.get(path);
+        if entry.is_none() {
+            self.report.unread.borrow_mut().insert(path.into());
+        }
+        entry
+    }
+
     pub fn reject(&self, message: impl Into<String>) {
         self.add(&self.report.rejections, message.into());
     }
@@ -99,14 +130,30 @@ impl<'a> Key<'a> {
 
     /// Whether this key or one below it was rejected.
     pub fn is_rejected(&self) -> bool {
-        let prefix = format!("{}.", self.path.join("."));
-        self.report.rejections.borrow().iter().any(|d| format!("{}.", d.key).starts_with(&prefix))
+        self.report.rejections.borrow().iter().any(|rejection| self.contains(rejection))
+    }
+
+    /// Removes what was reported about the keys in this one, of which none takes effect.
+    pub fn withdraw(&self) {
+        for list in [&self.report.rejections, &self.report.warnings] {
+            list.borrow_mut().retain(|diagnostic| !self.contains(diagnostic));
+        }
+    }
+
+    fn contains(&self, diagnostic: &Diagnostic) -> bool {
+        diagnostic.path.starts_with(&self.path)
     }
 
     fn add(&self, list: &RefCell<Vec<Diagnostic>>, message: String) {
         let path = Vec::from_iter(self.path.iter().map(String::as_str));
-        let location = self.report.project.location(&path).map(|location| location.to_string());
-        let diagnostic = Diagnostic { location, key: path.join("."), message, repeats: 0 };
+        let location = self.location.clone().or_else(|| self.project().location(&path));
+        let diagnostic = Diagnostic {
+            location: location.map(|location| location.to_string()),
+            key: path.join("."),
+            message,
+            repeats: 0,
+            path: self.path.clone(),
+        };
         let mut list = list.borrow_mut();
         if !list.contains(&diagnostic) {
             list.push(diagnostic);

@@ -218,13 +218,15 @@ pub async fn apply(session: &Session<'_>, objects: &[Value], workloads: &[&Value
     Ok(())
 }
 
-/// Separates the Ingresses, shortest URL first. A route exists only while the longer ones do, because they may guard a
-/// part of its paths.
+/// Separates the Ingresses, shortest URL first, and an exact path after its prefix. A route exists only while the later
+/// ones do, because they may guard a part of its paths.
 fn split_routes(objects: &[Value]) -> (Vec<&Value>, Vec<&Value>) {
     let (mut routes, others): (Vec<_>, _) =
         objects.iter().partition(|object| object["kind"] == kinds::INGRESS.name);
-    routes
-        .sort_by_key(|route| Some(find_annotation(route, labels::URL)?.split_once("://")?.1.len()));
+    routes.sort_by_key(|route| {
+        let (_scheme, rest) = find_annotation(route, labels::URL)?.split_once("://")?;
+        Some((rest.len(), rkube_compose_planner::has_exact_path(route)))
+    });
     (routes, others)
 }
 

@@ -7,7 +7,7 @@ use super::tracker::Tracker;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
-use rkube_compose_planner::{Inputs, Model, PROXY_LABELS, check};
+use rkube_compose_planner::{Inputs, Model, PROXY_LABELS, check, read_proxy_files};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::printers::yaml;
@@ -66,6 +66,10 @@ impl Files for Document {
     fn is_file(&self, path: &Path) -> bool {
         path == self.path
     }
+
+    fn list(&self, directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+        Disk.list(directory)
+    }
 }
 
 /// Loads a project that was made from flags. A `$` in it is literal, and Compose's own variables do not apply. The
@@ -112,7 +116,8 @@ pub struct Checked {
 
 impl Checked {
     pub fn load(ctx: &Context, flags: &ProjectFlags, services: &[String]) -> Result<Self> {
-        let project = load(ctx, flags, services)?;
+        let mut project = load(ctx, flags, services)?;
+        read_proxy_files(&mut project, &Disk);
         let checked = check(&project).map_err(invalid)?;
         checked.warnings.iter().for_each(|warning| ctx.io.warn(&warning.to_string()));
         if let Some(name) = services.iter().find(|name| !checked.model.services.contains_key(*name))

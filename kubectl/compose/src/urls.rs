@@ -14,7 +14,7 @@ use rkube_api::ingress::extensions::is_extension;
 use rkube_api::kinds;
 use rkube_api::object::{fields, find_annotation, name, number, text};
 use rkube_compose_planner::model::Protocol;
-use rkube_compose_planner::{Plan, PublishedPort, labels};
+use rkube_compose_planner::{Plan, PublishedPort, has_exact_path, labels};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::remedy::command;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
@@ -66,8 +66,11 @@ pub async fn report(
             service.objects.iter().filter(|object| object["kind"] == kinds::INGRESS.name);
         routes.extend(ingresses.map(|ingress| Route { service: &service.record.name, ingress }));
     }
-    let results =
-        join_all(routes.iter().map(|route| route.publish(session, tracker, wait, deadline)));
+    let results = join_all(
+        routes
+            .iter()
+            .map(|route| route.publish(session, tracker, route.test(&routes), wait, deadline)),
+    );
     Error::collect(results.await.into_iter().filter_map(Result::err).collect())?;
     let mut secured = BTreeMap::new();
     for route in
@@ -90,12 +93,12 @@ impl Route<'_> {
         &self,
         session: &Session<'_>,
         tracker: &Tracker,
+        test: RouteTest,
         wait: WaitFlags,
         deadline: Instant,
     ) -> Result<()> {
         let url = url(session, self.ingress).await?;
         let warn = |text: String| session.ctx.io.warn(&printable(&text));
-        let test = self.test();
         let Some(testers) = tracker.read(|s| Testers::choose(s, self.service, test.is_secure))?
         else {
             warn(format!("{url} is not served, because service {:?} does not run", self.service));
@@ -167,15 +170,25 @@ impl Route<'_> {
         Err(Error::msg(Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")))
     }
 
-    fn test(&self) -> RouteTest {
+    /// The path of its URL.
+    fn path(&self) -> String {
         let url = find_annotation(self.ingress, labels::URL).unwrap_or_default();
-        let prefix = url.splitn(4, '/').nth(3).unwrap_or_default();
+        format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default())
+    }
+
+    /// A request that this route receives, rather than another one of `routes`.
+    fn test(&self, routes: &[Route]) -> RouteTest {
+        let mut path = self.path();
+        let takes_path = |other: &Route| has_exact_path(other.ingress) && other.path() == path;
+        if !has_exact_path(self.ingress) && routes.iter().any(takes_path) {
+            path += labels::ANY_LABEL;
+        }
         let backend = &self.ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
         let host = host(self.ingress);
         RouteTest {
             is_secure: is_secure(self.ingress),
             host: if host.is_empty() { ANY_HOST } else { host }.replacen('*', labels::ANY_LABEL, 1),
-            path: format!("/{prefix}"),
+            path,
             ingress: name(self.ingress).into(),
             service: text(&backend["name"]).into(),
             port: u16::try_from(number(&backend["port"]["number"])).unwrap_or_default(),

@@ -1,18 +1,21 @@
 // traefik.mjs TRAEFIK ADDRESS CONFIG: sends the same requests to Traefik and to the node at ADDRESS, and fails if the
 // responses differ. CONFIG is the output of `compose config --format json`. Traefik reads the labels of its service `web`
-// from a mock of Docker's API, and forwards to a local copy of site.mjs.
+// from a mock of Docker's API, and forwards to a local copy of site.mjs. It also gets a copy of `traefik.yml`, `dynamic` and
+// `users` from the working directory, with addresses on loopback.
 import assert from "node:assert";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
 import { createServer, request } from "node:http";
-import { resolve } from "node:path";
+import { dirname, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { gunzipSync } from "node:zlib";
 
 const [program, node, config] = process.argv.slice(2);
 
 const ann = { cookie: "session=ann" };
+const password = { authorization: `Basic ${btoa("ann:test")}` };
+const forged = { "x-secret": "forged", "x-internal": "forged" };
 const preflight = { origin: "http://app.example", "access-control-request-method": "PUT" };
 /** The method, the URL without its scheme, the headers, and the length of the body. */
 const REQUESTS = [
@@ -37,9 +40,23 @@ const REQUESTS = [
   ["OPTIONS", "same.example/api/new", preflight],
   ...Array(4).fill(["GET", "same.example/limited"]),
   ["GET", "unknown.example/"],
+  ["GET", "same.example/", forged],
+  ["GET", "same.example/?q", forged],
+  ["GET", "same.example/index", forged],
+  ["GET", "same.example/private/health"],
+  ["GET", "same.example/private/healthy"],
+  ["GET", "same.example/private/health/"],
+  ["GET", "files.example/health?q"],
+  ["GET", "files.example/health/"],
+  ["GET", "files.example/Health"],
+  ["GET", "files.example/staff", { authorization: `Basic ${btoa("ann:wrong")}` }],
+  ["GET", "files.example/staff?q", { ...password, ...forged }],
+  ["GET", "raw.example/private", forged],
 ];
+/** The port of the TCP router, which gets the requests for raw.example. */
+const RAW_PORT = 2280;
 const RESPONSE_HEADERS = [
-  "location", "content-encoding", "x-frame-options", "x-content-type-options", "referrer-policy", "x-robots-tag",
+  "location", "content-encoding", "x-frame-options", "x-content-type-options", "referrer-policy", "x-robots-tag", "x-entry",
   "x-powered-by", "strict-transport-security", "access-control-allow-origin", "access-control-allow-credentials",
 ];
 const REQUEST_HEADERS = ["host", "remote-user", "x-internal", "x-secret", "x-tier", "x-forwarded-prefix", "x-forwarded-host"];
@@ -89,20 +106,25 @@ function mockDocker(labels) {
   });
 }
 
-const [sitePort, traefikPort] = [await freePort(), await freePort()];
-const text = JSON.stringify(JSON.parse(readFileSync(config)).services.web.labels);
-const labels = JSON.parse(text.replaceAll("$$", "$").replaceAll("//web:", "//127.0.0.1:").replaceAll("8080", sitePort));
+const [sitePort, traefikPort, rawPort] = [await freePort(), await freePort(), await freePort()];
 const socket = resolve("mock.sock");
-mockDocker(labels).listen(socket);
-const flags = [
-  `--providers.docker.endpoint=unix://${socket}`,
-  `--entrypoints.web.address=127.0.0.1:${traefikPort}`,
-  "--global.checknewversion=false",
-  "--global.sendanonymoususage=false",
-];
+const onLoopback = (text) =>
+  text
+    .replaceAll("//web:", "//127.0.0.1:")
+    .replaceAll("8080", sitePort)
+    .replace("':80'", `'127.0.0.1:${traefikPort}'`)
+    .replace(`':${RAW_PORT}'`, `'127.0.0.1:${rawPort}'`)
+    .replace("/var/run/docker.sock", socket);
+const { web, proxy } = JSON.parse(readFileSync(config)).services;
+mockDocker(JSON.parse(onLoopback(JSON.stringify(web.labels).replaceAll("$$", "$")))).listen(socket);
+const dynamic = readdirSync("dynamic", { recursive: true }).filter((name) => name.includes("."));
+for (const path of ["traefik.yml", "users", ...dynamic.map((name) => `dynamic/${name}`)]) {
+  mkdirSync(dirname(`copy/${path}`), { recursive: true });
+  writeFileSync(`copy/${path}`, onLoopback(readFileSync(path, "utf8")));
+}
 const children = [
   spawn(process.execPath, [new URL("site.mjs", import.meta.url).pathname], { env: { PORT: sitePort }, stdio: "inherit" }),
-  spawn(program, flags, { env: {}, stdio: ["ignore", 2, 2] }),
+  spawn(program, ["--configfile=traefik.yml"], { cwd: "copy", env: proxy.environment, stdio: ["ignore", 2, 2] }),
 ];
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
 
@@ -113,8 +135,9 @@ while ((await send("127.0.0.1", traefikPort, ["GET", "same.example/"]).catch(() 
 }
 let differences = 0;
 for (const sent of REQUESTS) {
-  const expected = await send("127.0.0.1", traefikPort, sent);
-  const actual = await send(node, 80, sent);
+  const isRaw = sent[1].startsWith("raw.");
+  const expected = await send("127.0.0.1", isRaw ? rawPort : traefikPort, sent);
+  const actual = await send(node, isRaw ? RAW_PORT : 80, sent);
   console.log(expected.status, sent[0], sent[1]);
   try {
     assert.deepStrictEqual(actual, expected);

@@ -39,7 +39,9 @@ impl<'a> Project<'a> {
     }
 
     pub fn file(&self, name: &str, content: &str) {
-        std::fs::write(self.dir.path().join(name), content).unwrap();
+        let path = self.dir.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
     }
 
     /// Runs a script in a service's first container, and returns its output.

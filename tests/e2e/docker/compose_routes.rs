@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 pub const TESTS: &[Test] = &[
-    ("the middlewares of Traefik respond as in Traefik", like_traefik),
+    ("the labels and files of Traefik respond as in Traefik", like_traefik),
     (
         "a guard that a user has added outlasts down, and their own Ingress reaches a service",
         by_hand,
@@ -82,20 +82,86 @@ routers.limited.middlewares=rate
 middlewares.rate.ratelimit.average=1
 middlewares.rate.ratelimit.period=1h
 middlewares.rate.ratelimit.burst=3
+routers.start.rule=Host(`same.example`) && Path(`/`)
+routers.start.middlewares=marked@file
+routers.status.rule=Host(`same.example`) && Path(`/private`)
+routers.status.priority=1
+routers.health.rule=Host(`same.example`) && Path(`/private/health`)
 services.site.loadbalancer.server.port=8080
 services.site.loadbalancer.sticky.cookie.name=replica";
 
+const TCP_ROUTER: [&str; 3] = [
+    "traefik.tcp.routers.raw.rule=HostSNI(`*`)",
+    "traefik.tcp.routers.raw.entrypoints=raw",
+    "traefik.tcp.services.raw.loadbalancer.server.port=8080",
+];
+
+const TRAEFIK_FILES: [(&str, &str); 4] = [
+    (
+        "traefik.yml",
+        "
+global: {checkNewVersion: false, sendAnonymousUsage: false}
+entryPoints:
+  web: {address: ':80', asDefault: true, http: {middlewares: [everywhere@file]}}
+  raw: {address: ':2280'}
+providers:
+  docker: {endpoint: 'unix:///var/run/docker.sock'}
+  file: {directory: dynamic}",
+    ),
+    (
+        "dynamic/middlewares.yaml",
+        r#"
+http:
+  middlewares:
+    everywhere:
+      headers:
+        customResponseHeaders: {X-Entry: off}
+    marked:
+      headers:
+        customRequestHeaders: {X-Tier: '{{ env "TIER" }}', X-Secret: '', X-Internal: null}
+    # The labels have another one of this name.
+    login:
+      basicAuth: {usersFile: users}
+    staff:
+      chain: {middlewares: [login, marked, front]}
+    front:
+      replacePath: {path: /front}"#,
+    ),
+    (
+        "dynamic/sites/files.toml",
+        "
+[http.routers.staff]
+rule = 'Host(`files.example`)'
+middlewares = ['staff', 'secure@docker']
+service = 'site'
+[http.routers.health]
+rule = 'Host(`files.example`) && Path(`/health`)'
+service = 'site@docker'
+[[http.services.site.loadBalancer.servers]]
+url = 'http://web:8080'",
+    ),
+    ("users", "# The password is test.\nann:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\n"),
+];
+
 fn like_traefik(cluster: &Cluster) {
     let labels = MIDDLEWARES.trim().lines().map(|line| format!("traefik.http.{line}"));
+    let labels = labels.chain(TCP_ROUTER.map(String::from));
     let file = format!(
         "services:
-  proxy: {{image: traefik, ports: ['80:80'], volumes: ['/var/run/docker.sock:/var/run/docker.sock']}}
+  proxy: {{image: traefik, ports: ['80:80', '2280:2280'], environment: {{TIER: silver}}, volumes: [
+    '/var/run/docker.sock:/var/run/docker.sock', './traefik.yml:/traefik.yml', './dynamic:/dynamic', './users:/users']}}
   web: {{{}, labels: {}}}",
         site(),
         serde_json::Value::from_iter(labels)
     );
     let project = Project::new(cluster, "like-traefik", &file);
-    project.progress("up --wait");
+    for (name, text) in TRAEFIK_FILES {
+        project.file(name, text);
+    }
+    assert_has(
+        &project.progress("up --wait"),
+        &["Published at http://same.example\n", "Published at http://same.example/\n"],
+    );
     project.file("config.json", &project.compose("config --format json").ok());
     let mut comparison = project.prepare(Command::new("node"));
     comparison.arg(node_script("traefik.mjs")).args([
@@ -113,6 +179,9 @@ fn like_traefik(cluster: &Cluster) {
             "302 GET same.example/private",
             "403 DELETE",
             "429 GET",
+            "401 GET files.example/health/",
+            "200 GET files.example/staff",
+            "200 GET raw.example",
         ],
     );
     project.progress("down");

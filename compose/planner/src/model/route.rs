@@ -6,18 +6,43 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// The requests for a host and a path prefix.
+/// The requests for a host and some paths.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub dialect: Dialect,
     /// Empty for all hosts.
     pub host: String,
-    /// Empty for all paths.
-    pub prefix: String,
+    pub paths: Paths,
     pub target: Target,
     pub tls: Option<Tls>,
     /// Whether HTTP is redirected to HTTPS.
     pub redirects: bool,
+}
+
+/// The paths of a route. By default, all.
+#[derive(Clone, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Paths {
+    /// Empty for all paths.
+    pub prefix: String,
+    /// Whether nothing may follow the prefix.
+    pub is_exact: bool,
+}
+
+impl Paths {
+    pub fn starting_with(prefix: String) -> Self {
+        Paths { prefix, is_exact: false }
+    }
+
+    /// Whether it has all paths of `other`.
+    pub fn includes(&self, other: &Paths) -> bool {
+        if self.is_exact { self == other } else { other.prefix.starts_with(&self.prefix) }
+    }
+}
+
+impl std::fmt::Display for Paths {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.prefix)
+    }
 }
 
 /// Where a route is defined, which also determines how its prefix is compared.

@@ -20,7 +20,7 @@ pub fn of(
     options.chain(own(target).into_iter().map(|(key, value)| (key.into(), value))).collect()
 }
 
-fn forwarding(Route { prefix, target, redirects, .. }: &Route) -> BTreeMap<&'static str, String> {
+fn forwarding(Route { paths, target, redirects, .. }: &Route) -> BTreeMap<&'static str, String> {
     let mut options = BTreeMap::new();
     if *redirects {
         options.insert("force-ssl-redirect", "true".into());
@@ -34,7 +34,7 @@ fn forwarding(Route { prefix, target, redirects, .. }: &Route) -> BTreeMap<&'sta
         Protocol::Https => _ = options.insert("backend-protocol", "HTTPS".into()),
         Protocol::H2c => _ = options.insert("backend-protocol", "GRPC".into()),
     }
-    if !prefix.is_empty() {
+    if !paths.prefix.is_empty() {
         options.insert("use-regex", "true".into());
     }
     if target.stripped.len() > 1 {

@@ -1,9 +1,12 @@
 //! Translates the labels of caddy-docker-proxy, in which each dot opens a block of a Caddyfile.
 
 use super::caddy_site::{Directive, Site, header};
-use super::{Label, NOT_PUBLIC, Proxy, Reach, Router, UNTRANSLATED, rule};
+use super::{
+    Label, Labels, NOT_PUBLIC, OWN_CONFIGURATION, Proxy, Reach, Router, SWARM_LABELS, UNTRANSLATED,
+    rule,
+};
 use crate::Model;
-use crate::model::route::{Dialect, Protocol, Target, Tls};
+use crate::model::route::{Dialect, Paths, Protocol, Target, Tls};
 use rkube_api::extensions::acme::is_within;
 use std::collections::BTreeMap;
 
@@ -15,10 +18,12 @@ const REDIRECT_PRIORITY: i64 = 1 << 17;
 const INTERNAL_DOMAINS: [&str; 3] = ["local", "internal", "home.arpa"];
 
 pub fn translate<'a>(
-    model: &Model,
+    model: &mut Model,
     proxy: Option<&Proxy<'a>>,
-    labels: &[Label<'a>],
+    labels: &Labels<'a>,
 ) -> Vec<Router<'a>> {
+    labels.for_swarm.iter().for_each(|label| label.key.warn(SWARM_LABELS));
+    let labels = &labels.of_containers;
     proxy.into_iter().for_each(check);
     // The sites of all services are merged, so one service's users guard another's paths.
     let mut sites = BTreeMap::<String, Site>::new();
@@ -70,7 +75,7 @@ pub fn translate<'a>(
                 key: label.key.clone(),
                 dialect: Dialect::Caddy,
                 host,
-                prefix: prefix.clone(),
+                paths: Paths::starting_with(prefix.clone()),
                 priority: priority + prefix.len() as i64,
                 tls,
                 target: Some(target.clone()),
@@ -154,8 +159,17 @@ fn redirect(model: &Model, label: &Label) -> Translated {
     ))
 }
 
-/// Rejects the proxy's own options, which may add a Caddyfile or select other labels.
+/// Rejects the proxy's own files and options, which may add a Caddyfile or select other labels.
 fn check(Proxy { key, service }: &Proxy) {
+    let mounts =
+        key.items("volumes", &service.volumes).into_iter().map(|(key, mount)| (key, &mount.target));
+    let files =
+        [key.items("configs", &service.configs), key.items("secrets", &service.secrets)].concat();
+    let files =
+        files.into_iter().map(|(key, file)| (key, file.target.as_ref().unwrap_or(&file.source)));
+    for (key, _) in mounts.chain(files).filter(|(_, path)| path.ends_with("Caddyfile")) {
+        key.reject(OWN_CONFIGURATION);
+    }
     for name in service.environment.keys().filter(|name| name.starts_with("CADDY_DOCKER_")) {
         key.at("environment").at(name).reject(UNTRANSLATED);
     }

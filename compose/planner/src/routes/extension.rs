@@ -1,7 +1,7 @@
 //! The routes of `x-rkube`.
 
 use super::rule;
-use crate::model::route::{Dialect, Route, Target, Tls, rate_limit};
+use crate::model::route::{Dialect, Paths, Route, Target, Tls, rate_limit};
 use crate::model::{Extension, RouteKeys};
 use crate::report::Key;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn of_keys<'a>(
         let route = Route {
             dialect: Dialect::Extension,
             host,
-            prefix: prefix.clone(),
+            paths: Paths::starting_with(prefix.clone()),
             target: target.clone(),
             tls: is_secure.then_some(Tls::Automatic),
             redirects: is_secure,

@@ -2,24 +2,23 @@
 //! would need Docker's socket.
 //!
 //! Labels yield [`Router`]s, which overlap and have priorities. [`resolve`] reduces them to one [`Route`] for each
-//! host and prefix, because an Ingress has one rule for HTTP and HTTPS, and the longest path wins. Whatever might restrict
+//! host and path, because an Ingress has one rule for HTTP and HTTPS, and the longest path wins. Whatever might restrict
 //! access and has no translation is rejected.
 
 mod annotations;
 mod caddy;
 mod caddy_site;
 mod extension;
+mod mounted;
 mod objects;
 mod rule;
 mod traefik;
-mod traefik_headers;
-mod traefik_middlewares;
-mod traefik_options;
 
+pub use objects::has_exact_path;
 pub(crate) use objects::service_ports;
 
 use crate::Model;
-use crate::model::route::{Dialect, Route, Target, Tls};
+use crate::model::route::{Dialect, Paths, Route, Target, Tls};
 use crate::model::{NetworkMode, Service, is_engine_socket};
 use crate::report::Key;
 use rkube_api::extensions::acme::is_local;
@@ -30,6 +29,9 @@ use std::net::IpAddr;
 pub const PROXY_LABELS: &str = "RKUBE_PROXY_LABELS";
 
 const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or describe the route in `x-rkube`";
+const OWN_CONFIGURATION: &str = "the proxy's own configuration is not translated, and may restrict access; use flags and labels, or `x-rkube`";
+const SWARM_LABELS: &str =
+    "the labels of a proxy for Swarm publish nothing; move them to the service's `labels`";
 const NOT_PUBLIC: &str = "the built-in proxy would expose this on ports 80 and 443 of all addresses; use those, or remove it";
 
 /// A rule for either HTTP or HTTPS.
@@ -38,19 +40,28 @@ struct Router<'a> {
     key: Key<'a>,
     dialect: Dialect,
     host: String,
-    prefix: String,
+    paths: Paths,
     priority: i64,
     tls: Option<Tls>,
     /// `None` redirects to HTTPS.
     target: Option<Target>,
 }
 
-/// A label of a service.
+/// A label of a service, or the same setting in a file of Traefik.
 struct Label<'a> {
     key: Key<'a>,
+    /// The name of the service, or the absolute path of the file.
     service: String,
     name: String,
     value: String,
+}
+
+/// The labels for one kind of proxy, in the order of their services.
+#[derive(Default)]
+struct Labels<'a> {
+    of_containers: Vec<Label<'a>>,
+    /// Those of `deploy.labels`.
+    for_swarm: Vec<Label<'a>>,
 }
 
 /// The service that the built-in proxy replaces.
@@ -93,7 +104,7 @@ fn is_any_address(text: &str) -> bool {
         || text.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
 }
 
-type Translate = for<'a> fn(&Model, Option<&Proxy<'a>>, &[Label<'a>]) -> Vec<Router<'a>>;
+type Translate = for<'a> fn(&mut Model, Option<&Proxy<'a>>, &Labels<'a>) -> Vec<Router<'a>>;
 
 /// Each proxy's image, the first word of its labels, and their translation.
 const DIALECTS: [(&str, &str, Translate); 2] =
@@ -108,34 +119,35 @@ pub(crate) fn read(model: &mut Model, has_external_proxy: bool, root: &Key) {
         let is_own = |label: &str| {
             label.split(['.', '_']).next().is_some_and(|first| first.eq_ignore_ascii_case(word))
         };
-        let mut labels = Vec::new();
+        let mut labels = Labels::default();
         for (name, service) in &model.services {
-            for (label, value) in service.labels.iter().filter(|(label, _)| is_own(label)) {
-                let key = services.at(name).at("labels").at(label);
-                labels.push(Label {
-                    key,
-                    service: name.clone(),
-                    name: label.clone(),
-                    value: value.trim().into(),
-                });
-            }
-            if service.deploy.labels.keys().any(|label| is_own(label)) {
-                services
-                    .at(name)
-                    .at("deploy")
-                    .at("labels")
-                    .warn(format!("the labels of {image} for Swarm publish nothing"));
+            let key = services.at(name);
+            for (all, key, own) in [
+                (&service.labels, key.at("labels"), &mut labels.of_containers),
+                (&service.deploy.labels, key.at("deploy").at("labels"), &mut labels.for_swarm),
+            ] {
+                own.extend(all.iter().filter(|(label, _)| is_own(label)).map(|(label, value)| {
+                    Label {
+                        key: key.at(label),
+                        service: name.clone(),
+                        name: label.clone(),
+                        value: value.trim().into(),
+                    }
+                }));
             }
         }
         let proxy = take_proxy(model, image, &services);
         if proxy.is_some() || has_external_proxy {
             routers.extend(translate(model, proxy.as_ref(), &labels));
-            model
-                .services
-                .values_mut()
-                .for_each(|service| service.labels.retain(|label, _| !is_own(label)));
-        } else if let Some(label) = labels.first() {
-            label.key.warn(format!("the labels of {image} publish nothing; to translate them, use `compose --proxy-labels`"));
+            for service in model.services.values_mut() {
+                service.labels.retain(|label, _| !is_own(label));
+                service.deploy.labels.retain(|label, _| !is_own(label));
+            }
+        } else {
+            if let Some(label) = labels.of_containers.first() {
+                label.key.warn(format!("the labels of {image} publish nothing; to translate them, use `compose --proxy-labels`"));
+            }
+            labels.for_swarm.iter().for_each(|label| label.key.warn(SWARM_LABELS));
         }
         proxies.extend(proxy);
     }
@@ -160,13 +172,13 @@ fn merge<'a>(model: &Model, mut routers: Vec<Router<'a>>, services: &Key<'a>) ->
         {
             let plain =
                 Target { service: name.clone(), port: route.target.port, ..Target::default() };
-            if route.prefix.is_empty() && route.tls.is_some() && route.target == plain {
-                let Route { dialect, host, prefix, tls, .. } = route;
+            if route.paths == Paths::default() && route.tls.is_some() && route.target == plain {
+                let Route { dialect, host, paths, tls, .. } = route;
                 routers.push(Router {
                     key,
                     dialect,
                     host,
-                    prefix,
+                    paths,
                     priority: 0,
                     tls,
                     target: Some(plain),
@@ -183,8 +195,8 @@ fn merge<'a>(model: &Model, mut routers: Vec<Router<'a>>, services: &Key<'a>) ->
     }
     let mut routes = resolve(&routers);
     for (key, route) in own {
-        if routes.iter().any(|other| (&other.host, &other.prefix) == (&route.host, &route.prefix)) {
-            key.reject(format!("{}{} has another route; remove one", route.host, route.prefix));
+        if routes.iter().any(|other| (&other.host, &other.paths) == (&route.host, &route.paths)) {
+            key.reject(format!("{}{} has another route; remove one", route.host, route.paths));
         }
         routes.push(route);
     }
@@ -222,29 +234,15 @@ fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<
     let key = services.at(&name);
     let service = model.services.remove(&name)?;
     model.services.values_mut().for_each(|other| _ = other.depends_on.remove(&name));
+    key.withdraw();
     key.warn("left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates");
-    let mounts =
-        key.items("volumes", &service.volumes).into_iter().map(|(key, mount)| (key, &mount.target));
-    let files =
-        [key.items("configs", &service.configs), key.items("secrets", &service.secrets)].concat();
-    let files =
-        files.into_iter().map(|(key, file)| (key, file.target.as_ref().unwrap_or(&file.source)));
-    let is_configuration = |path: &str| {
-        [".yml", ".yaml", ".toml", "Caddyfile", "/etc", "/etc/traefik", "/.config"]
-            .iter()
-            .any(|end| path.ends_with(end))
-    };
-    let configured =
-        mounts.chain(files).filter(|(_, path)| is_configuration(path)).map(|(key, _)| key);
     let custom = [
         ("build", service.build.is_some()),
         ("entrypoint", service.entrypoint.is_some()),
         ("volumes_from", !service.volumes_from.is_empty()),
     ];
-    for key in
-        configured.chain(custom.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| key.at(name)))
-    {
-        key.reject("the proxy's own configuration is not translated, and may restrict access; use flags and labels, or `x-rkube`");
+    for (name, _) in custom.iter().filter(|(_, is_set)| *is_set) {
+        key.at(name).reject(OWN_CONFIGURATION);
     }
     Some(Proxy { key, service })
 }
@@ -254,21 +252,21 @@ fn resolve(routers: &[Router]) -> Vec<Route> {
     for host in BTreeSet::from_iter(routers.iter().map(|router| &router.host)) {
         let matching =
             routers.iter().filter(|router| router.host == *host || router.host.is_empty());
-        for prefix in BTreeSet::from_iter(matching.clone().map(|router| &router.prefix)) {
+        for paths in BTreeSet::from_iter(matching.clone().map(|router| &router.paths)) {
             let [plain, secure] = [false, true].map(|has_tls| {
                 winner(
                     matching
                         .clone()
-                        .filter(|r| r.tls.is_some() == has_tls && prefix.starts_with(&r.prefix)),
+                        .filter(|r| r.tls.is_some() == has_tls && r.paths.includes(paths)),
                 )
             });
             let Some(chosen) = secure.or(plain) else { continue };
             let Some(target) = chosen.target.clone() else {
                 let problem =
-                    format!("{host}{prefix} is redirected to HTTPS, for which it has no route");
+                    format!("{host}{paths} is redirected to HTTPS, for which it has no route");
                 // Without the redirect, another route of the host could get the requests.
                 let is_host_served = matching.clone().any(|router| router.target.is_some());
-                match (host.is_empty() && prefix.is_empty(), is_host_served) {
+                match (host.is_empty() && paths.prefix.is_empty(), is_host_served) {
                     (true, _) => {}
                     (false, true) => chosen.key.reject(problem),
                     (false, false) => chosen.key.warn(format!("ignored: {problem}")),
@@ -278,13 +276,13 @@ fn resolve(routers: &[Router]) -> Vec<Route> {
             let redirects = plain.is_none_or(|plain| plain.target != chosen.target);
             if let Some(plain) = plain.filter(|plain| redirects && plain.target.is_some()) {
                 plain.key.warn(format!(
-                    "{host}{prefix} is redirected to HTTPS, because its route for HTTP differs"
+                    "{host}{paths} is redirected to HTTPS, because its route for HTTP differs"
                 ));
             }
             routes.push(Route {
                 dialect: chosen.dialect,
                 host: host.clone(),
-                prefix: prefix.clone(),
+                paths: paths.clone(),
                 target,
                 tls: chosen.tls,
                 redirects,
@@ -302,7 +300,7 @@ fn winner<'r, 'a>(
     if routers.any(|other| other.priority == best.priority && other.target != best.target) {
         best.key.reject(format!(
             "{}{} has another route of the same priority; remove one",
-            best.host, best.prefix
+            best.host, best.paths
         ));
     }
     Some(best)

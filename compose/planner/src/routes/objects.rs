@@ -2,7 +2,7 @@
 
 use super::annotations;
 use super::rule::Url;
-use crate::model::route::{Dialect, Route, Tls};
+use crate::model::route::{Dialect, Paths, Route, Tls};
 use crate::model::{Auth, NetworkMode, Protocol};
 use crate::object::{Metadata, compact};
 use crate::planner::{Member, Planner};
@@ -11,6 +11,7 @@ use crate::{labels, names};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rkube_api::extensions::acme;
 use rkube_api::ingress::{Annotations, CLASS, htpasswd, identity};
+use rkube_api::object::text;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -128,11 +129,13 @@ impl Planner<'_> {
         member: &Member,
         metadata: &Metadata,
     ) -> Vec<Value> {
-        let Route { dialect, host, prefix, target, tls, .. } = route;
+        let Route { dialect, host, paths: Paths { prefix, is_exact }, target, tls, .. } = route;
         let key = member.key.at(dialect.key());
         let is_whole_host = prefix.is_empty() && !host.is_empty() && !host.starts_with('*');
         let name = if is_whole_host {
             host.clone()
+        } else if *is_exact {
+            names::hashed(&format!("path {host}{prefix}"))
         } else {
             names::hashed(&format!("route {host}{prefix}"))
         };
@@ -202,16 +205,25 @@ pub(crate) fn service_ports(ports: &BTreeSet<u16>) -> Vec<Value> {
 }
 
 /// The type and the text of each path. Only an expression matches a part of a segment. The longest expression wins, so all
-/// have operators of the same length.
-fn paths(Route { dialect, prefix, target, .. }: &Route) -> Vec<(&'static str, String)> {
-    let Some(text) = prefix.strip_prefix('/') else { return vec![("Prefix", "/".into())] };
+/// have operators of the same length, and that of an exact path has one more.
+fn paths(Route { dialect, paths, target, .. }: &Route) -> Vec<(&'static str, String)> {
+    let Some(text) = paths.prefix.strip_prefix('/') else { return vec![("Prefix", "/".into())] };
     let parts: [&str; 2] = text.split_at(target.stripped.len().saturating_sub(1)).into();
     let [removed, kept] = parts.map(|part| part.replace('.', r"\."));
     let flags = if *dialect == Dialect::Traefik { "(?-i)" } else { "(?is)" };
-    let ends: &[&str] = if *dialect == Dialect::Extension { &["/", "$"] } else { &[""] };
+    let ends: &[&str] = match dialect {
+        _ if paths.is_exact => &["$"],
+        Dialect::Extension => &["/", "$"],
+        Dialect::Traefik | Dialect::Caddy => &[""],
+    };
     ends.iter()
         .map(|end| ("ImplementationSpecific", format!("/{flags}{removed}({kept}{end}.*)")))
         .collect()
+}
+
+/// Whether a planned Ingress is for only the path of its URL.
+pub fn has_exact_path(ingress: &Value) -> bool {
+    text(&ingress["spec"]["rules"][0]["http"]["paths"][0]["path"]).ends_with("$.*)")
 }
 
 fn lowest_port(Member { service, image, .. }: &Member) -> Option<u16> {

@@ -1,10 +1,18 @@
 //! Hosts, path prefixes and URLs, and the expressions in which Traefik combines the first two.
 
+use crate::model::route::Paths;
+use std::net::Ipv4Addr;
+
 /// Bounds the recursion, and the alternatives that an expression expands to.
 const MAX_TERMS: usize = 256;
 
-/// A host and a path prefix. An empty one matches everything.
-pub type Match = (String, String);
+/// One alternative of a rule. By default, it matches everything.
+#[derive(Clone, Default)]
+pub struct Match {
+    /// A name or an address. Empty for all hosts.
+    pub host: String,
+    pub paths: Paths,
+}
 
 /// The normal form of a host name, if an Ingress can have it.
 pub fn host(text: &str) -> Option<String> {
@@ -61,7 +69,7 @@ pub fn prefix(text: &str) -> Option<String> {
     is_valid.then(|| if text == "/" { String::new() } else { text.into() })
 }
 
-/// The alternatives of a rule that consists of `Host`, `PathPrefix`, `&&`, `||` and parentheses.
+/// The alternatives of a rule that consists of `Host`, `Path`, `PathPrefix`, `&&`, `||` and parentheses.
 pub fn parse(rule: &str) -> Option<Vec<Match>> {
     let mut parser = (rule.matches('(').count() <= MAX_TERMS).then_some(Parser(rule))?;
     let alternatives = parser.alternatives()?;
@@ -120,9 +128,15 @@ impl<'a> Parser<'a> {
             return is_closed.then_some(alternatives);
         }
         let (function, arguments) = self.call()?;
+        let for_host = |host| Some(Match { host, ..Match::default() });
+        let for_paths = |paths| Some(Match { paths, ..Match::default() });
         let matcher = |argument: &str| match function.to_ascii_lowercase().as_str() {
-            "host" => Some((host(argument)?, String::new())),
-            "pathprefix" => Some((String::new(), prefix(argument)?)),
+            "host" if argument.parse::<Ipv4Addr>().is_ok() => for_host(argument.into()),
+            "host" => for_host(host(argument)?),
+            "path" if prefix(argument).is_some() => {
+                for_paths(Paths { prefix: argument.into(), is_exact: true })
+            }
+            "pathprefix" => for_paths(Paths::starting_with(prefix(argument)?)),
             "hostregexp" if matches_everything(argument) => Some(Match::default()),
             _ => None,
         };
@@ -149,8 +163,9 @@ fn matches_everything(expression: &str) -> bool {
 
 /// The requests that both match, if there are any.
 fn both(a: &Match, b: &Match) -> Option<Match> {
-    let host = (&a.0).max(&b.0);
-    let prefix = (&a.1).max(&b.1);
-    let fits = |side: &Match| (side.0.is_empty() || side.0 == *host) && prefix.starts_with(&side.1);
-    (fits(a) && fits(b)).then(|| (host.clone(), prefix.clone()))
+    let host = (&a.host).max(&b.host);
+    let paths = (&a.paths).max(&b.paths);
+    let fits =
+        |side: &Match| (side.host.is_empty() || side.host == *host) && side.paths.includes(paths);
+    (fits(a) && fits(b)).then(|| Match { host: host.clone(), paths: paths.clone() })
 }

@@ -5,6 +5,7 @@ mod networks;
 mod routes;
 mod schedules;
 mod services;
+mod traefik;
 mod updates;
 mod volumes;
 

@@ -6,13 +6,13 @@ use rkube_api::object::{fields, text};
 use std::collections::BTreeSet;
 
 const SITE: &str = "x-rkube: {domains: [Shop.example.], port: 8000}";
-const TRAEFIK: &str = "image: 'traefik:v3', ports: ['80:80', '443:443', '127.0.0.1:81:81'], command: [--providers.docker, \
+pub const TRAEFIK: &str = "image: 'traefik:v3', ports: ['80:80', '443:443', '127.0.0.1:81:81'], command: [--providers.docker, \
     '--entryPoints.web.address=:80', --entrypoints.websecure.address, ':443', '--entrypoints.admin.address=:81']";
 const CADDY: &str = "image: 'lucaslorentz/caddy-docker-proxy:2', ports: ['80:80', '443:443']";
-const USER: &str = "ann:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=";
+pub const USER: &str = "ann:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=";
 
 /// A project with a proxy. `labels` has one on each line; `R.`, `S.` and `M.` abbreviate Traefik's prefixes.
-fn project(proxy: &str, labels: &str) -> String {
+pub fn project(proxy: &str, labels: &str) -> String {
     let prefixes = [("R.", "routers"), ("S.", "services"), ("M.", "middlewares")];
     let labels = prefixes.iter().fold(labels.replace("USER", USER), |all, (short, long)| {
         all.replace(short, &format!("traefik.http.{long}."))
@@ -23,7 +23,7 @@ fn project(proxy: &str, labels: &str) -> String {
 }
 
 /// The URL, port and options of each Ingress.
-fn routes(plan: &Plan) -> Vec<String> {
+pub fn routes(plan: &Plan) -> Vec<String> {
     let ingresses = plan.all_objects().into_iter().filter(|object| object["kind"] == "Ingress");
     Vec::from_iter(ingresses.map(|ingress| {
         let all = ingress["metadata"]["annotations"].as_object().unwrap();
@@ -173,7 +173,7 @@ fn guard_without_a_translation_rejects_the_project() {
             "the proxy itself",
         ),
         ("traefik.tcp.routers.ssh.rule=HostSNI(`*`)", "routes only HTTP"),
-        ("M.m.basicauth.usersfile=/users", "no equivalent"),
+        ("M.m.basicauth.usersfile=/users", "list them in `users`"),
         ("M.m.basicauth.users=", "users of http://a.example are invalid"),
         ("M.m.basicauth.realm=staff", "are invalid"),
         ("M.m.ipallowlist.sourcerange=", "is empty"),
@@ -182,11 +182,13 @@ fn guard_without_a_translation_rejects_the_project() {
         ("M.m.stripprefix.prefixes=/api", "no equivalent"),
         ("M.m.chain.middlewares=auth@file", "defines \"auth@file\""),
         ("M.m.chain.middlewares=m", "contains itself"),
-        ("R.a.tls.options=mtls", "no equivalent"),
+        ("R.a.tls.options=mtls@file", "defines \"mtls@file\""),
         ("R.a.entrypoints=admin", "private"),
         ("R.b.rule=Host(`b.example`) && ClientIP(`::1`)", "expected a rule"),
         ("R.b.rule=Host(`b.example`) && !PathPrefix(`/admin`)", "expected a rule"),
-        ("traefik.frontend.auth.basic=USER", "no equivalent"),
+        ("traefik.frontend.auth.basic=USER", "Traefik 1"),
+        ("R.ap.middlewares=m\nM.m.basicauth.users=USER", "has middlewares, but no rule"),
+        ("R.b.rule=Path(`/{id:[0-9]+}`)", "expected a rule"),
     ] {
         rejects(
             &project(TRAEFIK, &format!("R.a.rule=Host(`a.example`)\nR.a.middlewares=m\n{labels}")),
@@ -207,9 +209,10 @@ fn guard_without_a_translation_rejects_the_project() {
     ] {
         rejects(&project(CADDY, &format!("caddy=a.example\n{label}")), "no equivalent");
     }
-    rejects(&project(TRAEFIK, "").replace(".docker,", ".file.directory=/rules,"), "providers.file");
+    rejects(&project(TRAEFIK, "").replace(".docker,", ".http.endpoint=x,"), "providers.http");
+    rejects(&project(&format!("{TRAEFIK}, build: ."), ""), "own configuration");
     rejects(
-        &project(TRAEFIK, "").replace("volumes: [", "volumes: ['./t:/etc/traefik/', "),
+        &project(CADDY, "").replace("volumes: [", "volumes: ['./c:/etc/caddy/Caddyfile', "),
         "own configuration",
     );
     rejects(&web("x-rkube: {domains: [a.example]}"), "`port` is missing");
@@ -232,7 +235,7 @@ fn labels_for_another_projects_proxy_need_consent() {
 }
 
 /// The annotations for the proxy of the Ingress with a URL, one on each line and without their prefixes.
-fn settings(plan: &Plan, url: &str) -> String {
+pub fn settings(plan: &Plan, url: &str) -> String {
     let ingress = plan.all_objects().into_iter().find(|object| {
         object["kind"] == "Ingress" && object["metadata"]["annotations"][crate::labels::URL] == url
     });

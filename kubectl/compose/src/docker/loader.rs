@@ -3,8 +3,8 @@
 use super::flags::RunFlags;
 use super::translate::Directories;
 use crate::project::{self, COMMAND_LINE, Checked};
-use rkube_compose_loader::Project;
-use rkube_compose_planner::{Diagnostic, check};
+use rkube_compose_loader::{Disk, Project};
+use rkube_compose_planner::{Diagnostic, check, read_proxy_files};
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
 
@@ -26,7 +26,8 @@ impl Loader<'_> {
 
     /// Loads and checks a document. Also returns its warnings.
     pub fn check(&self, document: &Value) -> Result<(Checked, Vec<String>)> {
-        let project = self.load(document)?;
+        let mut project = self.load(document)?;
+        read_proxy_files(&mut project, &Disk);
         let describe = |diagnostic: &Diagnostic| {
             self.by_flag(&format!("{}: {}", diagnostic.key, diagnostic.message))
         };

@@ -3,9 +3,12 @@
 //! Traefik runs them in the order of a list, and the built-in proxy in a fixed one: redirects, limits, access control,
 //! changes of the request. A list is rejected if that difference could change what a guard or a redirect sees.
 
-use super::{Label, Router, UNTRANSLATED, traefik_headers};
+use super::headers;
+use super::options::is_enabled;
 use crate::model::Auth;
 use crate::model::route::{Target, rate_limit};
+use crate::routes::mounted::Mounted;
+use crate::routes::{Label, Router, UNTRANSLATED};
 use rkube_api::ingress::extensions::Substitution;
 use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
@@ -71,22 +74,27 @@ impl<'l, 'a> Middleware<'l, 'a> {
         if self.kind == "chain" { self.take("middlewares").unwrap_or_default() } else { "" }
     }
 
-    /// Warns that the remaining fields have no effect.
-    fn ignore_rest(&mut self, reason: &str) {
-        for label in std::mem::take(&mut self.fields).into_values() {
+    /// Warns that some fields have no effect.
+    pub fn ignore(&mut self, is_ignored: impl Fn(&str) -> bool, reason: &str) {
+        for (_, label) in self.fields.extract_if(.., |field, _| is_ignored(field)) {
             label.key.warn(format!("ignored: {reason}"));
         }
     }
 
+    fn ignore_rest(&mut self, reason: &str) {
+        self.ignore(|_| true, reason);
+    }
+
     /// Applies the middleware to a router, and rejects whatever has no translation.
-    pub fn apply(mut self, router: &mut Router) {
+    pub fn apply(mut self, router: &mut Router, mounted: Option<&Mounted>) {
         // A router that redirects to HTTPS runs no further middleware.
         let Some(target) = &mut router.target else { return };
         let is_secure = router.tls.is_some();
         let redirects_to_https = match self.kind {
             "redirectscheme" => self.redirect_scheme(),
-            "headers" => traefik_headers::apply(&mut self, target, &router.host, is_secure),
-            _ => self.change(target, &router.prefix).map(|()| false),
+            "headers" => headers::apply(&mut self, target, &router.host, is_secure),
+            "basicauth" => self.require_password(target, mounted).map(|()| false),
+            _ => self.change(target, &router.paths.prefix).map(|()| false),
         };
         match redirects_to_https {
             Err(problem) => return self.first.key.reject(problem),
@@ -108,18 +116,33 @@ impl<'l, 'a> Middleware<'l, 'a> {
         }
     }
 
+    fn require_password(
+        &mut self,
+        target: &mut Target,
+        mounted: Option<&Mounted>,
+    ) -> Result<(), Problem> {
+        // The application never receives the password.
+        self.take("removeheader");
+        target.realm = self.take("realm").map(Into::into).or(target.realm.take());
+        let mut users = Vec::from_iter(items(self.take("users").unwrap_or_default()));
+        if let Some(path) = self.take("usersfile") {
+            let file = mounted.and_then(|mounted| mounted.read(path));
+            let file = file.ok_or(
+                "no mount of a proxy in this project has the file of users; list them in `users`",
+            )?;
+            let lines = file.text.lines().map(str::trim);
+            users.extend(
+                lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(Into::into),
+            );
+        }
+        // Without users, either a field remains or the route is rejected for its empty list.
+        set_once(&mut target.users, users)
+    }
+
     /// Translates a middleware that only changes the target. The fields of an unknown one remain.
     fn change(&mut self, target: &mut Target, route_prefix: &str) -> Result<(), Problem> {
         let changes_path = !target.stripped.is_empty() || !target.rewrites.is_empty();
         match self.kind {
-            "basicauth" => {
-                // The application never receives the password.
-                self.take("removeheader");
-                target.realm = self.take("realm").map(Into::into).or(target.realm.take());
-                let users = self.take("users").map(|users| items(users).collect());
-                // Without users, either a field remains or the route is rejected for its empty list.
-                set_once(&mut target.users, users.unwrap_or_default())?;
-            }
             "ipallowlist" | "ipwhitelist" => {
                 set_once(
                     &mut target.ranges,
@@ -148,8 +171,7 @@ impl<'l, 'a> Middleware<'l, 'a> {
                 );
             }
             "compress" => {
-                target.compresses |=
-                    self.take("").is_none_or(|value| value.is_empty() || is_true(value));
+                target.compresses |= self.take("").is_none_or(is_enabled);
                 self.ignore_rest("the built-in proxy compresses text of at least 1 KiB with gzip");
             }
             "redirectregex" if changes_path => return Err(TOO_LATE),
@@ -158,14 +180,12 @@ impl<'l, 'a> Middleware<'l, 'a> {
                 target.url_redirects.push(Substitution { permanent, ..self.substitution()? });
             }
             "replacepathregex" => target.rewrites.push(self.substitution()?),
-            "addprefix" => {
-                let replacement = self.take("prefix").unwrap_or_default().replace('$', "$$");
-                target.rewrites.push(Substitution {
-                    regex: "^".into(),
-                    replacement,
-                    permanent: false,
-                });
+            "replacepath" => target.rewrites.push(self.literal("^.*$", "path")?),
+            "addprefix" => target.rewrites.push(self.literal("^", "prefix")?),
+            "retry" | "circuitbreaker" => {
+                self.ignore_rest("the built-in proxy sends requests only to healthy containers")
             }
+            "errors" => self.ignore_rest("clients get the application's own error pages"),
             "stripprefix" if !changes_path => self.strip_prefix(target, route_prefix)?,
             _ => {}
         }
@@ -178,6 +198,12 @@ impl<'l, 'a> Middleware<'l, 'a> {
             .zip(self.take("replacement"))
             .ok_or("expected both `regex` and `replacement`")?;
         Ok(Substitution { regex: regex.into(), replacement: replacement.into(), permanent: false })
+    }
+
+    /// Replaces what an expression matches with the text of a field.
+    fn literal(&mut self, regex: &str, field: &str) -> Result<Substitution, Problem> {
+        let replacement = self.take(field).ok_or("expected a path")?.replace('$', "$$");
+        Ok(Substitution { regex: regex.into(), replacement, permanent: false })
     }
 
     fn limit_rate(&mut self, target: &mut Target) -> Result<(), Problem> {

@@ -1,8 +1,8 @@
 //! Translates Traefik's middleware `headers`.
 
-use super::UNTRANSLATED;
-use super::traefik_middlewares::{Middleware, Problem, items};
+use super::middlewares::{Middleware, Problem, items};
 use crate::model::route::Target;
+use crate::routes::UNTRANSLATED;
 use std::collections::BTreeMap;
 
 /// The flags that stand for a response header with a fixed value.
@@ -31,7 +31,13 @@ pub fn apply(
     is_secure: bool,
 ) -> Result<bool, Problem> {
     for (name, value) in middleware.take_below("customrequestheaders.") {
-        let is_set_anyway = is_secure && name == "x-forwarded-proto" && value == "https";
+        let is_set_anyway = match name.as_str() {
+            "x-forwarded-proto" => is_secure && value == "https",
+            // The proxy forwards those of a request for a WebSocket.
+            "connection" => value.eq_ignore_ascii_case("upgrade"),
+            "upgrade" => value.eq_ignore_ascii_case("websocket"),
+            _ => false,
+        };
         if !is_set_anyway {
             target.request_headers.insert(name, value);
         }
@@ -41,6 +47,10 @@ pub fn apply(
         target.response_headers.entry(name).or_insert(value);
     }
     cors(middleware, target)?;
+    // It names the host for `allowedHosts` and `sslHost`, which are rejected.
+    middleware.take("hostsproxyheaders");
+    // The nodes' trusted proxies decide whether a request has used HTTPS.
+    middleware.take_below("sslproxyheaders.");
     let redirects =
         middleware.take_flag("sslredirect") | middleware.take_flag("ssltemporaryredirect");
     let is_for_other_host =
@@ -75,7 +85,15 @@ fn response_headers(middleware: &mut Middleware) -> Result<BTreeMap<String, Stri
 }
 
 fn cors(middleware: &mut Middleware, target: &mut Target) -> Result<(), Problem> {
-    let Some(origins) = middleware.take("accesscontrolalloworiginlist") else { return Ok(()) };
+    let Some(origins) = middleware.take("accesscontrolalloworiginlist") else {
+        let is_for_cors = |field: &str| {
+            field.starts_with("accesscontrol") && !field.contains("origin")
+                || field == "addvaryheader"
+        };
+        middleware
+            .ignore(is_for_cors, "without a list of origins, the application decides about CORS");
+        return Ok(());
+    };
     // For ingress-nginx, an empty list allows all origins, and `*.` any subdomain.
     let is_exact = items(origins).next().is_some()
         && items(origins).all(|origin| origin == "*" || !origin.contains('*'));

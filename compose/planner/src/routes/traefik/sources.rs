@@ -1,0 +1,173 @@
+//! Finds Traefik's static configuration, and the dynamic one of its file provider.
+
+use crate::report::Key;
+use crate::routes::mounted::{File, Mounted};
+use crate::routes::{Label, Proxy};
+use rkube_compose_loader::parse_settings;
+use std::collections::BTreeMap;
+
+/// In the order in which Traefik tries them.
+const EXTENSIONS: [&str; 3] = [".toml", ".yaml", ".yml"];
+
+/// The first words of all static options. Traefik skips a variable that begins with another word.
+const SECTIONS: [&str; 18] = [
+    "accesslog",
+    "api",
+    "certificatesresolvers",
+    "core",
+    "entrypoints",
+    "experimental",
+    "global",
+    "hostresolver",
+    "hub",
+    "log",
+    "metrics",
+    "ocsp",
+    "ping",
+    "providers",
+    "serverstransport",
+    "spiffe",
+    "tcpserverstransport",
+    "tracing",
+];
+
+/// A flag, a variable or a value of a file.
+pub struct Setting<'a> {
+    pub key: Key<'a>,
+    pub name: String,
+    pub value: String,
+}
+
+/// Where the file provider reads. A directory takes precedence.
+#[derive(Default)]
+pub struct FileProvider<'a> {
+    pub directory: Option<Setting<'a>>,
+    pub filename: Option<Setting<'a>>,
+}
+
+/// The static configuration. Traefik uses only the first source that it finds: a file, the flags, or the variables.
+pub fn static_settings<'a>(proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Vec<Setting<'a>> {
+    let (named_files, flags): (Vec<_>, Vec<_>) =
+        flags(proxy).into_iter().partition(|flag| flag.name.eq_ignore_ascii_case("configfile"));
+    let file = match named_files.last() {
+        Some(flag) => mounted.read(&flag.value).or_else(|| {
+            flag.key.reject(format!("no mount of the proxy has {:?}", flag.value));
+            None
+        }),
+        None => default_paths(proxy).iter().find_map(|path| mounted.read(path)),
+    };
+    let variables = variables(proxy);
+    let Some(file) = file else { return if flags.is_empty() { variables } else { flags } };
+    if let Some(unused) = flags.first().or(variables.first()) {
+        let name = &file.name;
+        unused
+            .key
+            .warn(format!("ignored, as in Traefik: {name:?} replaces all flags and variables"));
+    }
+    parse(&file, &file.text)
+}
+
+fn default_paths(proxy: &Proxy) -> Vec<String> {
+    let variable = |name: &str| proxy.service.environment.get(name).and_then(Option::as_deref);
+    let directories = [
+        "/etc/traefik".to_owned(),
+        variable("XDG_CONFIG_HOME").unwrap_or_default().to_owned(),
+        format!("{}/.config", variable("HOME").unwrap_or("/root")),
+        // The home of a user that the image does not know.
+        "/.config".to_owned(),
+        ".".to_owned(),
+    ];
+    let in_directory = |directory| EXTENSIONS.map(|end| format!("{directory}/traefik{end}"));
+    directories.iter().flat_map(in_directory).collect()
+}
+
+fn flags<'a>(proxy: &Proxy<'a>) -> Vec<Setting<'a>> {
+    let words = proxy.key.items("command", proxy.service.command.as_deref().unwrap_or_default());
+    let mut words = words.into_iter().skip_while(|(_, word)| *word == "traefik").peekable();
+    let mut flags = Vec::new();
+    while let Some((key, word)) = words.next() {
+        let flag = word.trim_start_matches('-');
+        let (name, value) = flag.split_once('=').unwrap_or_else(|| {
+            let next = words.next_if(|(_, next)| !next.starts_with('-'));
+            (flag, next.map_or("true", |(_, value)| value))
+        });
+        flags.push(Setting { key: key.at(name), name: name.into(), value: value.into() });
+    }
+    flags
+}
+
+fn variables<'a>(proxy: &Proxy<'a>) -> Vec<Setting<'a>> {
+    let setting = |(variable, value): (&String, &Option<String>)| {
+        let name = variable.strip_prefix("TRAEFIK_")?.replace('_', ".");
+        let lower = name.to_ascii_lowercase();
+        let is_option = SECTIONS.iter().any(|section| lower.starts_with(section));
+        let key = proxy.key.at("environment").at(variable);
+        is_option.then_some(Setting { key, name, value: value.clone()? })
+    };
+    proxy.service.environment.iter().filter_map(setting).collect()
+}
+
+impl<'a> FileProvider<'a> {
+    /// The dynamic configuration, in the form of labels.
+    pub fn labels(&self, proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Vec<Label<'a>> {
+        let (option, files) = match (&self.directory, &self.filename) {
+            (Some(directory), _) => {
+                let is_supported = |path: &&String| {
+                    EXTENSIONS.iter().any(|end| path.to_ascii_lowercase().ends_with(end))
+                };
+                let paths = mounted.list(&directory.value);
+                let files = paths.iter().filter(is_supported).filter_map(|path| mounted.read(path));
+                (directory, files.collect())
+            }
+            (None, Some(filename)) => (filename, Vec::from_iter(mounted.read(&filename.value))),
+            (None, None) => return Vec::new(),
+        };
+        if files.is_empty() {
+            option.key.warn(format!("ignored: no mount has a configuration at {:?}", option.value));
+        }
+        let mut labels = Vec::new();
+        for file in files {
+            let Some(text) = render(&file.text, &proxy.service.environment) else {
+                let name = &file.name;
+                file.key.reject(format!(
+                    "{name:?} is a template with more than `{{{{ env \"NAME\" }}}}`; write out its values"
+                ));
+                continue;
+            };
+            labels.extend(parse(&file, &text).into_iter().map(|Setting { key, name, value }| {
+                Label { key, service: file.path.clone(), name: format!("traefik.{name}"), value }
+            }));
+        }
+        labels
+    }
+}
+
+/// Evaluates a Go template. `None` if it has another action than `env`.
+fn render(template: &str, environment: &BTreeMap<String, Option<String>>) -> Option<String> {
+    let mut parts = template.split("{{");
+    let mut text = parts.next()?.to_owned();
+    for part in parts {
+        let (action, rest) = part.split_once("}}")?;
+        let argument = action.trim().strip_prefix("env ")?.trim_start();
+        let name = argument.strip_prefix(['"', '`'])?.strip_suffix(['"', '`'])?;
+        if name.contains(['"', '`']) {
+            return None;
+        }
+        text += environment.get(name).and_then(Option::as_deref).unwrap_or_default();
+        text += rest;
+    }
+    Some(text)
+}
+
+fn parse<'a>(file: &File<'a>, text: &str) -> Vec<Setting<'a>> {
+    let settings = parse_settings(&file.name, text).unwrap_or_else(|error| {
+        file.key.reject(format!("cannot read the proxy's configuration: {error}"));
+        Vec::new()
+    });
+    let located = settings.into_iter().map(|setting| Setting {
+        key: file.key.in_file(&setting.at, &setting.name),
+        name: setting.name,
+        value: setting.value,
+    });
+    located.collect()
+}
