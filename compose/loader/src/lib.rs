@@ -40,7 +40,7 @@ pub use error::{Error, Location, suggestion};
 pub use files::{Disk, Entry, Files, Memory};
 pub use paths::{clean_target, join as join_paths};
 pub use project::{Options, Project, load, project_name};
-pub use settings::{Setting, parse_settings};
+pub use settings::{Setting, Syntax, parse_settings};
 
 /// Variables by name.
 type Environment = std::collections::BTreeMap<String, String>;

@@ -10,6 +10,8 @@ use std::ops::Range;
 use std::path::Path;
 use toml_edit::{Document, Item, TableLike};
 
+const MAX_SETTINGS: usize = 10_000;
+
 /// A value of a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
@@ -20,14 +22,22 @@ pub struct Setting {
     pub at: Location,
 }
 
-/// The settings of a file. `name` selects the format by its extension, and appears in locations. Nulls are left out.
+/// The syntax of a configuration file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syntax {
+    Toml,
+    Yaml,
+}
+
+/// The settings of a file, without those that are null. `name` appears in locations.
 ///
 /// # Errors
-/// If the text is invalid, or has several documents.
-pub fn parse_settings(name: &str, text: &str) -> Result<Vec<Setting>, Error> {
+/// If the text is invalid, or has several documents or too many settings.
+pub fn parse_settings(name: &str, text: &str, syntax: Syntax) -> Result<Vec<Setting>, Error> {
     let start = Location { file: name.into(), line: 1 };
-    let documents = if name.to_ascii_lowercase().ends_with(".toml") {
-        vec![Toml { text, start }.parse()?]
+    let documents = if syntax == Syntax::Toml {
+        let line_ends = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        vec![Toml { start, line_ends }.parse(text)?]
     } else {
         yaml::parse(&mut Context::new(&Memory::default(), Path::new("")), start, text)?
     };
@@ -36,7 +46,12 @@ pub fn parse_settings(name: &str, text: &str) -> Result<Vec<Setting>, Error> {
     }
     let mut settings = Vec::new();
     documents.iter().for_each(|document| flatten("", document, &mut settings));
-    Ok(settings)
+    match settings.get(MAX_SETTINGS) {
+        Some(excess) => {
+            Err(excess.at.error(format!("the file has more than {MAX_SETTINGS} settings")))
+        }
+        None => Ok(settings),
+    }
 }
 
 fn flatten(name: &str, node: &Node, settings: &mut Vec<Setting>) {
@@ -68,22 +83,23 @@ fn scalar_text(node: &Node) -> String {
 }
 
 /// Builds the tree of a TOML text.
-struct Toml<'a> {
-    text: &'a str,
+struct Toml {
     start: Location,
+    /// The offsets of the text's line breaks.
+    line_ends: Vec<usize>,
 }
 
-impl Toml<'_> {
-    fn parse(&self) -> Result<Node, Error> {
+impl Toml {
+    fn parse(&self, text: &str) -> Result<Node, Error> {
         // The full message would quote the line, which may hold credentials.
-        let document = Document::parse(self.text)
+        let document = Document::parse(text)
             .map_err(|error| self.locate(error.span()).error(error.message()))?;
         Ok(self.table(document.as_table(), &self.start))
     }
 
     fn locate(&self, span: Option<Range<usize>>) -> Location {
-        let before = self.text.bytes().take(span.unwrap_or_default().start);
-        self.start.on_line(1 + before.filter(|byte| *byte == b'\n').count())
+        let offset = span.unwrap_or_default().start;
+        self.start.on_line(1 + self.line_ends.partition_point(|end| *end < offset))
     }
 
     fn table(&self, table: &dyn TableLike, at: &Location) -> Node {
@@ -125,8 +141,16 @@ impl Toml<'_> {
 mod tests {
     use super::*;
 
+    fn parse(name: &str, text: &str) -> Result<Vec<Setting>, Error> {
+        parse_settings(
+            name,
+            text,
+            if name.ends_with(".toml") { Syntax::Toml } else { Syntax::Yaml },
+        )
+    }
+
     fn lines(name: &str, text: &str) -> Vec<String> {
-        let settings = parse_settings(name, text).unwrap().into_iter();
+        let settings = parse(name, text).unwrap().into_iter();
         settings.map(|Setting { name, value, at }| format!("{}: {name}={value}", at.line)).collect()
     }
 
@@ -136,16 +160,18 @@ mod tests {
         let yaml = "a:\n  empty: {}\n  list: [x, 1, true]\nb:\n  - header: off\nc:\n";
         let toml = "[a]\nempty = {}\nlist = ['x', 1, true]\n[[b]]\nheader = 'off'\n";
         assert_eq!(lines("a.yml", yaml), expected);
-        assert_eq!(lines("a.TOML", toml), expected);
+        assert_eq!(lines("a.toml", toml), expected);
         assert_eq!(lines("empty.toml", ""), [""; 0]);
     }
 
     #[test]
     fn error_names_the_line_without_quoting_it() {
-        let error = |name, text| parse_settings(name, text).unwrap_err().to_string();
+        let error = |name, text: &str| parse(name, text).unwrap_err().to_string();
         let of_toml = error("a.toml", "a = 1\nb = secret words");
         assert!(of_toml.starts_with("a.toml:2: ") && !of_toml.contains("secret"), "{of_toml}");
         assert!(error("a.yml", "a: 1\na: 2").starts_with("a.yml:2: key \"a\" is already defined"));
         assert!(error("a.yml", "a: 1\n---\nb: 2").ends_with("expected only one document"));
+        let long = String::from_iter((0..=MAX_SETTINGS).map(|index| format!("a{index} = 1\n")));
+        assert!(error("a.toml", &long).ends_with("more than 10000 settings"));
     }
 }

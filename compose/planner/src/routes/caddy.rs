@@ -1,9 +1,9 @@
 //! Translates the labels of caddy-docker-proxy, in which each dot opens a block of a Caddyfile.
 
-use super::caddy_site::{Directive, Site, header};
+use super::caddy_site::{Directive, Site, header, upstream_url};
 use super::{
-    Label, Labels, NOT_PUBLIC, OWN_CONFIGURATION, Proxy, Reach, Router, SWARM_LABELS, UNTRANSLATED,
-    rule,
+    Label, Labels, NOT_PUBLIC, OWN_ACME, OWN_CONFIGURATION, OWN_TLS, Proxy, Reach, Router,
+    SWARM_LABELS, UNTRANSLATED, rule, set_server,
 };
 use crate::Model;
 use crate::model::route::{Dialect, Paths, Protocol, Target, Tls};
@@ -35,6 +35,15 @@ pub fn translate<'a>(
             ["caddy"] | ["caddy", "email"] => continue,
             ["caddy", "log", ..] => {
                 label.key.warn("ignored: the built-in proxy has its own log");
+                continue;
+            }
+            ["caddy", "acme_ca" | "acme_dns"]
+            | ["caddy", "tls", "ca" | "dns" | "resolvers" | "propagation_delay", ..] => {
+                label.key.warn(OWN_ACME);
+                continue;
+            }
+            ["caddy", "tls", "protocols" | "ciphers" | "curves"] => {
+                label.key.warn(OWN_TLS);
                 continue;
             }
             ["caddy", "handle" | "handle_path"] if directive.children().next().is_some() => {
@@ -100,14 +109,16 @@ fn reverse_proxy(model: &Model, directive: &Directive) -> Translated {
     let is_handled = directive.path.len() > 2;
     let (matcher, upstream) = if is_handled {
         (directive.ancestor(2).map_or("", |handle| &handle.value), label.value.as_str())
+    } else if label.value.starts_with(['/', '*']) {
+        label.value.split_once(char::is_whitespace).unwrap_or_default()
     } else {
-        label.value.split_at(label.value.find("{{").unwrap_or(0))
+        ("", label.value.as_str())
     };
-    let target = target(&label.service, upstream)
+    let target = target(model, &label.service, upstream.trim())
         .filter(|target| model.services.contains_key(&target.service));
-    let (prefix, mut target) = prefix(matcher)
-        .zip(target)
-        .ok_or("expected `{{upstreams PORT}}` of a service, for all paths or for `/PREFIX*`")?;
+    let (prefix, mut target) = prefix(matcher).zip(target).ok_or(
+        "expected `{{upstreams PORT}}` or `SERVICE:PORT` of this project, for all paths or for `/PREFIX*`",
+    )?;
     if directive.path[1] == "handle_path" {
         target.stripped = prefix.trim_end_matches('/').into();
     }
@@ -202,10 +213,14 @@ fn prefix(matcher: &str) -> Option<String> {
     }
 }
 
-/// Parses `{{upstreams [SCHEME] [PORT]}}`.
-fn target(service: &str, template: &str) -> Option<Target> {
-    let arguments =
-        template.strip_prefix("{{")?.strip_suffix("}}")?.trim().strip_prefix("upstreams")?;
+/// Parses `{{upstreams [SCHEME] [PORT]}}`, or the address of a service.
+fn target(model: &Model, service: &str, upstream: &str) -> Option<Target> {
+    let Some(template) = upstream.strip_prefix("{{") else {
+        let mut target = Target::default();
+        set_server(model, &mut target, &upstream_url(upstream))?;
+        return Some(target);
+    };
+    let arguments = template.strip_suffix("}}")?.trim().strip_prefix("upstreams")?;
     let mut protocol = Protocol::Http;
     let mut port = None;
     for word in arguments.split_whitespace() {

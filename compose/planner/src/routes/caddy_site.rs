@@ -162,9 +162,14 @@ fn forward_auth(directive: &Directive) -> Option<Auth> {
             _ => return None,
         }
     }
-    let default_scheme = if upstream.ends_with(":443") { "https://" } else { "http://" };
-    let scheme = if upstream.contains("://") { "" } else { default_scheme };
-    Some(Auth { url: format!("{scheme}{upstream}{}", uri?), headers })
+    Some(Auth { url: upstream_url(upstream) + uri?, headers })
+}
+
+/// The address of an upstream, with the scheme that Caddy assumes.
+pub fn upstream_url(address: &str) -> String {
+    let default_scheme = if address.ends_with(":443") { "https://" } else { "http://" };
+    let scheme = if address.contains("://") { "" } else { default_scheme };
+    format!("{scheme}{address}")
 }
 
 fn size(text: &str) -> Option<u64> {

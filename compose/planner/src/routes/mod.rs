@@ -18,7 +18,7 @@ pub use objects::has_exact_path;
 pub(crate) use objects::service_ports;
 
 use crate::Model;
-use crate::model::route::{Dialect, Paths, Route, Target, Tls};
+use crate::model::route::{Dialect, Paths, Protocol, Route, Target, Tls};
 use crate::model::{NetworkMode, Service, is_engine_socket};
 use crate::report::Key;
 use rkube_api::extensions::acme::is_local;
@@ -30,6 +30,8 @@ pub const PROXY_LABELS: &str = "RKUBE_PROXY_LABELS";
 
 const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or describe the route in `x-rkube`";
 const OWN_CONFIGURATION: &str = "the proxy's own configuration is not translated, and may restrict access; use flags and labels, or `x-rkube`";
+const OWN_ACME: &str = "ignored: the ConfigMap kube-system/acme selects the CA and the challenge";
+const OWN_TLS: &str = "ignored: the built-in proxy accepts TLS 1.2 and 1.3, with its own ciphers";
 const SWARM_LABELS: &str =
     "the labels of a proxy for Swarm publish nothing; move them to the service's `labels`";
 const NOT_PUBLIC: &str = "the built-in proxy would expose this on ports 80 and 443 of all addresses; use those, or remove it";
@@ -97,6 +99,15 @@ impl Proxy<'_> {
             _ => Reach::Restricted,
         }
     }
+}
+
+/// Directs a target to the server of a URL. `None` unless that is a service of the project.
+fn set_server(model: &Model, target: &mut Target, url: &str) -> Option<()> {
+    let url = rule::Url::parse(url).filter(|url| ["", "/"].contains(&url.rest))?;
+    target.service = model.service_at(url.host)?.into();
+    target.port = Some(url.port);
+    target.protocol = if url.scheme == "https" { Protocol::Https } else { Protocol::Http };
+    Some(())
 }
 
 fn is_any_address(text: &str) -> bool {

@@ -68,7 +68,7 @@ fn router_without_entry_points_uses_the_default_ones() {
 
 #[test]
 fn labels_become_routes() {
-    let cases: [(_, _, &[&str]); 7] = [
+    let cases: [(_, _, &[&str]); 8] = [
         (
             TRAEFIK,
             "R.a.rule=(Host(`a.example`) || Host(\"b.example\")) && PathPrefix(`/v1.0`)",
@@ -116,6 +116,18 @@ fn labels_become_routes() {
             CADDY,
             "caddy=a.example, http://b.example\ncaddy.reverse_proxy={{upstreams}}",
             &["https://a.example 80 acme redirect", "http://b.example 80"],
+        ),
+        (
+            CADDY,
+            "caddy=a.example
+             caddy.tls.dns=cloudflare {env.TOKEN}
+             caddy.tls.protocols=tls1.2
+             caddy.0_reverse_proxy=web:81
+             caddy.1_reverse_proxy=/b* https://web",
+            &[
+                "https://a.example 81 acme redirect",
+                "https://a.example/b 443 acme redirect protocol",
+            ],
         ),
         (
             CADDY,
@@ -206,8 +218,13 @@ fn guard_without_a_translation_rejects_the_project() {
         "caddy.basicauth=/admin/*",
         "caddy.handle=/admin*",
         "caddy.@lan.remote_ip=::1",
+        "caddy.tls.client_auth.mode=require_and_verify",
     ] {
         rejects(&project(CADDY, &format!("caddy=a.example\n{label}")), "no equivalent");
+    }
+    for upstream in ["@lan web:80", "@lan {{upstreams}}", "web:80 web:81", "other:80", "/a*"] {
+        let labels = format!("caddy=a.example\ncaddy.reverse_proxy={upstream}");
+        rejects(&project(CADDY, &labels), "`SERVICE:PORT` of this project");
     }
     rejects(&project(TRAEFIK, "").replace(".docker,", ".http.endpoint=x,"), "providers.http");
     rejects(&project(&format!("{TRAEFIK}, build: ."), ""), "own configuration");

@@ -146,11 +146,11 @@ fn static_file_replaces_the_flags_and_selects_the_providers() {
         url = 'https://web:8443/'";
     let files = [
         ("t.toml", "entryPoints.web.address = ':80'\nproviders.file.filename = 'd.toml'"),
-        ("d.toml", dynamic),
+        ("dynamic", dynamic),
         ("users", &format!("\u{feff}# staff\r\n{USER}\r\n")),
     ];
     let text = project(&format!("{TRAEFIK}, environment: {{HOST: b.example}}"), SITE);
-    let mounts = "'./t.toml:/etc/traefik/traefik.toml', './d.toml:/d.toml', './users:/users'";
+    let mounts = "'./t.toml:/etc/traefik/traefik.toml', './dynamic:/d.toml', './users:/users'";
     let plan = with_files(&text, mounts, &files).unwrap();
     assert_eq!(routes(&plan), ["http://b.example 8443 auth protocol"]);
     for expected in ["\"t.toml\" replaces all flags", "no provider of the proxy reads these labels"]
@@ -160,6 +160,29 @@ fn static_file_replaces_the_flags_and_selects_the_providers() {
     // A directory without a static file leaves the flags in effect.
     let plan = with_files(&text, "'./acme:/etc/traefik'", &[("acme/acme.json", "{}")]).unwrap();
     assert_eq!(routes(&plan), ["http://a.example 3000"]);
+}
+
+#[test]
+fn dynamic_sections_of_the_static_file_need_the_file_provider() {
+    let plan = |provider: &str| {
+        let file = format!(
+            "entryPoints: {{web: {{address: ':80'}}}}\nproviders: {{docker: {{}}, {provider}}}\n{OFFICE}"
+        );
+        let labels = if provider.is_empty() { "" } else { "R.a.middlewares=office@file" };
+        let text = project(BARE, format!("{SITE}\n{labels}").trim());
+        with_files(&text, "'./t.yml:/traefik.yml'", &[("t.yml", &file)]).unwrap()
+    };
+    assert!(warned(&plan("")).contains("t.yml:3: http.middlewares.office"));
+    let shared = plan("file: {filename: traefik.yml}");
+    assert_eq!(routes(&shared), ["http://a.example 3000 allowlist"]);
+    assert_eq!(shared.warnings.len(), 1, "{}", warned(&shared));
+
+    let both = STATIC.replace("/rules", "");
+    let files =
+        [("conf/traefik.yml", both.as_str()), ("conf/a.yml", OFFICE), ("conf/b.yml", "log: {}")];
+    let beside = with_files(&project(BARE, SITE), "'./conf:/etc/traefik'", &files).unwrap();
+    assert_eq!(beside.warnings.len(), 2, "{}", warned(&beside));
+    assert!(warned(&beside).contains("conf/b.yml:1: log: ignored"));
 }
 
 #[test]

@@ -4,14 +4,13 @@ use super::definitions::Fields;
 use super::options::{OWN_TRANSPORT, is_enabled};
 use crate::Model;
 use crate::model::route::{Protocol, Target};
-use crate::routes::rule::Url;
-use crate::routes::{Label, UNTRANSLATED};
+use crate::routes::{Label, UNTRANSLATED, set_server};
 use rkube_api::ingress::is_true;
 
 pub const INVALID_PORT: &str = "expected a port between 1 and 65535";
 
-/// The target of a router. Without a service, it is the container that has the rule.
-pub fn target(model: &Model, rule: &Label, service: Option<&Fields>) -> Target {
+/// The target of a router. Without a service, it is the container that has the rule. `None` if its server is rejected.
+pub fn target(model: &Model, rule: &Label, service: Option<&Fields>) -> Option<Target> {
     let fields = service.into_iter().flatten();
     let owner = fields.clone().next().map_or(rule, |(_, label)| label);
     let mut target = Target { service: owner.service.clone(), ..Target::default() };
@@ -28,6 +27,7 @@ pub fn target(model: &Model, rule: &Label, service: Option<&Fields>) -> Target {
                     key.reject(
                         "expected the URL of a service of this project, such as http://web:8000",
                     );
+                    return None;
                 }
             }
             ("passhostheader", ..) if is_true(value) => {}
@@ -45,16 +45,7 @@ pub fn target(model: &Model, rule: &Label, service: Option<&Fields>) -> Target {
             }
         }
     }
-    target
-}
-
-/// `None` unless the URL is that of a service.
-fn set_server(model: &Model, target: &mut Target, url: &str) -> Option<()> {
-    let url = Url::parse(url).filter(|url| ["", "/"].contains(&url.rest))?;
-    target.service = model.service_at(url.host)?.into();
-    target.port = Some(url.port);
-    target.protocol = if url.scheme == "https" { Protocol::Https } else { Protocol::Http };
-    Some(())
+    Some(target)
 }
 
 /// Applies a field below `loadbalancer.sticky`. Returns false if it has no translation.

@@ -1,12 +1,10 @@
 //! Groups Traefik's dynamic configuration into routers, services and middlewares.
 
-use super::options::{LabelProvider, OWN_TRANSPORT};
+use super::options::{LabelProvider, OWN_TRANSPORT, VERSION_1};
 use crate::report::Key;
-use crate::routes::{Label, UNTRANSLATED};
+use crate::routes::{Label, OWN_TLS, UNTRANSLATED};
 use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
-
-const VERSION_1: &str = "the labels of Traefik 1 are not translated; use those of a later version, or describe the route in `x-rkube`";
 
 /// What a definition belongs to. A name without `@` refers to one with the same origin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -174,9 +172,7 @@ fn check_tls_option(field: &str, key: &Key) {
         | "snistrict"
         | "alpnprotocols"
         | "preferserverciphersuites"
-        | "disablesessiontickets" => {
-            key.warn("ignored: the built-in proxy accepts TLS 1.2 and 1.3, with its own ciphers")
-        }
+        | "disablesessiontickets" => key.warn(OWN_TLS),
         _ => key.reject(UNTRANSLATED),
     }
 }

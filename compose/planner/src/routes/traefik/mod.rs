@@ -20,6 +20,7 @@ use definitions::{Definitions, Origin};
 use options::Options;
 use ports::PortRouters;
 use routers::HttpRouters;
+use sources::Static;
 
 /// Also adds the ports of TCP and UDP routers to the model's services.
 pub fn translate<'a>(
@@ -30,8 +31,9 @@ pub fn translate<'a>(
     let mounted = proxy.map(|proxy| Mounted::of(model, proxy));
     let (options, of_files) = match proxy.zip(mounted.as_ref()) {
         Some((proxy, mounted)) => {
-            let options = Options::of(proxy, sources::static_settings(proxy, mounted));
-            let of_files = options.files.labels(proxy, mounted);
+            let Static { settings, file } = sources::find_static(proxy, mounted);
+            let options = Options::of(proxy, settings);
+            let of_files = options.files.labels(proxy, mounted, file.as_ref());
             (options, of_files)
         }
         None => (Options::assumed(), Vec::new()),

@@ -4,11 +4,12 @@ use super::sources::{FileProvider, Setting};
 use crate::model::Protocol;
 use crate::model::route::Tls;
 use crate::report::Key;
-use crate::routes::{Proxy, Reach, UNTRANSLATED, is_any_address, rule};
+use crate::routes::{OWN_ACME, Proxy, Reach, UNTRANSLATED, is_any_address, rule};
 use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
 
 pub const OWN_CERTIFICATES: &str = "ignored: each host gets its own certificate";
+pub const VERSION_1: &str = "the configuration of Traefik 1 is not translated; use that of a later version, or describe the route in `x-rkube`";
 pub const OWN_TRANSPORT: &str = "ignored: the built-in proxy has its own transport settings";
 
 #[derive(Clone)]
@@ -184,9 +185,7 @@ impl<'a> Options<'a> {
             ["providers", "file"] | ["providers", "file", "watch"] => {}
             ["providers", "providersthrottleduration"] => {}
             ["certificatesresolvers", _, "acme", "dnschallenge" | "caserver", ..] => {
-                key.warn(
-                    "ignored: the ConfigMap kube-system/acme selects the CA and the challenge",
-                );
+                key.warn(OWN_ACME)
             }
             ["serverstransport", "insecureskipverify"] => {}
             ["serverstransport", "forwardingtimeouts" | "maxidleconnsperhost", ..] => {
@@ -198,6 +197,7 @@ impl<'a> Options<'a> {
             ["core", "defaultrulesyntax"] => {}
             ["certificatesresolvers" | "log" | "accesslog" | "api" | "ping", ..]
             | ["metrics" | "tracing" | "global", ..] => {}
+            ["acme" | "docker" | "defaultentrypoints", ..] => key.reject(VERSION_1),
             // The section is empty.
             [_] if value.is_empty() => {}
             _ => return None,

@@ -65,7 +65,7 @@ impl<'l, 'a> HttpRouters<'_, 'l, 'a> {
         let backend = if service == NO_SERVICE {
             Target::default()
         } else {
-            backend::target(self.model, rule, self.definitions.http.service_of(name, fields, rule))
+            backend::target(self.model, rule, self.definitions.http.service_of(name, fields, rule))?
         };
         let entries = self.entry_points(fields.get("entrypoints").copied(), &rule.key);
         let is_used = |entry: &&&EntryPoint| {
@@ -209,7 +209,7 @@ impl<'l, 'a> HttpRouters<'_, 'l, 'a> {
 fn matches(rule: &Label) -> Option<Vec<Match>> {
     let Some(mut matches) = rule::parse(&rule.value) else {
         rule.key.reject(
-            "expected a rule of `Host`, `Path` and `PathPrefix` with plain names and paths, `&&` and `||`",
+            "expected a rule of `Host`, `Path` and `PathPrefix` with plain names and paths, `&&` and `||`; for a wildcard, use `x-rkube`",
         );
         return None;
     };

@@ -3,14 +3,14 @@
 use crate::report::Key;
 use crate::routes::mounted::{File, Mounted};
 use crate::routes::{Label, Proxy};
-use rkube_compose_loader::parse_settings;
+use rkube_compose_loader::{Syntax, parse_settings};
 use std::collections::BTreeMap;
 
 /// In the order in which Traefik tries them.
 const EXTENSIONS: [&str; 3] = [".toml", ".yaml", ".yml"];
 
 /// The first words of all static options. Traefik skips a variable that begins with another word.
-const SECTIONS: [&str; 18] = [
+const STATIC_SECTIONS: [&str; 18] = [
     "accesslog",
     "api",
     "certificatesresolvers",
@@ -31,11 +31,32 @@ const SECTIONS: [&str; 18] = [
     "tracing",
 ];
 
+const DYNAMIC_SECTIONS: [&str; 4] = ["http", "tcp", "tls", "udp"];
+
 /// A flag, a variable or a value of a file.
 pub struct Setting<'a> {
     pub key: Key<'a>,
     pub name: String,
     pub value: String,
+}
+
+impl Setting<'_> {
+    fn is_dynamic(&self) -> bool {
+        let section = self.name.split('.').next().unwrap_or_default();
+        DYNAMIC_SECTIONS.iter().any(|dynamic| section.eq_ignore_ascii_case(dynamic))
+    }
+}
+
+/// The static configuration.
+pub struct Static<'a> {
+    pub settings: Vec<Setting<'a>>,
+    pub file: Option<StaticFile<'a>>,
+}
+
+/// The file with the static configuration. The file provider may read it too.
+pub struct StaticFile<'a> {
+    path: String,
+    first_dynamic: Option<Key<'a>>,
 }
 
 /// Where the file provider reads. A directory takes precedence.
@@ -45,8 +66,8 @@ pub struct FileProvider<'a> {
     pub filename: Option<Setting<'a>>,
 }
 
-/// The static configuration. Traefik uses only the first source that it finds: a file, the flags, or the variables.
-pub fn static_settings<'a>(proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Vec<Setting<'a>> {
+/// Traefik uses only the first source that it finds: a file, the flags, or the variables.
+pub fn find_static<'a>(proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Static<'a> {
     let (named_files, flags): (Vec<_>, Vec<_>) =
         flags(proxy).into_iter().partition(|flag| flag.name.eq_ignore_ascii_case("configfile"));
     let file = match named_files.last() {
@@ -57,14 +78,20 @@ pub fn static_settings<'a>(proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Vec<Sett
         None => default_paths(proxy).iter().find_map(|path| mounted.read(path)),
     };
     let variables = variables(proxy);
-    let Some(file) = file else { return if flags.is_empty() { variables } else { flags } };
+    let Some(file) = file else {
+        let settings = if flags.is_empty() { variables } else { flags };
+        return Static { settings, file: None };
+    };
     if let Some(unused) = flags.first().or(variables.first()) {
         let name = &file.name;
         unused
             .key
             .warn(format!("ignored, as in Traefik: {name:?} replaces all flags and variables"));
     }
-    parse(&file, &file.text)
+    let (dynamic, settings): (Vec<_>, _) =
+        parse(&file, &file.text).into_iter().partition(Setting::is_dynamic);
+    let first_dynamic = dynamic.first().map(|setting| setting.key.clone());
+    Static { settings, file: Some(StaticFile { path: file.path, first_dynamic }) }
 }
 
 fn default_paths(proxy: &Proxy) -> Vec<String> {
@@ -100,7 +127,7 @@ fn variables<'a>(proxy: &Proxy<'a>) -> Vec<Setting<'a>> {
     let setting = |(variable, value): (&String, &Option<String>)| {
         let name = variable.strip_prefix("TRAEFIK_")?.replace('_', ".");
         let lower = name.to_ascii_lowercase();
-        let is_option = SECTIONS.iter().any(|section| lower.starts_with(section));
+        let is_option = STATIC_SECTIONS.iter().any(|section| lower.starts_with(section));
         let key = proxy.key.at("environment").at(variable);
         is_option.then_some(Setting { key, name, value: value.clone()? })
     };
@@ -109,24 +136,21 @@ fn variables<'a>(proxy: &Proxy<'a>) -> Vec<Setting<'a>> {
 
 impl<'a> FileProvider<'a> {
     /// The dynamic configuration, in the form of labels.
-    pub fn labels(&self, proxy: &Proxy<'a>, mounted: &Mounted<'a>) -> Vec<Label<'a>> {
-        let (option, files) = match (&self.directory, &self.filename) {
-            (Some(directory), _) => {
-                let is_supported = |path: &&String| {
-                    EXTENSIONS.iter().any(|end| path.to_ascii_lowercase().ends_with(end))
-                };
-                let paths = mounted.list(&directory.value);
-                let files = paths.iter().filter(is_supported).filter_map(|path| mounted.read(path));
-                (directory, files.collect())
-            }
-            (None, Some(filename)) => (filename, Vec::from_iter(mounted.read(&filename.value))),
-            (None, None) => return Vec::new(),
-        };
-        if files.is_empty() {
-            option.key.warn(format!("ignored: no mount has a configuration at {:?}", option.value));
+    pub fn labels(
+        &self,
+        proxy: &Proxy<'a>,
+        mounted: &Mounted<'a>,
+        static_file: Option<&StaticFile>,
+    ) -> Vec<Label<'a>> {
+        let files = self.read(mounted);
+        let is_static = |file: &File| static_file.is_some_and(|other| other.path == file.path);
+        if let Some(key) = static_file.and_then(|file| file.first_dynamic.as_ref())
+            && !files.iter().any(is_static)
+        {
+            key.warn("ignored, as in Traefik: only the file provider reads this section");
         }
         let mut labels = Vec::new();
-        for file in files {
+        for file in &files {
             let Some(text) = render(&file.text, &proxy.service.environment) else {
                 let name = &file.name;
                 file.key.reject(format!(
@@ -134,11 +158,42 @@ impl<'a> FileProvider<'a> {
                 ));
                 continue;
             };
-            labels.extend(parse(&file, &text).into_iter().map(|Setting { key, name, value }| {
-                Label { key, service: file.path.clone(), name: format!("traefik.{name}"), value }
+            let (settings, others): (Vec<_>, _) =
+                parse(file, &text).into_iter().partition(Setting::is_dynamic);
+            if let Some(other) = others.first()
+                && !is_static(file)
+            {
+                other
+                    .key
+                    .warn("ignored, as in Traefik: the file provider does not read this section");
+            }
+            labels.extend(settings.into_iter().map(|Setting { key, name, value }| Label {
+                key,
+                service: file.path.clone(),
+                name: format!("traefik.{name}"),
+                value,
             }));
         }
         labels
+    }
+
+    fn read(&self, mounted: &Mounted<'a>) -> Vec<File<'a>> {
+        let Some(option) = self.directory.as_ref().or(self.filename.as_ref()) else {
+            return Vec::new();
+        };
+        let paths = if self.directory.is_some() {
+            let is_supported = |path: &String| {
+                EXTENSIONS.iter().any(|end| path.to_ascii_lowercase().ends_with(end))
+            };
+            mounted.list(&option.value).into_iter().filter(is_supported).collect()
+        } else {
+            vec![option.value.clone()]
+        };
+        let files = Vec::from_iter(paths.iter().filter_map(|path| mounted.read(path)));
+        if files.is_empty() {
+            option.key.warn(format!("ignored: no mount has a configuration at {:?}", option.value));
+        }
+        files
     }
 }
 
@@ -160,7 +215,9 @@ fn render(template: &str, environment: &BTreeMap<String, Option<String>>) -> Opt
 }
 
 fn parse<'a>(file: &File<'a>, text: &str) -> Vec<Setting<'a>> {
-    let settings = parse_settings(&file.name, text).unwrap_or_else(|error| {
+    let is_toml = file.path.to_ascii_lowercase().ends_with(".toml");
+    let syntax = if is_toml { Syntax::Toml } else { Syntax::Yaml };
+    let settings = parse_settings(&file.name, text, syntax).unwrap_or_else(|error| {
         file.key.reject(format!("cannot read the proxy's configuration: {error}"));
         Vec::new()
     });
