@@ -4,6 +4,10 @@ use crate::Test;
 use crate::cluster::Cluster;
 use crate::docker::compose_project::{Project, assert_has};
 use crate::run::eventually;
+use rkube_testing::ports::free_port;
+use rkube_testing::process::KillOnDrop;
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] =
     &[("a scheduled service runs, fails visibly, and follows the commands", scheduled)];
@@ -40,13 +44,7 @@ fn scheduled(cluster: &Cluster) {
         .ok();
     expect_status("JST; exited (3)");
     assert_has(&project.compose("logs").ok(), &["backup-1", "| run"]);
-    // Notifications are the errors and warnings of this report.
-    eventually("the failure", 30, || {
-        let report: serde_json::Value =
-            serde_json::from_str(&rkubectl(&["why", "-o", "json"]).stdout).unwrap();
-        let finding = &report["findings"][0];
-        (finding["severity"] == "error" && finding["object"]["kind"] == "CronJob").then_some(())
-    });
+    assert_notified(cluster, "cronjob/backup");
     let manual = project.compose("run --rm backup");
     assert_eq!((manual.code, &*manual.stdout), (3, "run\nrun\n"));
 
@@ -70,4 +68,28 @@ fn scheduled(cluster: &Cluster) {
     assert_eq!(project.names("deployment,pod,service"), "");
     project.progress("down -v");
     assert_eq!(project.names("cronjob,persistentvolumeclaim"), "");
+}
+
+/// Waits until a new target of notifications receives an error about an object of the project.
+fn assert_notified(cluster: &Cluster, object: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let requests = directory.path().join("requests");
+    let port = free_port().to_string();
+    let mut hook = Command::new("python3");
+    hook.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/hook.py"), "127.0.0.1", &port]);
+    let _hook = KillOnDrop(hook.arg(&requests).stderr(Stdio::null()).spawn().unwrap());
+    let address = format!("127.0.0.1:{port}");
+    eventually("the hook", 30, || TcpStream::connect(&address).ok());
+
+    let add =
+        format!("notify add {NAMESPACE} http://{address}/ --format ntfy --errors-only --delay 1s");
+    cluster.rkubectl(&Vec::from_iter(add.split(' '))).ok();
+    eventually("the notification", 90, || {
+        let received = std::fs::read_to_string(&requests).ok()?;
+        received
+            .lines()
+            .any(|request| request.contains(object) && request.contains(NAMESPACE))
+            .then_some(())
+    });
+    cluster.rkubectl(&["notify", "remove", NAMESPACE]).ok();
 }
