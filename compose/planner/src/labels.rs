@@ -42,7 +42,7 @@ pub const UPLOAD: &str = "upload";
 /// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
 pub const URL: &str = "compose.rkube.dev/url";
 
-/// What stands for the `*` of a wildcard in the requests that test a route.
+/// What stands for the `*` of a wildcard, or for the rest of a path, in the requests that test a route.
 pub const ANY_LABEL: &str = "any-host";
 
 /// An annotation on a workload and its pods. The pods must be replaced exactly when it changes.

@@ -24,6 +24,8 @@ pub struct Plan {
     pub external: Vec<External>,
     /// The projects whose default networks are named as `external` networks.
     pub joined_projects: Vec<String>,
+    /// The host and the path of each route for an exact path, also of services that are not planned.
+    pub exact_paths: Vec<(String, String)>,
     /// Those of [`check`](crate::check), and those that depend on the images.
     pub warnings: Vec<Diagnostic>,
 }
@@ -145,6 +147,7 @@ impl Planner<'_> {
             uploads: needs.uploads(),
             external: needs.external.into_iter().collect(),
             joined_projects: self.joined_projects(),
+            exact_paths: self.exact_paths(),
         }
     }
 

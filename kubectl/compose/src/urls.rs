@@ -69,7 +69,7 @@ pub async fn report(
     let results = join_all(
         routes
             .iter()
-            .map(|route| route.publish(session, tracker, route.test(&routes), wait, deadline)),
+            .map(|route| route.publish(session, tracker, route.test(plan), wait, deadline)),
     );
     Error::collect(results.await.into_iter().filter_map(Result::err).collect())?;
     let mut secured = BTreeMap::new();
@@ -170,21 +170,16 @@ impl Route<'_> {
         Err(Error::msg(Vec::from_iter(lines.iter().map(|line| printable(line))).join("\n")))
     }
 
-    /// The path of its URL.
-    fn path(&self) -> String {
+    /// A request that this route receives, rather than one for an exact path.
+    fn test(&self, plan: &Plan) -> RouteTest {
         let url = find_annotation(self.ingress, labels::URL).unwrap_or_default();
-        format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default())
-    }
-
-    /// A request that this route receives, rather than another one of `routes`.
-    fn test(&self, routes: &[Route]) -> RouteTest {
-        let mut path = self.path();
-        let takes_path = |other: &Route| has_exact_path(other.ingress) && other.path() == path;
-        if !has_exact_path(self.ingress) && routes.iter().any(takes_path) {
+        let host = host(self.ingress);
+        let mut path = format!("/{}", url.splitn(4, '/').nth(3).unwrap_or_default());
+        if !has_exact_path(self.ingress) && plan.exact_paths.contains(&(host.into(), path.clone()))
+        {
             path += labels::ANY_LABEL;
         }
         let backend = &self.ingress["spec"]["rules"][0]["http"]["paths"][0]["backend"]["service"];
-        let host = host(self.ingress);
         RouteTest {
             is_secure: is_secure(self.ingress),
             host: if host.is_empty() { ANY_HOST } else { host }.replacen('*', labels::ANY_LABEL, 1),

@@ -245,7 +245,8 @@ fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<
     let key = services.at(&name);
     let service = model.services.remove(&name)?;
     model.services.values_mut().for_each(|other| _ = other.depends_on.remove(&name));
-    key.withdraw();
+    // Its fixed addresses no longer matter. Any other key that is rejected might configure it.
+    key.at("networks").withdraw();
     key.warn("left out: the built-in proxy serves its routes on ports 80 and 443, and obtains the certificates");
     let custom = [
         ("build", service.build.is_some()),

@@ -29,6 +29,12 @@ impl Planner<'_> {
         routes.map(|route| (route, port(route))).collect()
     }
 
+    /// See [`Plan::exact_paths`](crate::Plan::exact_paths).
+    pub fn exact_paths(&self) -> Vec<(String, String)> {
+        let exact = self.model.routes.iter().filter(|route| route.paths.is_exact);
+        exact.map(|route| (route.host.clone(), route.paths.prefix.clone())).collect()
+    }
+
     fn default_port(&self, member: &Member) -> u16 {
         if let Some(port) = lowest_port(member) {
             return port;

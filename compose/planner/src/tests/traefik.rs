@@ -210,6 +210,8 @@ fn exact_path_has_a_route_beside_that_of_its_prefix() {
         R.never.rule=Host(`b.example`) && Path(`/a`) && PathPrefix(`/ab`)
         M.login.basicauth.users=USER";
     let plan = planned(&project(TRAEFIK, labels));
+    let none = Inputs { services: Some(Default::default()), ..Inputs::default() };
+    assert_eq!(planned_with(&project(TRAEFIK, labels), &none).exact_paths.len(), 3);
     let ingresses = plan.all_objects().into_iter().filter(|object| object["kind"] == "Ingress");
     let paths = ingresses.map(|ingress| {
         let path = &ingress["spec"]["rules"][0]["http"]["paths"][0]["path"];
@@ -293,11 +295,16 @@ fn setting_that_restricts_nothing_is_ignored_with_a_warning() {
 }
 
 #[test]
-fn keys_of_the_proxy_alone_do_not_matter() {
+fn fixed_address_is_accepted_only_for_the_proxy() {
     let fixed = "networks: {default: {ipv4_address: 192.0.2.2}}";
     let proxy = format!("{BARE}, {fixed}, environment: {{TRAEFIK_DASHBOARD_USERS: a}}");
     let text = project(&proxy, SITE);
     assert_eq!(warnings(&text).len(), 1);
     let other = rejections(&format!("{text}\n  proxy.b: {{image: nginx, {fixed}}}"));
     assert!(other.concat().contains("fixed addresses"), "{other:?}");
+    assert!(
+        rejections(&project(&format!("{BARE}, comand: [a]"), SITE))
+            .concat()
+            .contains("unknown key")
+    );
 }
