@@ -25,8 +25,10 @@ pub enum Verdict {
     Tested(RouteOutcome),
     /// The request to the node has failed.
     Failed(String),
-    /// The user, the API server or the node cannot run such a test.
-    Untestable(String),
+    /// The user may not run such a test.
+    Forbidden(String),
+    /// The API server or the node has no such test, as in version 0.2.0.
+    Unsupported,
 }
 
 impl Verdict {
@@ -34,20 +36,29 @@ impl Verdict {
         matches!(self, Verdict::Tested(RouteOutcome::Served { .. }))
     }
 
-    /// Whether the node serves the route, but is too old for rkube's annotations.
-    pub fn ignores_extensions(&self) -> bool {
-        matches!(self, Verdict::Tested(RouteOutcome::Served { has_extensions: false, .. }))
+    pub fn is_untestable(&self) -> bool {
+        matches!(self, Verdict::Forbidden(_) | Verdict::Unsupported)
+    }
+
+    /// Whether the node may be too old for rkube's annotations.
+    pub fn may_ignore_extensions(&self) -> bool {
+        matches!(
+            self,
+            Verdict::Unsupported
+                | Verdict::Tested(RouteOutcome::Served { has_extensions: false, .. })
+        )
     }
 
     fn is_final(&self) -> bool {
-        self.is_served() || matches!(self, Verdict::Untestable(_))
+        self.is_served() || self.is_untestable()
     }
 
     /// What keeps the route from working.
     pub fn cause(&self) -> String {
         match self {
             Verdict::Pending => "the service has not responded".into(),
-            Verdict::Failed(cause) | Verdict::Untestable(cause) => cause.clone(),
+            Verdict::Failed(cause) | Verdict::Forbidden(cause) => cause.clone(),
+            Verdict::Unsupported => "the node is simulated, or rkube needs an upgrade".into(),
             Verdict::Tested(RouteOutcome::Served { status, .. }) => format!("it returns {status}"),
             Verdict::Tested(RouteOutcome::PortClosed { cause }) => {
                 format!("the proxy cannot listen ({cause})")
@@ -136,11 +147,11 @@ async fn ask(session: &Session<'_>, path: &str) -> Verdict {
         Err(error) => error,
     };
     if error.is_forbidden() {
-        return Verdict::Untestable(error.unprefixed());
+        return Verdict::Forbidden(error.unprefixed());
     }
     let is_unknown = error.is_unknown_path() || error.status().is_some_and(|s| s.code == 400);
     if is_unknown {
-        return Verdict::Untestable("the node is simulated, or rkube needs an upgrade".into());
+        return Verdict::Unsupported;
     }
     Verdict::Failed(error.unprefixed())
 }

@@ -112,22 +112,21 @@ impl Route<'_> {
                 testing.await
             }
         };
-        let is_untestable = |verdict: &Verdict| matches!(verdict, Verdict::Untestable(_));
-        let mut failures = verdicts.iter().filter(|(_, v)| !v.is_served() && !is_untestable(v));
+        let keys = fields(&self.ingress["metadata"]["annotations"]).map(|(key, _)| key.as_str());
+        let extensions = Vec::from_iter(keys.filter(|key| is_extension(key))).join(", ");
+        if !extensions.is_empty() {
+            for (node, _) in verdicts.iter().filter(|(_, verdict)| verdict.may_ignore_extensions())
+            {
+                warn(format!(
+                    "the node {node} may serve {url} without {extensions}; upgrade rkube there, unless it is simulated"
+                ));
+            }
+        }
+        let mut failures = verdicts.iter().filter(|(_, v)| !v.is_served() && !v.is_untestable());
         if verdicts.iter().any(|(_, verdict)| verdict.is_served()) {
             session.report("Service", self.service, &format!("Published at {url}"));
             for (node, verdict) in failures {
                 warn(format!("the node {node} does not serve {url}: {}", verdict.cause()));
-            }
-            let keys =
-                fields(&self.ingress["metadata"]["annotations"]).map(|(key, _)| key.as_str());
-            let extensions = Vec::from_iter(keys.filter(|key| is_extension(key))).join(", ");
-            for (node, _) in
-                verdicts.iter().filter(|(_, v)| v.ignores_extensions() && !extensions.is_empty())
-            {
-                warn(format!(
-                    "the node {node} serves {url} without {extensions}; upgrade rkube there"
-                ));
             }
             return Ok(());
         }
