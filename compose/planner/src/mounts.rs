@@ -1,6 +1,6 @@
 //! Resolves a service's volumes, bind mounts and tmpfs mounts to the sources that Kubernetes has.
 
-use crate::model::{Mount, MountKind, Volume, VolumeExtension, is_engine_socket};
+use crate::model::{Mount, MountKind, Volume, VolumeExtension, is_clients, is_engine_socket};
 use crate::object::{bytes, compact};
 use crate::planner::{Member, Planner};
 use crate::report::Key;
@@ -9,7 +9,7 @@ use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, engine_socket, names};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The mode of every `emptyDir` in memory.
@@ -300,11 +300,4 @@ fn relative(path: &Path, base: &Path) -> String {
     let down = path.components().skip(common).map(|part| part.as_os_str().to_string_lossy());
     let parts = Vec::from_iter(up.chain(down));
     if parts.is_empty() { ".".into() } else { parts.join("/") }
-}
-
-/// Whether the source of a bind mount stands for files of the client. `relative` are those that were written so.
-pub(crate) fn is_clients(path: &str, project_directory: &Path, relative: &BTreeSet<&str>) -> bool {
-    Path::new(path).starts_with(project_directory)
-        || relative.contains(path)
-        || !path.starts_with('/')
 }

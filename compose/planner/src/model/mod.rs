@@ -16,6 +16,7 @@ pub use service::*;
 use route::Route;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// The sockets of container engines, which no node has.
 const ENGINE_SOCKETS: [&str; 4] =
@@ -23,6 +24,13 @@ const ENGINE_SOCKETS: [&str; 4] =
 
 pub(crate) fn is_engine_socket(path: &str) -> bool {
     ENGINE_SOCKETS.iter().any(|socket| path.rsplit(['/', '\\']).next() == Some(socket))
+}
+
+/// Whether the source of a bind mount stands for files of the client. `relative` are those that were written so.
+pub(crate) fn is_clients(path: &str, project_directory: &Path, relative: &BTreeSet<&str>) -> bool {
+    Path::new(path).starts_with(project_directory)
+        || relative.contains(path)
+        || !path.starts_with('/')
 }
 
 /// A project.

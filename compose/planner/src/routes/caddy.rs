@@ -1,10 +1,12 @@
 //! Translates the labels of caddy-docker-proxy, in which each dot opens a block of a Caddyfile.
 
 use super::caddy_site::{Directive, Site, header, upstream_url};
-use super::{
-    Label, Labels, NOT_PUBLIC, OWN_ACME, OWN_CONFIGURATION, OWN_TLS, Proxy, Reach, Router,
-    SWARM_LABELS, UNTRANSLATED, rule, set_server,
+use super::messages::{
+    NOT_PUBLIC, OWN_ACME, OWN_CONFIGURATION, OWN_TLS, SWARM_LABELS, UNTRANSLATED,
 };
+use super::proxy::{Label, Labels, Proxy, Reach};
+use super::router::{Router, set_server};
+use super::rule;
 use crate::Model;
 use crate::model::route::{Dialect, Paths, Protocol, Target, Tls};
 use rkube_api::extensions::acme::is_within;

@@ -1,6 +1,6 @@
 //! The directives of a Caddyfile that apply to all routes of a site.
 
-use super::Label;
+use super::proxy::Label;
 use crate::model::Auth;
 use crate::model::route::Target;
 use std::collections::BTreeMap;

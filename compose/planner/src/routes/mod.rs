@@ -9,8 +9,11 @@ mod annotations;
 mod caddy;
 mod caddy_site;
 mod extension;
+mod messages;
 mod mounted;
 mod objects;
+mod proxy;
+mod router;
 mod rule;
 mod traefik;
 
@@ -18,102 +21,17 @@ pub use objects::has_exact_path;
 pub(crate) use objects::service_ports;
 
 use crate::Model;
-use crate::model::route::{Dialect, Paths, Protocol, Route, Target, Tls};
-use crate::model::{NetworkMode, Service, is_engine_socket};
+use crate::model::route::{Paths, Route, Target, Tls};
+use crate::model::{Service, is_engine_socket};
 use crate::report::Key;
+use messages::{OWN_CONFIGURATION, SWARM_LABELS};
+use proxy::{Label, Labels, Proxy};
 use rkube_api::extensions::acme::is_local;
+use router::{Router, resolve};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 /// The variable that enables the translation of labels whose proxy is in another project.
 pub const PROXY_LABELS: &str = "RKUBE_PROXY_LABELS";
-
-const UNTRANSLATED: &str = "the built-in proxy has no equivalent; remove it if no access depends on it, or describe the route in `x-rkube`";
-const OWN_CONFIGURATION: &str = "the proxy's own configuration is not translated, and may restrict access; use flags and labels, or `x-rkube`";
-const OWN_ACME: &str = "ignored: the ConfigMap kube-system/acme selects the CA and the challenge";
-const OWN_TLS: &str = "ignored: the built-in proxy accepts TLS 1.2 and 1.3, with its own ciphers";
-const SWARM_LABELS: &str =
-    "the labels of a proxy for Swarm publish nothing; move them to the service's `labels`";
-const NOT_PUBLIC: &str = "the built-in proxy would expose this on ports 80 and 443 of all addresses; use those, or remove it";
-
-/// A rule for either HTTP or HTTPS.
-#[derive(Clone)]
-struct Router<'a> {
-    key: Key<'a>,
-    dialect: Dialect,
-    host: String,
-    paths: Paths,
-    priority: i64,
-    tls: Option<Tls>,
-    /// `None` redirects to HTTPS.
-    target: Option<Target>,
-}
-
-/// A label of a service, or the same setting in a file of Traefik.
-struct Label<'a> {
-    key: Key<'a>,
-    /// The name of the service, or the absolute path of the file.
-    service: String,
-    name: String,
-    value: String,
-}
-
-/// The labels for one kind of proxy, in the order of their services.
-#[derive(Default)]
-struct Labels<'a> {
-    of_containers: Vec<Label<'a>>,
-    /// Those of `deploy.labels`.
-    for_swarm: Vec<Label<'a>>,
-}
-
-/// The service that the built-in proxy replaces.
-struct Proxy<'a> {
-    key: Key<'a>,
-    service: Service,
-}
-
-/// Who can connect to a port of a proxy.
-#[derive(Clone, Copy, PartialEq)]
-enum Reach {
-    Public,
-    /// It is published on one address or an unusual port, which may be how access is restricted.
-    Restricted,
-    Unpublished,
-}
-
-impl Proxy<'_> {
-    fn reach(&self, port: u16) -> Reach {
-        let is_usual = |port: &str| ["80", "443"].contains(&port);
-        let entries = self.service.ports.iter().filter(|entry| entry.target == port);
-        let mut bindings = Vec::from_iter(
-            entries.map(|entry| (entry.host_ip.as_deref(), entry.published.as_deref())),
-        );
-        bindings.extend((self.service.network_mode() == NetworkMode::Host).then_some((None, None)));
-        let is_public = bindings.iter().any(|(address, published)| {
-            address.is_none_or(is_any_address)
-                && (is_usual(&port.to_string()) || published.is_some_and(is_usual))
-        });
-        match bindings[..] {
-            [] => Reach::Unpublished,
-            _ if is_public => Reach::Public,
-            _ => Reach::Restricted,
-        }
-    }
-}
-
-/// Directs a target to the server of a URL. `None` unless that is a service of the project.
-fn set_server(model: &Model, target: &mut Target, url: &str) -> Option<()> {
-    let url = rule::Url::parse(url).filter(|url| ["", "/"].contains(&url.rest))?;
-    target.service = model.service_at(url.host)?.into();
-    target.port = Some(url.port);
-    target.protocol = if url.scheme == "https" { Protocol::Https } else { Protocol::Http };
-    Some(())
-}
-
-fn is_any_address(text: &str) -> bool {
-    text.is_empty()
-        || text.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
-}
 
 type Translate = for<'a> fn(&mut Model, Option<&Proxy<'a>>, &Labels<'a>) -> Vec<Router<'a>>;
 
@@ -257,63 +175,4 @@ fn take_proxy<'a>(model: &mut Model, image: &str, services: &Key<'a>) -> Option<
         key.at(name).reject(OWN_CONFIGURATION);
     }
     Some(Proxy { key, service })
-}
-
-fn resolve(routers: &[Router]) -> Vec<Route> {
-    let mut routes = Vec::new();
-    for host in BTreeSet::from_iter(routers.iter().map(|router| &router.host)) {
-        let matching =
-            routers.iter().filter(|router| router.host == *host || router.host.is_empty());
-        for paths in BTreeSet::from_iter(matching.clone().map(|router| &router.paths)) {
-            let [plain, secure] = [false, true].map(|has_tls| {
-                winner(
-                    matching
-                        .clone()
-                        .filter(|r| r.tls.is_some() == has_tls && r.paths.includes(paths)),
-                )
-            });
-            let Some(chosen) = secure.or(plain) else { continue };
-            let Some(target) = chosen.target.clone() else {
-                let problem =
-                    format!("{host}{paths} is redirected to HTTPS, for which it has no route");
-                // Without the redirect, another route of the host could get the requests.
-                let is_host_served = matching.clone().any(|router| router.target.is_some());
-                match (host.is_empty() && paths.prefix.is_empty(), is_host_served) {
-                    (true, _) => {}
-                    (false, true) => chosen.key.reject(problem),
-                    (false, false) => chosen.key.warn(format!("ignored: {problem}")),
-                }
-                continue;
-            };
-            let redirects = plain.is_none_or(|plain| plain.target != chosen.target);
-            if let Some(plain) = plain.filter(|plain| redirects && plain.target.is_some()) {
-                plain.key.warn(format!(
-                    "{host}{paths} is redirected to HTTPS, because its route for HTTP differs"
-                ));
-            }
-            routes.push(Route {
-                dialect: chosen.dialect,
-                host: host.clone(),
-                paths: paths.clone(),
-                target,
-                tls: chosen.tls,
-                redirects,
-            });
-        }
-    }
-    routes
-}
-
-/// The router with the highest priority.
-fn winner<'r, 'a>(
-    mut routers: impl Iterator<Item = &'r Router<'a>> + Clone,
-) -> Option<&'r Router<'a>> {
-    let best = routers.clone().max_by_key(|router| router.priority)?;
-    if routers.any(|other| other.priority == best.priority && other.target != best.target) {
-        best.key.reject(format!(
-            "{}{} has another route of the same priority; remove one",
-            best.host, best.paths
-        ));
-    }
-    Some(best)
 }

@@ -3,10 +3,9 @@
 //! A file that cannot be read may have access control, so it rejects the project. Only a path that is known to be empty
 //! counts as absent.
 
-use super::Proxy;
+use super::proxy::Proxy;
 use crate::Model;
-use crate::model::{FileReference, FileSource, Mount, MountKind};
-use crate::mounts::is_clients;
+use crate::model::{FileReference, FileSource, Mount, MountKind, is_clients};
 use crate::report::Key;
 use rkube_compose_loader::{Entry, clean_target};
 use std::collections::{BTreeMap, BTreeSet};

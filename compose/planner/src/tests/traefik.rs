@@ -181,8 +181,9 @@ fn dynamic_sections_of_the_static_file_need_the_file_provider() {
     let files =
         [("conf/traefik.yml", both.as_str()), ("conf/a.yml", OFFICE), ("conf/b.yml", "log: {}")];
     let beside = with_files(&project(BARE, SITE), "'./conf:/etc/traefik'", &files).unwrap();
-    assert_eq!(beside.warnings.len(), 2, "{}", warned(&beside));
+    assert_eq!(beside.warnings.len(), 3, "{}", warned(&beside));
     assert!(warned(&beside).contains("conf/b.yml:1: log: ignored"));
+    assert!(warned(&beside).contains("apply only to this project's routes"));
 }
 
 #[test]
@@ -302,9 +303,6 @@ fn fixed_address_is_accepted_only_for_the_proxy() {
     assert_eq!(warnings(&text).len(), 1);
     let other = rejections(&format!("{text}\n  proxy.b: {{image: nginx, {fixed}}}"));
     assert!(other.concat().contains("fixed addresses"), "{other:?}");
-    assert!(
-        rejections(&project(&format!("{BARE}, comand: [a]"), SITE))
-            .concat()
-            .contains("unknown key")
-    );
+    let with_other_key = project(&format!("{BARE}, use_api_socket: true"), SITE);
+    assert!(rejections(&with_other_key).concat().contains("services.proxy.use_api_socket"));
 }

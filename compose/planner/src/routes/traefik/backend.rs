@@ -4,7 +4,9 @@ use super::definitions::Fields;
 use super::options::{OWN_TRANSPORT, is_enabled};
 use crate::Model;
 use crate::model::route::{Protocol, Target};
-use crate::routes::{Label, UNTRANSLATED, set_server};
+use crate::routes::messages::UNTRANSLATED;
+use crate::routes::proxy::Label;
+use crate::routes::router::set_server;
 use rkube_api::ingress::is_true;
 
 pub const INVALID_PORT: &str = "expected a port between 1 and 65535";

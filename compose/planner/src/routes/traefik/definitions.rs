@@ -2,7 +2,8 @@
 
 use super::options::{LabelProvider, OWN_TRANSPORT, VERSION_1};
 use crate::report::Key;
-use crate::routes::{Label, OWN_TLS, UNTRANSLATED};
+use crate::routes::messages::{OWN_TLS, UNTRANSLATED};
+use crate::routes::proxy::Label;
 use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 
 use super::middlewares::{Middleware, Problem, items};
 use crate::model::route::Target;
-use crate::routes::UNTRANSLATED;
+use crate::routes::messages::UNTRANSLATED;
 use std::collections::BTreeMap;
 
 /// The flags that stand for a response header with a fixed value.

@@ -12,8 +12,10 @@ mod ports;
 mod routers;
 mod sources;
 
+use super::messages::SWARM_LABELS;
 use super::mounted::Mounted;
-use super::{Label, Labels, Proxy, Router};
+use super::proxy::{Label, Labels, Proxy};
+use super::router::Router;
 use crate::Model;
 use crate::model::Protocol;
 use definitions::{Definitions, Origin};
@@ -80,7 +82,7 @@ fn of_labels<'l, 'a>(
                     let all = if is_swarm { &service.deploy.labels } else { &service.labels };
                     definitions.add_service(of_service, all, provider);
                 }
-                _ if proxy.is_none() => key.warn(super::SWARM_LABELS),
+                _ if proxy.is_none() => key.warn(SWARM_LABELS),
                 _ => {
                     key.warn("ignored, as in Traefik: no provider of the proxy reads these labels")
                 }

@@ -4,7 +4,9 @@ use super::sources::{FileProvider, Setting};
 use crate::model::Protocol;
 use crate::model::route::Tls;
 use crate::report::Key;
-use crate::routes::{OWN_ACME, Proxy, Reach, UNTRANSLATED, is_any_address, rule};
+use crate::routes::messages::{OWN_ACME, UNTRANSLATED};
+use crate::routes::proxy::{Proxy, Reach, is_any_address};
+use crate::routes::rule;
 use rkube_api::ingress::is_true;
 use std::collections::BTreeMap;
 
@@ -78,7 +80,10 @@ impl EntryPoint {
                 key.warn(OWN_CERTIFICATES);
                 self.tls.get_or_insert(Tls::Provided);
             }
-            ["http", "middlewares"] => self.middlewares += &format!(",{value}"),
+            ["http", "middlewares"] => {
+                key.warn("these middlewares apply only to this project's routes; add them to those of other projects");
+                self.middlewares += &format!(",{value}");
+            }
             ["http", "encodedcharacters", _] if is_true(value) => {}
             ["forwardedheaders", ..] => {
                 key.warn("ignored: list the proxies in `--ingress-trusted-proxies` of each node")

@@ -7,7 +7,9 @@ use super::options::Options;
 use super::routers::TO_PROXY;
 use crate::Model;
 use crate::model::{NetworkMode, Port, Protocol, Service};
-use crate::routes::{Label, Proxy, Reach, UNTRANSLATED, rule};
+use crate::routes::messages::UNTRANSLATED;
+use crate::routes::proxy::{Label, Proxy, Reach};
+use crate::routes::rule;
 use rkube_api::ingress::is_true;
 
 const ONLY_HTTP: &str =

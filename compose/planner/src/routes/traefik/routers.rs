@@ -7,9 +7,11 @@ use super::options::{EntryPoint, OWN_CERTIFICATES, Options, is_enabled};
 use crate::Model;
 use crate::model::route::{Dialect, Target, Tls};
 use crate::report::Key;
+use crate::routes::messages::{NOT_PUBLIC, UNTRANSLATED};
 use crate::routes::mounted::Mounted;
+use crate::routes::proxy::{Label, Reach};
+use crate::routes::router::Router;
 use crate::routes::rule::{self, Match};
-use crate::routes::{Label, NOT_PUBLIC, Reach, Router, UNTRANSLATED};
 use rkube_api::regexp;
 use std::net::IpAddr;
 

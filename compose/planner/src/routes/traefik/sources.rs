@@ -2,7 +2,7 @@
 
 use crate::report::Key;
 use crate::routes::mounted::{File, Mounted};
-use crate::routes::{Label, Proxy};
+use crate::routes::proxy::{Label, Proxy};
 use rkube_compose_loader::{Syntax, parse_settings};
 use std::collections::BTreeMap;
 
