@@ -16,31 +16,26 @@ pub struct Checked {
     pub warnings: Vec<Diagnostic>,
 }
 
-/// Adds to a project the files that configure a proxy which is left out. One file can name others, so the translation is
-/// repeated until it needs no further one.
-pub fn read_proxy_files(project: &mut Project, files: &dyn Files) {
-    loop {
-        let report = Report::new(project);
-        model(project, &report);
-        let unread = report.unread_paths();
-        if unread.is_empty() {
-            return;
-        }
-        project.mounted.extend(unread.iter().map(|path| (path.clone(), Entry::read(files, path))));
-    }
-}
-
 /// Checks a project's keys against the table, and their values by planning it with placeholders for the inputs.
+///
+/// It adds to the project the files that configure a proxy which is left out. One of them can name others, so their
+/// translation is repeated until it needs no further one.
 ///
 /// # Errors
 /// All keys and values that are rejected.
-pub fn check(project: &Project) -> Result<Checked, Rejections> {
-    let report = Report::new(project);
-    let model = model(project, &report);
-    if let Some(model) = &model {
-        Planner::new(project, model, &placeholders(model), &report).project();
+pub fn check(project: &mut Project, files: &dyn Files) -> Result<Checked, Rejections> {
+    loop {
+        let report = Report::new(project);
+        let model = model(project, &report);
+        let unread = report.unread_paths();
+        if unread.is_empty() {
+            if let Some(model) = &model {
+                Planner::new(project, model, &placeholders(model), &report).project();
+            }
+            return report.finish(model).map(|(model, warnings)| Checked { model, warnings });
+        }
+        project.mounted.extend(unread.iter().map(|path| (path.clone(), Entry::read(files, path))));
     }
-    report.finish(model).map(|(model, warnings)| Checked { model, warnings })
 }
 
 fn placeholders(model: &Model) -> Inputs {

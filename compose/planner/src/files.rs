@@ -37,14 +37,14 @@ impl Planner<'_> {
         let secrets = Category {
             section: "secrets",
             kind: "Secret",
-            directory: "/run/secrets/",
+            directory: FileReference::SECRETS_DIRECTORY,
             sources: &self.model.secrets,
             contents: &self.inputs.secrets,
         };
         let configs = Category {
             section: "configs",
             kind: "ConfigMap",
-            directory: "/",
+            directory: FileReference::CONFIGS_DIRECTORY,
             sources: &self.model.configs,
             contents: &self.inputs.configs,
         };
@@ -62,11 +62,9 @@ impl Planner<'_> {
                     "Secret" => json!({"secret": {"secretName": name, "defaultMode": mode}}),
                     _ => json!({"configMap": {"name": name, "defaultMode": mode}}),
                 };
-                let target = file.target.as_ref().unwrap_or(&file.source);
-                let directory = if target.starts_with('/') { "" } else { category.directory };
                 mounts.push(json!({
                     "name": pod.add_volume(&file.source, volume),
-                    "mountPath": format!("{directory}{target}"),
+                    "mountPath": file.path(category.directory),
                     "subPath": data_key,
                     "readOnly": true,
                 }));

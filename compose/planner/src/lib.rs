@@ -1,9 +1,8 @@
-//! Turns a Compose project into Kubernetes objects, without I/O.
+//! Turns a Compose project into Kubernetes objects, without I/O of its own.
 //!
-//! After [`read_proxy_files`], [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed
-//! [`Model`]. The client then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply.
-//! Commands that work without the project's files read the labels and the [`WorkloadRecord`](labels::WorkloadRecord) of
-//! those objects.
+//! [`check`] compares a loaded project with the table of keys (`keys.tbl`) and returns its typed [`Model`]. The client
+//! then gathers the [`Inputs`] that the model calls for, and [`plan`] returns the objects to apply. Commands that work
+//! without the project's files read the labels and the [`WorkloadRecord`](labels::WorkloadRecord) of those objects.
 
 mod check;
 mod constraints;
@@ -40,7 +39,7 @@ mod workload;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Checked, check, read_proxy_files};
+pub use check::{Checked, check};
 pub use container::signal_number;
 pub use inputs::{Binds, Image, Inputs};
 pub use labels::PublishedPort;

@@ -1,6 +1,6 @@
 //! Networks and names. A network is a label on its pods, a NetworkPolicy for that label, and a scope for DNS aliases.
 
-use crate::model::{Network, NetworkMode, Service};
+use crate::model::{Model, Network, NetworkMode, Service};
 use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
 use crate::routes::service_ports;
@@ -45,6 +45,15 @@ impl Segment {
     }
 }
 
+impl Model {
+    /// Whether a service's pod has no route to anything but its networks.
+    pub(crate) fn is_isolated(&self, service: &Service) -> bool {
+        let is_internal =
+            |key: &&str| self.networks.get(*key).is_some_and(|network| network.internal);
+        service.network_mode() != NetworkMode::Host && network_keys(service).iter().all(is_internal)
+    }
+}
+
 impl Planner<'_> {
     fn segment(&self, key: &str) -> Segment {
         let default = Network { name: format!("{}_{key}", self.model.name), ..Network::default() };
@@ -60,12 +69,6 @@ impl Planner<'_> {
         let is_valid = docker::is_host_name(&network.name);
         let name = if is_valid { network.name.clone() } else { names::hashed(&network.name) };
         Segment { name, label, scope, is_internal: network.internal }
-    }
-
-    /// Whether a service's pod has no route to anything but its networks.
-    pub fn is_isolated(&self, service: &Service) -> bool {
-        let is_internal = |key: &&str| self.segment(key).is_internal;
-        service.network_mode() != NetworkMode::Host && network_keys(service).iter().all(is_internal)
     }
 
     /// See [`Plan::joined_projects`](crate::Plan::joined_projects).
@@ -125,7 +128,7 @@ impl Planner<'_> {
         }
         if services
             .iter()
-            .any(|service| self.is_isolated(service) && network_keys(service).is_empty())
+            .any(|service| self.model.is_isolated(service) && network_keys(service).is_empty())
         {
             let spec = json!({
                 "podSelector": {"matchLabels": {labels::ISOLATION: NONE}},
@@ -154,7 +157,7 @@ impl Planner<'_> {
             metadata.labels.insert(segment.label, "true".into());
             networks.insert(segment.name, segment.scope);
         }
-        if self.is_isolated(owner.service) {
+        if self.model.is_isolated(owner.service) {
             let isolation = if networks.is_empty() { NONE } else { INTERNAL };
             metadata.labels.insert(labels::ISOLATION.into(), isolation.into());
         }

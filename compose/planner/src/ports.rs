@@ -113,7 +113,7 @@ impl Planner<'_> {
                     "the service has no network of its own; publish the ports on {owner:?}"
                 ));
             }
-            _ if self.is_isolated(member.service) => {
+            _ if self.model.is_isolated(member.service) => {
                 key.warn("ignored, as in Docker: the service has no network that is not internal");
             }
             _ if member.service.ports.len() > MAX_PORTS => key.reject(format!(

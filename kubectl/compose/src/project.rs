@@ -7,7 +7,7 @@ use super::tracker::Tracker;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
-use rkube_compose_planner::{Inputs, Model, PROXY_LABELS, check, read_proxy_files};
+use rkube_compose_planner::{Diagnostic, Inputs, Model, PROXY_LABELS, Rejections, check};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::printers::yaml;
@@ -112,19 +112,23 @@ pub fn service_names(file: Option<&str>) -> Vec<String> {
 pub struct Checked {
     pub project: Project,
     pub model: Model,
+    pub warnings: Vec<Diagnostic>,
 }
 
 impl Checked {
+    pub fn new(mut project: Project) -> Result<Self, Rejections> {
+        let checked = check(&mut project, &Disk)?;
+        Ok(Checked { project, model: checked.model, warnings: checked.warnings })
+    }
+
     pub fn load(ctx: &Context, flags: &ProjectFlags, services: &[String]) -> Result<Self> {
-        let mut project = load(ctx, flags, services)?;
-        read_proxy_files(&mut project, &Disk);
-        let checked = check(&project).map_err(invalid)?;
+        let checked = Checked::new(load(ctx, flags, services)?).map_err(invalid)?;
         checked.warnings.iter().for_each(|warning| ctx.io.warn(&warning.to_string()));
         if let Some(name) = services.iter().find(|name| !checked.model.services.contains_key(*name))
         {
             return Err(Error::msg(format!("service {name:?} is replaced by the built-in proxy")));
         }
-        Ok(Checked { project, model: checked.model })
+        Ok(checked)
     }
 
     /// The named services, or all if there are none, with those that share their pods.

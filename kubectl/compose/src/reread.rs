@@ -7,7 +7,7 @@ use super::rollout::decide::{Step, reference, references};
 use super::session::label;
 use rkube_api::object::name;
 use rkube_compose_loader::Disk;
-use rkube_compose_planner::{Binds, check, labels};
+use rkube_compose_planner::{Binds, labels};
 use rkube_kubectl_core::error::Result;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -58,15 +58,14 @@ fn plan(
     let Some(known) = &deployed.project else { return Ok(None) };
     services.retain(|name| project::is_defined(known, name));
     let options = project::options(deployed.session.flags, &services)?;
-    let mut project = rkube_compose_loader::load(&options, &Disk).map_err(invalid)?;
+    let project = rkube_compose_loader::load(&options, &Disk).map_err(invalid)?;
     let has_files = |name| {
         ["secrets", "configs"].iter().any(|key| !project.model["services"][name][key].is_null())
     };
     if !has_uploads && !services.iter().any(has_files) {
         return Ok(None);
     }
-    rkube_compose_planner::read_proxy_files(&mut project, &Disk);
-    let checked = Checked { model: check(&project).map_err(invalid)?.model, project };
+    let checked = Checked::new(project).map_err(invalid)?;
     let mut inputs = checked.inputs(&checked.select(&services, false))?;
     if has_uploads {
         inputs.binds = Binds::Upload { content_hashes: Default::default() };

@@ -10,7 +10,7 @@ use super::rollout::decide::{Action, Recreate, is_deletable_volume, reference, s
 use super::rollout::{conflicts, pull_secrets};
 use super::state::{OwnedWorkload, Snapshot, Workload};
 use super::{ports, stranded};
-use rkube_compose_loader::Project;
+use rkube_compose_loader::{Memory, Project};
 use rkube_compose_planner::model::Protocol;
 use rkube_compose_planner::{Inputs, Model, check, labels, plan};
 use rkube_kubectl_core::images::PullPolicy;
@@ -27,7 +27,7 @@ fn project(file: &str) -> Project {
 }
 
 fn model(file: &str) -> Model {
-    check(&project(file)).unwrap().model
+    check(&mut project(file), &Memory::default()).unwrap().model
 }
 
 fn objects(file: &str) -> Vec<Value> {

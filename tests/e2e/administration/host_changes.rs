@@ -5,6 +5,7 @@
 use crate::MachinesTests;
 use crate::docker::compose_project::{RKUBECTL, assert_has};
 use crate::run::{eventually, run};
+use crate::support::HOOK;
 use Outcome::{Heals, Reported};
 use rkube_testing::machines::Machines;
 use rkube_testing::traffic::{Traffic, get};
@@ -256,9 +257,8 @@ fn start() -> Machines {
 
 /// Adds a target for notifications on machine a, which appends its requests to `file`.
 fn add_target(machines: &Machines, name: &str, port: u16, file: &str, flags: &str) {
-    let hook = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/hook.py");
     let address = Machines::address('a');
-    let serve = format!("setsid -f python3 {hook} {address} {port} {file} >>hook.log 2>&1");
+    let serve = format!("setsid -f python3 {HOOK} {address} {port} {file} >>hook.log 2>&1");
     machines.shell('a', &serve).ok();
     let add = format!("rkubectl notify add {name} http://{address}:{port}/ --format ntfy {flags}");
     machines.until('a', &add);

@@ -4,6 +4,7 @@ use crate::Test;
 use crate::cluster::Cluster;
 use crate::docker::compose_project::{Project, assert_has};
 use crate::run::eventually;
+use crate::support::HOOK;
 use rkube_testing::ports::free_port;
 use rkube_testing::process::KillOnDrop;
 use std::net::TcpStream;
@@ -44,6 +45,12 @@ fn scheduled(cluster: &Cluster) {
         .ok();
     expect_status("JST; exited (3)");
     assert_has(&project.compose("logs").ok(), &["backup-1", "| run"]);
+    eventually("the failure", 30, || {
+        let report: serde_json::Value =
+            serde_json::from_str(&rkubectl(&["why", "-o", "json"]).stdout).unwrap();
+        let finding = &report["findings"][0];
+        (finding["severity"] == "error" && finding["object"]["kind"] == "CronJob").then_some(())
+    });
     assert_notified(cluster, "cronjob/backup");
     let manual = project.compose("run --rm backup");
     assert_eq!((manual.code, &*manual.stdout), (3, "run\nrun\n"));
@@ -76,7 +83,7 @@ fn assert_notified(cluster: &Cluster, object: &str) {
     let requests = directory.path().join("requests");
     let port = free_port().to_string();
     let mut hook = Command::new("python3");
-    hook.args([concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/hook.py"), "127.0.0.1", &port]);
+    hook.args([HOOK, "127.0.0.1", &port]);
     let _hook = KillOnDrop(hook.arg(&requests).stderr(Stdio::null()).spawn().unwrap());
     let address = format!("127.0.0.1:{port}");
     eventually("the hook", 30, || TcpStream::connect(&address).ok());

@@ -439,6 +439,18 @@ pub struct FileReference {
     pub mode: Option<u32>,
 }
 
+impl FileReference {
+    /// The directories of relative targets.
+    pub(crate) const SECRETS_DIRECTORY: &str = "/run/secrets/";
+    pub(crate) const CONFIGS_DIRECTORY: &str = "/";
+
+    /// The absolute path in the container.
+    pub(crate) fn path(&self, directory: &str) -> String {
+        let target = self.target.as_ref().unwrap_or(&self.source);
+        if target.starts_with('/') { target.clone() } else { format!("{directory}{target}") }
+    }
+}
+
 /// An entry of `devices`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

@@ -4,6 +4,7 @@ use super::caddy_site::{Directive, Site, header, upstream_url};
 use super::messages::{
     NOT_PUBLIC, OWN_ACME, OWN_CONFIGURATION, OWN_TLS, SWARM_LABELS, UNTRANSLATED,
 };
+use super::mounted::Mounted;
 use super::proxy::{Label, Labels, Proxy, Reach};
 use super::router::{Router, set_server};
 use super::rule;
@@ -26,7 +27,7 @@ pub fn translate<'a>(
 ) -> Vec<Router<'a>> {
     labels.for_swarm.iter().for_each(|label| label.key.warn(SWARM_LABELS));
     let labels = &labels.of_containers;
-    proxy.into_iter().for_each(check);
+    proxy.into_iter().for_each(|proxy| check(model, proxy));
     // The sites of all services are merged, so one service's users guard another's paths.
     let mut sites = BTreeMap::<String, Site>::new();
     let mut routers = Vec::new();
@@ -173,14 +174,10 @@ fn redirect(model: &Model, label: &Label) -> Translated {
 }
 
 /// Rejects the proxy's own files and options, which may add a Caddyfile or select other labels.
-fn check(Proxy { key, service }: &Proxy) {
-    let mounts =
-        key.items("volumes", &service.volumes).into_iter().map(|(key, mount)| (key, &mount.target));
-    let files =
-        [key.items("configs", &service.configs), key.items("secrets", &service.secrets)].concat();
-    let files =
-        files.into_iter().map(|(key, file)| (key, file.target.as_ref().unwrap_or(&file.source)));
-    for (key, _) in mounts.chain(files).filter(|(_, path)| path.ends_with("Caddyfile")) {
+fn check(model: &Model, proxy: &Proxy) {
+    let Proxy { key, service } = proxy;
+    let mounted = Mounted::of(model, proxy);
+    for (key, _) in mounted.targets().filter(|(_, path)| path.ends_with("Caddyfile")) {
         key.reject(OWN_CONFIGURATION);
     }
     for name in service.environment.keys().filter(|name| name.starts_with("CADDY_DOCKER_")) {

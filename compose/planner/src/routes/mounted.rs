@@ -44,22 +44,31 @@ pub struct Mounted<'a> {
 
 impl<'a> Mounted<'a> {
     pub fn of(model: &Model, Proxy { key, service }: &Proxy<'a>) -> Self {
+        let project = key.project();
+        let relative_sources = project.relative_bind_sources();
+        let is_of_client = |path: &str| is_clients(path, &project.directory, &relative_sources);
         let mut mounts = BTreeMap::new();
         for (key, mount) in key.items("volumes", &service.volumes) {
-            let source = source_of_volume(model, mount, &key);
+            let source = source_of_volume(model, mount, is_of_client);
             mounts.insert(absolute("/", &mount.target), (key, source));
         }
         for (section, directory, references, sources) in [
-            ("configs", "/", &service.configs, &model.configs),
-            ("secrets", "/run/secrets", &service.secrets, &model.secrets),
+            ("configs", FileReference::CONFIGS_DIRECTORY, &service.configs, &model.configs),
+            ("secrets", FileReference::SECRETS_DIRECTORY, &service.secrets, &model.secrets),
         ] {
-            for (key, FileReference { source, target, .. }) in key.items(section, references) {
-                let path = absolute(directory, target.as_ref().unwrap_or(source));
-                let from_variable = key.project().content_from_environment(section, source);
+            for (key, file) in key.items(section, references) {
+                let path = clean_target(&file.path(directory));
+                let source = &file.source;
+                let from_variable = project.content_from_environment(section, source);
                 mounts.insert(path, (key, source_of_file(sources.get(source), from_variable)));
             }
         }
         Mounted { working_dir: service.working_dir.clone().unwrap_or("/".into()), mounts }
+    }
+
+    /// The key and the path in the container of each mount.
+    pub fn targets(&self) -> impl Iterator<Item = (&Key<'a>, &str)> {
+        self.mounts.iter().map(|(target, (key, _))| (key, target.as_str()))
     }
 
     /// A file. `None` if it is absent, or after a rejection.
@@ -113,13 +122,9 @@ impl<'a> Mounted<'a> {
     }
 }
 
-fn source_of_volume(model: &Model, mount: &Mount, key: &Key) -> Source {
-    let project = key.project();
-    let relative = project.relative_bind_sources();
+fn source_of_volume(model: &Model, mount: &Mount, is_of_client: impl Fn(&str) -> bool) -> Source {
     match (model.bind_source(mount), mount.kind, &mount.source) {
-        (Some(path), ..) if is_clients(path, &project.directory, &relative) => {
-            Source::Path(path.into())
-        }
+        (Some(path), ..) if is_of_client(path) => Source::Path(path.into()),
         (_, MountKind::Tmpfs, _) | (_, MountKind::Volume, None) => Source::Empty,
         _ => Source::Unknown,
     }

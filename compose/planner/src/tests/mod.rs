@@ -9,13 +9,18 @@ mod traefik;
 mod updates;
 mod volumes;
 
-use crate::{Image, Inputs, Plan, check, plan};
-use rkube_compose_loader::Project;
+use crate::{Checked, Image, Inputs, Plan, Rejections, plan};
+use rkube_compose_loader::{Memory, Project};
 use serde_json::Value;
 
 /// Loads the project `shop`.
 fn load(text: &str) -> Project {
     Project::from_texts("/home/me/shop", &[("compose.yaml", text)]).unwrap()
+}
+
+/// Checks a project whose mounts have no files.
+fn check(project: &Project) -> Result<Checked, Rejections> {
+    crate::check(&mut project.clone(), &Memory::default())
 }
 
 fn planned_with(text: &str, inputs: &Inputs) -> Plan {

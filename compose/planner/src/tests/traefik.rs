@@ -2,8 +2,8 @@
 
 use super::routes::{TRAEFIK, USER, project, routes, settings};
 use super::*;
-use crate::{has_exact_path, read_proxy_files};
-use rkube_compose_loader::{Memory, Options};
+use crate::has_exact_path;
+use rkube_compose_loader::Options;
 use std::path::Path;
 
 const BARE: &str = "image: 'traefik:v3', ports: ['80:80', '443:443']";
@@ -17,13 +17,13 @@ const OFFICE: &str =
     "http: {middlewares: {office: {ipAllowList: {sourceRange: [192.0.2.0/24, '::1']}}}}";
 
 /// Plans a project whose proxy has further mounts, and that has further files.
-fn with_files(text: &str, mounts: &str, files: &[(&str, &str)]) -> Result<Plan, crate::Rejections> {
+fn with_files(text: &str, mounts: &str, files: &[(&str, &str)]) -> Result<Plan, Rejections> {
     let text = text.replace("volumes: [", &format!("volumes: [{mounts}, "));
     let files = files.iter().copied().chain([("compose.yaml", text.as_str())]);
     let files = Memory::new(files.map(|(path, text)| (Path::new("/shop").join(path), text)));
     let options = Options { working_dir: "/shop".into(), ..Options::default() };
     let mut project = rkube_compose_loader::load(&options, &files).unwrap();
-    read_proxy_files(&mut project, &files);
+    crate::check(&mut project, &files)?;
     plan(&project, &Inputs::default())
 }
 
@@ -130,7 +130,8 @@ fn file_that_cannot_be_read_or_translated_rejects_the_project() {
     let named = project(&format!("{BARE}, command: [--configfile=/t.yml]"), SITE);
     assert!(rejection(&named, "/data", &[]).contains("no mount of the proxy has \"/t.yml\""));
     let unread = project(TRAEFIK, SITE).replace("volumes: [", "volumes: ['./t:/etc/traefik', ");
-    assert!(rejections(&unread).concat().contains("reads no files"));
+    let unchecked = plan(&load(&unread), &Inputs::default()).unwrap_err();
+    assert!(unchecked.to_string().contains("reads no files"));
 }
 
 #[test]
@@ -263,6 +264,7 @@ fn router_for_a_whole_port_becomes_a_published_port() {
             "no equivalent",
         ),
         ("port=2200", "port=0", "expected a port"),
+        ("expose:", "network_mode: none, expose:", "not internal"),
         ("services:\n", "networks: {default: {internal: true}}\nservices:\n", "not internal"),
     ] {
         let found = rejections(&text.replace(from, to)).concat();

@@ -101,7 +101,7 @@ pub fn convert(ctx: &Context, flags: &ProjectFlags, args: &ConvertArgs) -> Resul
     let mut inputs = checked.inputs(&services)?;
     inputs.namespace = Some(namespace_of(ctx, &checked.project.name));
     let plan = rkube_compose_planner::plan(&checked.project, &inputs).map_err(invalid)?;
-    let printed = rkube_compose_planner::check(&checked.project).map_err(invalid)?.warnings;
+    let printed = &checked.warnings;
     for warning in
         plan.warnings.iter().filter(|new| printed.iter().all(|old| old.message != new.message))
     {

@@ -3,8 +3,8 @@
 use super::flags::RunFlags;
 use super::translate::Directories;
 use crate::project::{self, COMMAND_LINE, Checked};
-use rkube_compose_loader::{Disk, Project};
-use rkube_compose_planner::{Diagnostic, check, read_proxy_files};
+use rkube_compose_loader::Project;
+use rkube_compose_planner::Diagnostic;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
 
@@ -26,12 +26,10 @@ impl Loader<'_> {
 
     /// Loads and checks a document. Also returns its warnings.
     pub fn check(&self, document: &Value) -> Result<(Checked, Vec<String>)> {
-        let mut project = self.load(document)?;
-        read_proxy_files(&mut project, &Disk);
         let describe = |diagnostic: &Diagnostic| {
             self.by_flag(&format!("{}: {}", diagnostic.key, diagnostic.message))
         };
-        let checked = check(&project).map_err(|rejections| {
+        let checked = Checked::new(self.load(document)?).map_err(|rejections| {
             Error::Many(
                 rejections.0.iter().map(|rejection| Error::msg(describe(rejection))).collect(),
             )
@@ -47,9 +45,9 @@ impl Loader<'_> {
             }
             None => warning.clone(),
         };
-        let of_loader = project.warnings.iter().map(without_location);
+        let of_loader = checked.project.warnings.iter().map(without_location);
         let warnings = of_loader.chain(checked.warnings.iter().map(describe)).collect();
-        Ok((Checked { project, model: checked.model }, warnings))
+        Ok((checked, warnings))
     }
 
     /// Replaces the path of a service's key at the start of a message with its flag.

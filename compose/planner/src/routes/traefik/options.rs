@@ -124,7 +124,10 @@ impl LabelProvider {
             ["swarmmode"] => self.is_swarm = is_true(value),
             ["constraints"] => {
                 let (function, arguments) = rule::call(value)?;
-                let ("Label", &[name, value]) = (function, &arguments[..]) else { return None };
+                if function != "Label" {
+                    return None;
+                }
+                let [name, value] = arguments[..] else { return None };
                 self.constraint = Some((name.into(), value.into()));
             }
             ["defaultrule"] => key.warn("ignored: a service without a rule is not published"),

@@ -6,7 +6,7 @@ use super::middlewares::items;
 use super::options::Options;
 use super::routers::TO_PROXY;
 use crate::Model;
-use crate::model::{NetworkMode, Port, Protocol, Service};
+use crate::model::{NetworkMode, Port, Protocol};
 use crate::routes::messages::UNTRANSLATED;
 use crate::routes::proxy::{Label, Proxy, Reach};
 use crate::routes::rule;
@@ -33,8 +33,12 @@ impl PortRouters<'_, '_, '_> {
 
     fn router<'l, 'a>(&self, name: &Name, fields: &Fields<'l, 'a>) -> Option<Vec<(String, Port)>> {
         let first = *fields.get("rule").or(fields.values().next())?;
+        if !self.forwards_everything(fields) {
+            first.key.reject(ONLY_HTTP);
+            return None;
+        }
         let entries = fields.get("entrypoints").and_then(|label| self.published(&label.value));
-        let (Some(entries), true) = (entries, self.forwards_everything(fields)) else {
+        let Some(entries) = entries else {
             first.key.reject(ONLY_HTTP);
             return None;
         };
@@ -47,7 +51,7 @@ impl PortRouters<'_, '_, '_> {
         let (service, target) = self.server(definition)?;
         match self.model.services.get(service) {
             None => first.key.reject(TO_PROXY),
-            Some(definition) if self.is_isolated(definition) => first.key.reject(format!(
+            Some(definition) if self.model.is_isolated(definition) => first.key.reject(format!(
                 "{service:?} cannot publish the router's port; add it to a network that is not internal"
             )),
             Some(_) => {}
@@ -121,10 +125,5 @@ impl PortRouters<'_, '_, '_> {
             }
         }
         server
-    }
-
-    fn is_isolated(&self, service: &Service) -> bool {
-        let is_internal = |key: &String| self.model.networks.get(key).is_some_and(|n| n.internal);
-        !service.networks.is_empty() && service.networks.keys().all(is_internal)
     }
 }
