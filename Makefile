@@ -345,7 +345,7 @@ vms-image: images package
 	tests/vms/build.sh target/vms/image
 
 ## Test a rolling upgrade of three members and a node from commit FROM to the current tree, and a Compose project of FROM
-FROM ?= 85ef82b7
+FROM ?= 4a4d09ce
 test-upgrade: packages images target/earlier/$(FROM)/rkube
 	RKUBE_EARLIER=$(CURDIR)/target/earlier/$(FROM)/rkube cargo test --test e2e -- --ignored '(make test-upgrade)' \
 		$$(git cat-file -e $(FROM):compose 2>/dev/null || echo --skip compose_project)

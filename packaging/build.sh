@@ -31,6 +31,8 @@ for program in rkube rkubectl; do
     done
 done
 version=$($emulator "$root/usr/bin/rkube" --version | cut -d' ' -f2)
+# A tilde makes both package managers sort 0.4.0~dev before 0.4.0.
+package_version=$(echo "$version" | tr - '~')
 mkdir -p "$share/man/man1"
 $emulator "$root/usr/bin/rkube" man-pages "$share/man/man1"
 # Keep the repository's layout, so that relative links between the pages work.
@@ -50,7 +52,7 @@ uninstall='if grep -qs "^ExecStart=/usr/bin/rkube " /etc/systemd/system/rkube.se
 # RHEL 10 has neither runc nor the CNI plugins, so they may come from elsewhere; `rkube install` checks for both.
 cat >"$work/rkube.spec" <<END
 Name: rkube
-Version: $version
+Version: $package_version
 Release: 1
 Summary: $summary
 License: Apache-2.0
@@ -86,7 +88,7 @@ printf '%s\n' '# `rkube upgrade` restarts this service, on one machine at a time
 echo $needrestart >"$root/DEBIAN/conffiles"
 cat >"$root/DEBIAN/control" <<END
 Package: rkube
-Version: $version
+Version: $package_version
 Architecture: $architecture
 Maintainer: The rkube project
 Installed-Size: $(du -sk "$root/usr" | cut -f1)
