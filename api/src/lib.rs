@@ -29,6 +29,7 @@ pub mod patch;
 pub mod percent;
 pub mod quota;
 pub mod registry;
+pub mod release;
 pub mod schema;
 pub mod selector;
 pub mod sysctl;

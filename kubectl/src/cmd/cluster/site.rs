@@ -230,7 +230,7 @@ impl Site {
         }
         // The kubelet's version ends with `+rkube.0.2.0.COMMIT` where a member reports `0.2.0+COMMIT`.
         let kubelet_version = text(&self.node(name)?["status"]["nodeInfo"]["kubeletVersion"]);
-        let (_, version) = kubelet_version.split_once("+rkube.")?;
+        let version = rkube_api::release::rkube_version_of_kubelet(kubelet_version)?;
         match version.match_indices('.').nth(2) {
             Some((dot, _)) => Some(format!("{}+{}", &version[..dot], &version[dot + 1..])),
             None => Some(version.into()),
