@@ -25,6 +25,9 @@ const RELEASES: &[(&str, &[Test])] = &[
     // The last release in which all clusters had the same host name in restic's snapshots.
     ("4c84ab52", &[RESUMES, IS_RESTORED]),
     ("4c84ab52-volumes", volumes::TESTS),
+    // The last release of 0.3.0.
+    ("4a4d09ce", &[RESUMES, IS_RESTORED]),
+    ("4a4d09ce-volumes", &[volumes::ARE_USED]),
 ];
 const RESUMES: Test = ("its_cluster_resumes", resumes);
 const IS_RESTORED: Test = ("its_snapshot_is_restored", is_restored);

@@ -4,10 +4,9 @@ use crate::{Stored, Test, restored_from, with_data_of};
 use rkube_testing::cluster::{Cluster, demo_images};
 use rkube_testing::run::{eventually, run};
 
-pub const TESTS: &[Test] = &[
-    ("its_volumes_and_backups_are_used", volumes_and_backups_are_used),
-    ("its_restored_cluster_creates_no_backups", restored_cluster_creates_no_backups),
-];
+pub const TESTS: &[Test] =
+    &[ARE_USED, ("its_restored_cluster_creates_no_backups", restored_cluster_creates_no_backups)];
+pub const ARE_USED: Test = ("its_volumes_and_backups_are_used", volumes_and_backups_are_used);
 
 /// The content of a claim's file, once its node has opened the volume.
 fn text_of(cluster: &Cluster, claim: &str) -> String {
