@@ -302,7 +302,8 @@ async fn serve_tls(listener: TcpListener) {
     let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     while let Ok((stream, _)) = listener.accept().await {
         let stream = TokioIo::new(acceptor.accept(stream).await.expect("a TLS handshake"));
-        let version = service_fn(async |request: Request<Incoming>| {
+        // An async closure here makes an incremental build of rustc 1.95 panic.
+        let version = service_fn(|request: Request<Incoming>| async move {
             Ok::<_, Infallible>(Response::new(format!("{:?}", request.version())))
         });
         tokio::spawn(async move {
