@@ -23,7 +23,6 @@ use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command, LogFormat, NodeCommand, service_config, usage, user_defaults};
 use repeats::Repeats;
 use rkube_admin::{backup, config_file, image, kubeconfig, member, rotate, snapshot, token};
-use rkube_install::cleanup;
 use rkube_process::descriptors;
 use rkube_up::{Launch, node_init};
 use std::process::ExitCode;
@@ -122,9 +121,11 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Doctor(args) => doctor::run(&args).await,
         Command::Install(args) => rkube_install::install(&args, service_config::parse).await,
         Command::Upgrade => rkube_install::upgrade(service_config::parse).await,
-        Command::Stop { all } => rkube_install::stop(all, service_config::parse).await,
-        Command::Uninstall { delete_data } => {
-            rkube_install::uninstall(delete_data, service_config::parse).await
+        Command::Stop { all, stop } => {
+            rkube_install::stop(all.then_some(stop), service_config::parse).await
+        }
+        Command::Uninstall { delete_data, stop } => {
+            rkube_install::uninstall(delete_data, stop, service_config::parse).await
         }
         Command::Backup(command) => backup::run(command).await,
         Command::Rotate(command) => rotate::run(command).await,
@@ -132,7 +133,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
         Command::Completion { shell } => help::completion(shell),
         Command::MachineFacts => machine_facts::run(),
         Command::ManPages { dir } => help::man_pages(&dir),
-        Command::Cleanup(args) => cleanup::run(args).await,
+        Command::Cleanup(args) => rkube_install::cleanup(args, service_config::parse).await,
         Command::Hollow(args) => hollow::run(args).await,
         Command::Up(_) | Command::NodeInit(_) | Command::RemoveDir { .. } => {
             unreachable!("try_main runs these commands")

@@ -54,6 +54,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let backups = backup::Scheduled::of(&args.backup)?;
     let member = config.member_name.clone();
     let volume_backups = backup::volumes::settings(&args.backup, &member)?;
+    rkube_admin::data_dir::adopt(&args.data.data_dir)?;
     member_join::ensure_member(&args.peers, &config).await?;
     dir::make_private(&config.store_dir())?;
     let server = ApiServer::start(config).await.context("failed to start the API server")?;
@@ -126,7 +127,8 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         // On a machine shutdown, pods terminate while the controllers can still replace them.
         let needed = rkube_kubelet::shutdown::time_needed(&args.node.kubelet).await;
         node_stop.cancel();
-        let _ = tokio::time::timeout(needed + rkube_node::PROXY_STOP_TIMEOUT, node).await;
+        let _ =
+            tokio::time::timeout(needed.saturating_add(rkube_node::PROXY_STOP_TIMEOUT), node).await;
     }
     components.cancel();
     tasks.close();

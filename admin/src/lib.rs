@@ -5,6 +5,7 @@ pub mod args;
 pub mod backup;
 pub mod client;
 pub mod config_file;
+pub mod data_dir;
 pub mod election;
 pub mod image;
 pub mod kubeconfig;

@@ -19,7 +19,7 @@ const DELETED_POD_LOG_MAX_BYTES: u64 = 256 << 20;
 /// The highest PID limit that the kernel accepts.
 const PID_MAX_LIMIT: i64 = 1 << 22;
 /// Critical pods terminate last; both stages fit into systemd's stop timeout for a service.
-const SHUTDOWN_GRACE: &str = "0=45,2000000000=15";
+const SHUTDOWN_GRACE: &str = "0=600,2000000000=15";
 /// Half the timeout of a CRI call that creates a sandbox or a container.
 const START_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,8 +1,8 @@
 //! The node agent: pod workers, probes, volumes, node status, and the log/exec/port-forward server.
 //!
 //! [`run`] is one node's kubelet. It needs a client of any Kubernetes API server and a container runtime. It stops when
-//! its shutdown token is cancelled and leaves all containers running, unless the host is shutting down too
-//! ([`shutdown`]).
+//! its shutdown token is cancelled and leaves all containers running, unless the host is shutting down or a halt
+//! is requested ([`shutdown`]).
 
 mod build_node;
 mod builds;

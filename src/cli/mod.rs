@@ -20,7 +20,7 @@ use rkube_admin::args::{
 };
 use rkube_api::duration::parse_flag;
 use rkube_apiserver::settings::ELECTION_TIMEOUTS;
-use rkube_install::args::{CleanupArgs, InstallArgs};
+use rkube_install::args::{CleanupArgs, InstallArgs, StopArgs};
 use rkube_node::NodeArgs;
 use rkube_up::args::{NodeInitArgs, UpArgs, UpNodeCommand};
 use std::net::IpAddr;
@@ -83,17 +83,22 @@ pub enum Command {
     /// Restart the service with this version of the binary; containers keep running
     Upgrade,
     /// Stop the service until the next boot; containers keep running
+    #[command(mut_arg("force", |force| force.requires("all")))]
     Stop {
         /// Also stop the containers and remove their mounts, network devices, firewall rules and
         /// cgroups
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        stop: StopArgs,
     },
     /// Stop the service and its containers, and remove the service
     Uninstall {
         /// Also delete the configuration and all data, including volumes and cluster state
         #[arg(long)]
         delete_data: bool,
+        #[command(flatten)]
+        stop: StopArgs,
     },
     /// Manage the join tokens for nodes and control plane members
     #[command(subcommand)]

@@ -194,10 +194,26 @@ impl Cluster {
     /// Sends SIGINT and asserts that everything is cleaned up.
     pub fn stop_and_check_cleanup(&self) {
         let Some(mut child) = self.up.lock().unwrap().take() else { return };
-        send_signal(&child, "INT").ok();
+        self.interrupt(&mut child);
         let status = eventually("rkube up ends", 60, || child.try_wait().expect("a child"));
         assert!(status.success(), "{status}: {}", self.up_log());
         self.assert_nothing_left();
+    }
+
+    /// Presses Ctrl-C, and again if `rkube up` waits for containers that ignore SIGTERM.
+    fn interrupt(&self, up: &mut Child) {
+        send_signal(up, "INT");
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let is_stopping = poll_until(deadline, Duration::from_millis(20), || {
+            if self.up_log().contains("Ctrl-C kills them") {
+                send_signal(up, "INT");
+                return true;
+            }
+            !matches!(up.try_wait(), Ok(None))
+        });
+        if !is_stopping {
+            let _ = up.kill();
+        }
     }
 
     /// Kills all of `rkube up` with SIGKILL.
@@ -236,7 +252,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Some(mut child) = self.up.lock().ok().and_then(|mut up| up.take()) {
-            send_signal(&child, "INT");
+            self.interrupt(&mut child);
             let _ = child.wait();
         }
     }

@@ -48,6 +48,7 @@ const OTHER_NAMES: &[&str] = &[
     "rkube.dev/restart-round",
     "rkube.io/cluster-id",
     "rkube.io/resources",
+    "rkube.io/stop-signal",
     "rkube.io/volume-mounts",
 ];
 

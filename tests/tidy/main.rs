@@ -144,6 +144,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "rkube-hollow",
             "rkube-kubelet",
             "rkube-net",
+            "rkube-node",
             "rkube-process",
             "rkube-runtime",
             "rkube-transport",

@@ -1,4 +1,4 @@
-//! The arguments of `rkube install` and `rkube cleanup`.
+//! The arguments of `rkube install`, and of the commands that stop containers.
 
 use clap::{Args, ValueEnum};
 use rkube_admin::args::DataDir;
@@ -48,7 +48,20 @@ pub struct CleanupArgs {
     #[arg(long, env = "RKUBE_CGROUP_ROOT", default_value = "/rkube")]
     #[arg(value_name = "CGROUP")]
     pub cgroup_root: String,
-    /// Also delete the data directory, including volumes and cluster state
+    /// Also delete rkube's files in the data directory, including volumes and cluster state
     #[arg(long)]
     pub delete_data: bool,
+    /// Confirm --delete-data for the data of `rkube server` or `rkube agent`
+    #[arg(long, requires = "delete_data")]
+    pub yes: bool,
+    #[command(flatten)]
+    pub stop: StopArgs,
+}
+
+/// How a command stops containers.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct StopArgs {
+    /// Kill the containers instead of giving them their grace periods
+    #[arg(long)]
+    pub force: bool,
 }

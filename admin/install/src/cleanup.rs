@@ -1,171 +1,158 @@
-//! `rkube cleanup`: stops everything that rkube runs on this machine for a data directory and reverts its changes to
-//! the machine. The data is kept unless `--delete-data` is set.
+//! Stops everything that rkube runs on this machine for a data directory, reverts its changes to the machine, and
+//! optionally deletes its data.
 //!
 //! rkube's resources are identified by that directory and by names that only rkube uses. In Docker or another
 //! containerd, only the node's own pods are touched.
 
-use crate::args::CleanupArgs;
-use anyhow::{Context, Result, bail, ensure};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
-use rkube_admin::args::DATA_DIR;
-use rkube_admin::config_file;
-use rkube_kubelet::host::processes::{self, Process};
-use rkube_node::clear_node;
-use rkube_up::LOCK_FILE;
+use crate::args::StopArgs;
+use crate::processes::{Users, absolute};
+use crate::systemd::systemctl;
+use anyhow::{Context, Result, ensure};
+use rkube_admin::data_dir::{Contents, Owner, lock_out_up, lock_store};
+use rkube_api::terminal;
+use rkube_node::{Halt, clear_node};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::timeout;
 
-/// How long `rkube` may take to exit after SIGTERM. `rkube up` stops its nodes in this time.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long `rkube up` may take to stop before the user is notified.
+const NOTICE_DELAY: Duration = Duration::from_secs(5);
 
-/// Runs the cleanup and prints what it did.
-pub async fn run(args: CleanupArgs) -> Result<()> {
-    let dir = absolute(&args.data.data_dir)?;
-    let user = nix::unistd::geteuid();
-    ensure!(
-        user.is_root() || dir.metadata().is_ok_and(|dir| dir.uid() == user.as_raw()),
-        "rkube cleanup must be run as root, because {} is not a directory of this user",
-        dir.display()
-    );
-    let mut done = stop_rkube(&dir).await?;
-    // The cluster of any other user leaves nothing outside of its directory and its cgroup.
-    if user.is_root() {
-        done.extend(rkube_up::remove_leftovers(&dir).await?);
-        done.extend(clear_node(&dir.join("agent"), &args.cgroup_root, args.delete_data).await?);
-    }
-    if args.delete_data && dir.exists() {
-        rkube_up::remove_dir(&dir)
-            .with_context(|| format!("failed to remove {}", dir.display()))?;
-        done.push(format!("removed {}", dir.display()));
-    }
-    if done.is_empty() {
-        done.push("nothing to clean up: rkube is not running and left nothing behind".into());
-    }
-    done.iter().for_each(|line| println!("{line}"));
-    if dir.exists() && !args.delete_data {
-        println!("the data is kept in {} (--delete-data removes it)", dir.display());
-    }
-    Ok(())
+pub struct Cleanup {
+    pub dir: PathBuf,
+    pub owner: Owner,
+    cgroup_root: String,
+    force: bool,
+    /// Whether the installed service uses the directory.
+    is_service: bool,
 }
 
-/// Stops every `rkube up`, `server` and `agent` that uses this data directory, and kills those that do not exit in
-/// time.
-async fn stop_rkube(dir: &Path) -> Result<Vec<String>> {
-    let running: Vec<Process> =
-        processes::all().into_iter().filter(|process| uses_data_dir(process, dir)).collect();
-    let pids: Vec<i32> = running.iter().map(|process| process.pid).collect();
-    for pid in &pids {
-        let _ = kill(Pid::from_raw(*pid), Signal::SIGTERM);
+impl Cleanup {
+    pub fn new(dir: &Path, cgroup_root: &str, args: StopArgs) -> Result<Self> {
+        let dir = absolute(dir)?;
+        let user = nix::unistd::geteuid();
+        ensure!(
+            user.is_root() || dir.metadata().is_ok_and(|dir| dir.uid() == user.as_raw()),
+            "rkube cleanup must be run as root, because {} is not a directory of this user",
+            dir.display()
+        );
+        let owner = Contents::of(&dir)?.owner;
+        Ok(Cleanup {
+            dir,
+            owner,
+            cgroup_root: cgroup_root.into(),
+            force: args.force,
+            is_service: false,
+        })
     }
-    let began = Instant::now();
-    let any_running = || processes::all().iter().any(|process| pids.contains(&process.pid));
-    while !pids.is_empty() && any_running() && began.elapsed() < SHUTDOWN_TIMEOUT {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let left = processes::kill_and_wait(&pids);
-    if !left.is_empty() {
-        bail!("failed to stop rkube: processes {left:?} are still running");
-    }
-    let name = |process: &Process| {
-        let verb = subcommand(&process.arguments).unwrap_or_default();
-        format!("stopped `rkube {verb}` (process {})", process.pid)
-    };
-    Ok(running.iter().map(name).collect())
-}
 
-/// Whether a process is an rkube whose data directory is `dir`. Processes in other PID namespaces (containers, nodes of
-/// `rkube up`) are excluded, because their paths may refer to other directories.
-fn uses_data_dir(process: &Process, dir: &Path) -> bool {
-    let own = std::env::current_exe().ok();
-    let own = own.as_deref().and_then(Path::file_name).and_then(|name| name.to_str());
-    let is_rkube = process.program() == "rkube" || own == Some(process.program());
-    if !is_rkube || subcommand(&process.arguments).is_none() {
-        return false;
+    /// Also stops the installed service.
+    pub fn of_service(self) -> Self {
+        Cleanup { is_service: true, ..self }
     }
-    let pid_namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let proc = PathBuf::from(format!("/proc/{}", process.pid));
-    let environment = std::fs::read(proc.join("environ")).unwrap_or_default();
-    let cwd = std::fs::read_link(proc.join("cwd")).unwrap_or_default();
-    let named = data_dir(&process.arguments, &cwd, &String::from_utf8_lossy(&environment));
-    let is_named = |named: &Path| absolute(&cwd.join(named)).is_ok_and(|named| named == dir);
-    let has_lock = || process.open_files().any(|file| file == dir.join(LOCK_FILE));
-    pid_namespace("self") == pid_namespace(&process.pid.to_string())
-        && match named {
-            Some(named) => is_named(&named),
-            // The default of `rkube up` depends on its user.
-            None if subcommand(&process.arguments) == Some("up") => has_lock(),
-            None => is_named(Path::new(DATA_DIR)),
+
+    /// Runs the cleanup and prints what it did.
+    pub async fn run(&self, delete_data: bool) -> Result<()> {
+        let users = Users::of(&self.dir)?;
+        if self.force {
+            self.stop_service_later()?;
+            users.kill()?;
+        } else if self.owner == Owner::Up && !self.is_service {
+            stop_up(&users).await?;
+        } else {
+            let halted = self.halt_node(&users).await;
+            halted.context("failed to stop the containers gracefully; --force kills them")?;
         }
-}
-
-fn subcommand(arguments: &[String]) -> Option<&str> {
-    let verbs = ["up", "server", "agent"];
-    arguments.iter().skip(1).map(String::as_str).find(|argument| verbs.contains(argument))
-}
-
-/// Determines an rkube's data directory from its command line, working directory and environment, unless it is
-/// the default.
-fn data_dir(arguments: &[String], cwd: &Path, environment: &str) -> Option<PathBuf> {
-    let variable = |name: &str| {
-        environment.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
-    };
-    let arguments = arguments.iter().map(Into::into).collect();
-    let is_set = |key: &str| key == "data-dir" && variable("RKUBE_DATA_DIR").is_some();
-    let expanded = config_file::expand_for(arguments, cwd, is_set);
-    let expanded = expanded.unwrap_or_default();
-    let mut all = expanded.iter().map(|argument| argument.to_string_lossy());
-    let mut named = None;
-    while let Some(argument) = all.next() {
-        match argument.strip_prefix("--data-dir") {
-            Some("") => named = all.next().map(|value| value.into_owned()),
-            Some(value) => named = value.strip_prefix('=').map(String::from),
-            None => {}
+        if self.is_service {
+            systemctl(&["stop", "rkube"])?;
         }
+        let mut done = users.describe_stopped();
+        // The cluster of any other user leaves nothing outside of its directory and its cgroup.
+        if nix::unistd::geteuid().is_root() {
+            done.extend(rkube_up::remove_leftovers(&self.dir).await?);
+            // Beside `rkube up`, the host's pod network and cgroup belong to another cluster.
+            if self.owner != Owner::Up {
+                done.extend(clear_node(&self.node_dir(), &self.cgroup_root, delete_data).await?);
+            }
+        }
+        if delete_data {
+            done.extend(self.delete_data()?);
+        }
+        if done.is_empty() {
+            done.push("nothing to clean up: rkube is not running and left nothing behind".into());
+        }
+        done.iter().for_each(|line| println!("{line}"));
+        if self.owner != Owner::Nobody && !delete_data {
+            println!("the data is kept in {} (--delete-data removes it)", self.dir.display());
+        }
+        Ok(())
     }
-    named.as_deref().or(variable("RKUBE_DATA_DIR")).map(Into::into)
+
+    fn node_dir(&self) -> PathBuf {
+        self.dir.join("agent")
+    }
+
+    /// Keeps systemd from restarting the service when its process exits.
+    fn stop_service_later(&self) -> Result<()> {
+        if self.is_service {
+            systemctl(&["stop", "--no-block", "rkube"])?;
+        }
+        Ok(())
+    }
+
+    /// Stops a server or an agent, and gives its containers their grace periods.
+    async fn halt_node(&self, users: &Users) -> Result<()> {
+        let halt = Halt::request(&self.node_dir())?;
+        let agent_timeout = halt.agent_timeout().await?;
+        self.stop_service_later()?;
+        users.terminate();
+        let stop_containers = async {
+            if let Ok(exited) = timeout(agent_timeout, users.until_exited()).await {
+                exited?;
+            }
+            users.kill()?;
+            halt.stop_remaining().await
+        };
+        halt.with_notice(stop_containers, |waiting| println!("{waiting}; --force kills them")).await
+    }
+
+    /// Deletes rkube's entries, and the directory if it has no others.
+    fn delete_data(&self) -> Result<Option<String>> {
+        let dir = self.dir.display();
+        if self.owner == Owner::Nobody {
+            let has_files = !Contents::of(&self.dir)?.foreign.is_empty();
+            return Ok(
+                has_files.then(|| format!("{dir} has no data of rkube; nothing was deleted"))
+            );
+        }
+        // A process in another PID namespace, such as that of a container, has not been stopped.
+        let _up = lock_out_up(&self.dir)?;
+        let _store = lock_store(&self.dir)?;
+        let contents = Contents::of(&self.dir)?;
+        ensure!(
+            contents.owner == Owner::Up || self.owner == Owner::Machine,
+            "a server or an agent has started to use {dir}; nothing was deleted"
+        );
+        contents.own().iter().try_for_each(|path| rkube_up::remove_entry(path))?;
+        if !contents.foreign.is_empty() {
+            let kept = terminal::escape(&Vec::from_iter(contents.foreign).join(", "));
+            return Ok(Some(format!("removed rkube's data from {dir}, and kept {kept}")));
+        }
+        // The directory or one of its entries may be a mount point.
+        Ok(Some(match std::fs::remove_dir(&self.dir) {
+            Ok(()) => format!("removed {dir}"),
+            Err(_) => format!("removed rkube's data from {dir}"),
+        }))
+    }
 }
 
-/// Resolves symbolic links, to match the paths of running processes. A missing path is only made absolute.
-fn absolute(path: &Path) -> Result<PathBuf> {
-    let canonical = path.canonicalize().or_else(|_| std::path::absolute(path));
-    canonical.with_context(|| format!("failed to resolve the data directory {}", path.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_dir_is_parsed_from_every_argument_form() {
-        let of = |line: &str, environment| {
-            let arguments: Vec<String> = line.split(' ').map(String::from).collect();
-            let dir = data_dir(&arguments, &std::env::temp_dir(), environment);
-            dir.map_or("default".into(), |dir| dir.display().to_string())
-        };
-        assert_eq!(of("rkube server", "A=b\0"), "default");
-        assert_eq!(of("rkube server --data-dir /a --secure-port 1", ""), "/a");
-        assert_eq!(of("rkube agent --data-dir=/b", "RKUBE_DATA_DIR=/c\0"), "/b");
-        assert_eq!(of("rkube agent", "A=b\0RKUBE_DATA_DIR=/c\0"), "/c");
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), "data-dir: /d\n").unwrap();
-        assert_eq!(of(&format!("rkube --config {} server", file.path().display()), ""), "/d");
-        let relative =
-            format!("rkube server --config {}", file.path().file_name().unwrap().display());
-        assert_eq!(of(&relative, ""), "/d");
-        assert_eq!(of(&relative, "RKUBE_DATA_DIR=/c\0"), "/c");
+/// Stops `rkube up`, which gives its containers their grace periods and limits its own wait.
+async fn stop_up(users: &Users) -> Result<()> {
+    users.terminate();
+    if let Ok(exited) = timeout(NOTICE_DELAY, users.until_exited()).await {
+        return exited;
     }
-
-    #[test]
-    fn only_long_running_subcommands_are_recognized() {
-        let of = |line: &str| {
-            let arguments: Vec<String> = line.split(' ').map(String::from).collect();
-            subcommand(&arguments).map(String::from)
-        };
-        assert_eq!(of("rkube --log debug up --nodes 3").as_deref(), Some("up"));
-        assert_eq!(of("rkube node start node-1"), None);
-        assert_eq!(of("rkube cleanup"), None);
-    }
+    println!("waiting for `rkube up` to stop its containers; --force kills them");
+    users.until_exited().await
 }

@@ -3,15 +3,18 @@
 //! The unit file records the installed role, so it is also written on machines without systemd.
 
 pub mod args;
-pub mod cleanup;
+mod cleanup;
+mod processes;
 mod programs;
 mod systemd;
 
 pub use systemd::service_directory_and_role;
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use args::{CleanupArgs, InstallArgs, Role};
+use args::{CleanupArgs, InstallArgs, Role, StopArgs};
+use cleanup::Cleanup;
 use rkube_admin::args::DataDir;
+use rkube_admin::data_dir::Owner;
 use rkube_admin::{client, member, token};
 use rkube_doctor::{Nodes, Setup};
 use rkube_node::NodeArgs;
@@ -141,14 +144,13 @@ pub async fn upgrade(parse: ParseService) -> Result<()> {
     service.start(false).await
 }
 
-/// Runs `rkube stop`.
-pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
-    // Stop the service before parsing the configuration, which may be invalid.
+/// Runs `rkube stop`, with `--all` if `all` is set.
+pub async fn stop(all: Option<StopArgs>, parse: ParseService) -> Result<()> {
     installed_role()?;
-    systemctl(&["stop", "rkube"])?;
-    if all {
-        return Service::installed(parse)?.clean(false).await;
+    if let Some(args) = all {
+        return Service::installed(parse)?.cleanup(args)?.run(false).await;
     }
+    systemctl(&["stop", "rkube"])?;
     ensure!(
         systemd::is_running(),
         "this machine has no systemd: stop rkube with the init system or shell that started it"
@@ -160,10 +162,10 @@ pub async fn stop(all: bool, parse: ParseService) -> Result<()> {
 }
 
 /// Runs `rkube uninstall`.
-pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
+pub async fn uninstall(delete_data: bool, args: StopArgs, parse: ParseService) -> Result<()> {
     let service = Service::installed(parse)?;
-    systemctl(&["disable", "--now", "rkube"])?;
-    service.clean(delete_data).await?;
+    systemctl(&["disable", "rkube"])?;
+    service.cleanup(args)?.run(delete_data).await?;
     remove_empty_dirs(&service.node.kubelet.kubelet_root_dir);
     for file in
         [UNIT_FILE.into()].into_iter().chain(programs::copies()).filter(|file| file.exists())
@@ -183,6 +185,26 @@ pub async fn uninstall(delete_data: bool, parse: ParseService) -> Result<()> {
         let _ = std::fs::remove_dir(CONFIG_DIR);
     }
     Ok(())
+}
+
+/// Runs `rkube cleanup`.
+pub async fn cleanup(args: CleanupArgs, parse: ParseService) -> Result<()> {
+    let cleanup = Cleanup::new(&args.data.data_dir, &args.cgroup_root, args.stop)?;
+    let dir = cleanup.dir.display();
+    if cleanup.owner == Owner::Machine {
+        if nix::unistd::geteuid().is_root() && systemd::is_running() && systemd::role().is_some() {
+            ensure!(
+                Service::installed(parse)?.cleanup(args.stop)?.dir != cleanup.dir,
+                "{dir} belongs to the installed service; nothing was changed. Use `rkube stop --all` or `rkube uninstall`"
+            );
+        }
+        ensure!(
+            args.yes || !args.delete_data,
+            "{dir} holds the data of `rkube server` or `rkube agent`, not of `rkube up`; nothing was changed. To delete \
+             its cluster state and volumes, add --yes"
+        );
+    }
+    cleanup.run(args.delete_data).await
 }
 
 /// Removes the directories that a node shares with plugins and other runtimes, if they are empty.
@@ -339,13 +361,9 @@ impl Service {
         Ok(())
     }
 
-    async fn clean(&self, delete_data: bool) -> Result<()> {
-        cleanup::run(CleanupArgs {
-            data: self.data.clone(),
-            cgroup_root: self.node.kubelet.cgroup_root.clone(),
-            delete_data,
-        })
-        .await
+    fn cleanup(&self, args: StopArgs) -> Result<Cleanup> {
+        let cleanup = Cleanup::new(&self.data.data_dir, &self.node.kubelet.cgroup_root, args)?;
+        Ok(cleanup.of_service())
     }
 }
 

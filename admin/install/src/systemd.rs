@@ -33,7 +33,7 @@ ExecStart={command}
 Restart=always
 RestartSec=3
 # At a shutdown it ends its pods first; see --shutdown-grace.
-TimeoutStopSec=120
+TimeoutStopSec=660
 # Containers outlive a restart, and one that is short of memory is no reason for one.
 KillMode=process
 OOMPolicy=continue

@@ -20,7 +20,7 @@ pub struct UpArgs {
     #[arg(value_name = "N")]
     pub nodes: u8,
     /// Delete the previous run's cluster state, node data and logs from the data directory before
-    /// starting
+    /// starting; never deletes the data of a server or an agent
     #[arg(long)]
     pub fresh: bool,
     /// Simulate the nodes: pods are reported as running, but no container starts. Needs no

@@ -10,13 +10,14 @@ use crate::names::Names;
 use crate::node::{AgentSettings, Node};
 use crate::outside::Outside;
 use crate::process::{Process, own_program};
-use crate::progress::Progress;
+use crate::progress::{self, Progress};
 use crate::registry::Registry;
 use crate::resolver::Resolver;
 use crate::rootless;
 use crate::simulation::Simulation;
 use crate::welcome::{Welcome, Workload};
 use anyhow::{Context, Result, anyhow, bail};
+use futures::future::join_all;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node as NodeObject, NodeCondition};
 use kube::{Api, Client, ResourceExt};
@@ -32,6 +33,7 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -308,7 +310,10 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
             return Ok(format!("{name} {}", simulation.execute(client, *verb, node.index).await?));
         }
         match verb {
-            Verb::Stop => node.stop().await,
+            Verb::Stop => {
+                node.halt(progress::print).await?;
+                node.power_off().await;
+            }
             Verb::Kill => node.kill().await,
             Verb::Start => {
                 let host = self.host.as_ref().context("the node network is not set up")?;
@@ -355,10 +360,11 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
     /// Stops all processes and reverts the changes to the host.
     pub async fn stop(&mut self) {
         self.simulation = None;
-        if self.host.is_some() {
-            futures::future::join_all(self.nodes.iter_mut().map(Node::stop)).await;
-        }
+        // The control plane would evict the pods of the nodes that have stopped, while it waits for the others.
         self.control_plane.stop().await;
+        if self.host.is_some() {
+            self.stop_nodes().await;
+        }
         if let Some(mut registry) = self.registry.take() {
             registry.process.stop(Duration::from_secs(5)).await;
         }
@@ -367,6 +373,24 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
         }
         if let Some((mut slirp, _)) = self.rootless.take() {
             slirp.kill().await;
+        }
+    }
+
+    /// Gives all containers their grace periods, unless the user presses Ctrl-C again.
+    async fn stop_nodes(&mut self) {
+        let notify = |waiting: &str| progress::print(&format!("{waiting}; Ctrl-C kills them"));
+        let halts = self.nodes.iter_mut().map(|node| node.halt(notify));
+        tokio::select! {
+            outcomes = join_all(halts) => {
+                for error in outcomes.into_iter().filter_map(Result::err) {
+                    progress::print(&format!("warning: {error:#}"));
+                }
+                join_all(self.nodes.iter_mut().map(Node::power_off)).await;
+            }
+            Some(()) = async { signal(SignalKind::interrupt()).ok()?.recv().await } => {
+                progress::print("\nkilling the containers");
+                join_all(self.nodes.iter_mut().map(Node::kill)).await;
+            }
         }
     }
 }

@@ -1,20 +1,19 @@
 //! The data directory of `rkube up`: its lock, and whether its cluster is simulated.
 
 use crate::args::UpArgs;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::fcntl::{Flock, FlockArg};
+use rkube_admin::data_dir::{Contents, Owner, SIMULATED, UP_LOCK, lock_store};
 use std::fs::File;
 use std::path::Path;
 
-/// The file that a running `rkube up` keeps open and locked.
-pub const LOCK_FILE: &str = "up.lock";
-/// An empty file that marks the data of a simulated cluster.
-const SIMULATED: &str = "simulated";
-
-/// Creates the directory, and ensures that only one `rkube up` uses it.
-pub fn lock(dir: &Path) -> Result<Flock<File>> {
+/// Creates the directory, marks it as that of `rkube up`, and ensures that only one `rkube up` uses it.
+pub fn lock(args: &UpArgs) -> Result<Flock<File>> {
+    let dir = &args.data.data_dir;
+    let accepts_restored = !args.fresh && !args.simulate;
+    Contents::of(dir)?.check_for_up(accepts_restored)?;
     std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    let path = dir.join(LOCK_FILE);
+    let path = dir.join(UP_LOCK);
     let file =
         File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
     match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -59,14 +58,20 @@ pub fn prepare(args: &UpArgs) -> Result<()> {
 
 /// Removes the files of an earlier run, and leaves other files in the directory.
 fn remove_previous_data(dir: &Path) -> Result<()> {
-    for name in ["server", "nodes", "registry", "logs", "admin.kubeconfig"] {
-        let path = dir.join(name);
-        let removed = match std::fs::metadata(&path) {
-            Ok(meta) if meta.is_dir() => crate::rootless::remove_dir(&path),
-            Ok(_) => std::fs::remove_file(&path).map_err(Into::into),
-            Err(_) => Ok(()),
-        };
-        removed.with_context(|| format!("failed to remove {}", path.display()))?;
-    }
-    Ok(())
+    let contents = Contents::of(dir)?;
+    ensure!(contents.owner == Owner::Up, "{} is in use by a server or an agent", dir.display());
+    let _store = lock_store(dir)?;
+    contents.own().iter().filter(|path| !path.ends_with(UP_LOCK)).try_for_each(|path| remove(path))
+}
+
+/// Removes an entry of a data directory. The target of a symbolic link stays.
+pub fn remove(path: &Path) -> Result<()> {
+    let attempt = || {
+        if path.symlink_metadata()?.is_dir() {
+            crate::rootless::remove_dir(path)
+        } else {
+            Ok(std::fs::remove_file(path)?)
+        }
+    };
+    attempt().with_context(|| format!("failed to remove {}", path.display()))
 }

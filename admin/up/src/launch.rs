@@ -28,7 +28,7 @@ impl Launch {
             !(args.simulate && args.network.families().has(Family::V6)),
             "simulated pods have only IPv4 addresses; use --simulate without IPv6"
         );
-        let lock = data_dir::lock(&args.data.data_dir)?;
+        let lock = data_dir::lock(&args)?;
         args.data.data_dir = args.data.data_dir.canonicalize()?;
         if args.secure_port == 0 {
             args.secure_port = localhost::free_port().context("failed to find a free port")?;

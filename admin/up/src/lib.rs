@@ -35,9 +35,9 @@ mod simulation;
 mod welcome;
 
 pub use control::command as node_command;
-pub use data_dir::LOCK_FILE;
+pub use data_dir::remove as remove_entry;
 pub use launch::Launch;
-pub use rootless::{remove_dir, remove_dir_in_user_namespace};
+pub use rootless::remove_dir_in_user_namespace;
 
 use anyhow::{Result, anyhow};
 use args::UpArgs;
@@ -103,7 +103,9 @@ async fn run_cluster(launch: &Launch) -> Result<ExitCode> {
     };
     let again = names.command(if args.simulate { "up --simulate" } else { "up" });
     if !is_quiet {
-        println!("\nstopping: the data directory is kept, and the next `{again}` reuses it");
+        progress::print(&format!(
+            "\nstopping: the data directory is kept, and the next `{again}` reuses it"
+        ));
     }
     cluster.stop().await;
     outcome

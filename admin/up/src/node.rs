@@ -4,8 +4,11 @@ use crate::host::Host;
 use crate::names::{NODE_PREFIX, Names};
 use crate::process::{ParentDeathSignal, Process, StartRequest, own_program};
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use rkube_api::family::Dual;
 use rkube_kubelet::host::oci_runtime::OciRuntime;
+use rkube_node::Halt;
 use rkube_transport::proxy::no_proxy_with;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -152,11 +155,26 @@ impl Node {
         Ok(())
     }
 
-    /// Stops the node gracefully with SIGTERM.
-    pub async fn stop(&mut self) {
+    /// Gives the node's containers their stop signals and grace periods. If they are slow, `notify` receives their names.
+    pub async fn halt(&mut self, notify: impl Fn(&str)) -> Result<()> {
+        let halt = Halt::request(&self.names.node_dir(&self.name).join("agent"))?;
+        let stop_containers = async {
+            if !halt.has_containers().await? {
+                return Ok(());
+            }
+            if let Some(nsenter) = &mut self.agent {
+                stop_agent(nsenter, halt.agent_timeout().await?).await;
+            }
+            halt.stop_remaining().await
+        };
+        let halted = halt.with_notice(stop_containers, notify).await;
+        halted.with_context(|| format!("failed to stop the containers of {} gracefully", self.name))
+    }
+
+    /// Stops the node's remaining processes, such as containerd, with SIGTERM.
+    pub async fn power_off(&mut self) {
         if self.init_pid > 0 {
-            let pid = nix::unistd::Pid::from_raw(self.init_pid);
-            let _ = nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM);
+            let _ = kill(Pid::from_raw(self.init_pid), Signal::SIGTERM);
         }
         if let Some(init) = &mut self.init
             && tokio::time::timeout(Duration::from_secs(5), init.wait()).await.is_err()
@@ -204,6 +222,15 @@ impl Node {
         let start = self.names.command(&format!("node start {name}"));
         let advice = format!("its containers keep running; `{start}` starts it again");
         Some(format!("the agent of {name} exited ({status}); {advice}\n{log_tail}"))
+    }
+}
+
+/// Sends SIGTERM to the agent, and SIGKILL after `timeout`. `nsenter` forwards no signal, and exits with its child.
+async fn stop_agent(nsenter: &mut Process, timeout: Duration) {
+    let Some(agent) = nsenter.id().and_then(|pid| only_child(pid.as_raw())) else { return };
+    let _ = kill(Pid::from_raw(agent), Signal::SIGTERM);
+    if tokio::time::timeout(timeout, nsenter.wait()).await.is_err() {
+        let _ = kill(Pid::from_raw(agent), Signal::SIGKILL);
     }
 }
 

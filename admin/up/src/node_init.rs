@@ -1,6 +1,6 @@
 //! The init process (PID 1) of a node of `rkube up`.
 //!
-//! It sets up the node's mounts, prints `ready`, and then reaps orphaned processes. SIGTERM stops the node gracefully.
+//! It sets up the node's mounts, prints `ready`, and then reaps orphaned processes. It forwards SIGTERM to all processes.
 //! If this process exits for any reason, the kernel kills the node's other processes.
 
 use crate::args::NodeInitArgs;

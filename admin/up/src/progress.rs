@@ -37,3 +37,10 @@ impl Progress {
         }
     }
 }
+
+/// Prints a line while the cluster stops. `println!` would panic if the terminal or the pipe is closed, and so kill the
+/// containers.
+pub fn print(line: &str) {
+    use std::io::Write;
+    let _ = writeln!(std::io::stdout(), "{line}");
+}

@@ -12,6 +12,7 @@ mod conditions;
 mod containerd;
 mod external_runtime;
 mod files;
+mod halt;
 mod health;
 pub mod host;
 mod ingress;
@@ -33,5 +34,6 @@ mod serving;
 
 pub use clear::clear_node;
 pub use clone::ensure_original;
+pub use halt::Halt;
 pub use node::{Node, NodeArgs};
 pub use rkube_ingress::handover::STOP_TIMEOUT as PROXY_STOP_TIMEOUT;

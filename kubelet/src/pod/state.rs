@@ -41,6 +41,8 @@ pub enum Ending {
     /// The node is shutting down. Unlike an evicted pod, the pod is Failed only once its containers have exited.
     /// A pod with kept containers does not fail, and continues after the next boot.
     Shutdown,
+    /// The node is stopped on a host that keeps running. The pod does not fail, and continues with the next agent.
+    Halt,
 }
 
 /// The state of the image for a container's next start.
@@ -423,15 +425,16 @@ impl State {
 
     /// The node is shutting down. A pod that is already terminating keeps its reason, but its deadline is capped like
     /// the others'.
-    pub fn on_shutdown(&mut self, grace_seconds: i64, now: Timestamp) {
+    pub fn on_shutdown(&mut self, ending: Ending, grace_seconds: i64, now: Timestamp) {
         let until = after(now, grace_seconds);
         self.deadline = Some(self.deadline.map_or(until, |earlier| earlier.min(until)));
         if self.ending.is_none() && !super::status::is_terminal(self) {
             let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
-            self.ending = Some(Ending::Shutdown);
+            self.ending = Some(ending);
             let eviction =
                 Eviction { reason: "Terminated", message, grace_seconds, is_disruption: true };
-            self.eviction = if self.is_kept() { None } else { Some(eviction) };
+            let continues = self.is_kept() || ending == Ending::Halt;
+            self.eviction = if continues { None } else { Some(eviction) };
         }
     }
 

@@ -218,6 +218,7 @@ fn phase(state: &State) -> String {
             "Failed"
         } else if !has_terminated && over && !state.busy("start/") {
             match state.ending {
+                Some(Ending::Halt) => unfinished,
                 Some(Ending::Shutdown) if state.is_kept() => unfinished,
                 Some(Ending::Shutdown) => "Failed",
                 _ => ended_phase(state),

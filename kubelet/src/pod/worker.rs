@@ -60,6 +60,8 @@ pub enum PodEvent {
     Evicted(Eviction),
     /// The node is shutting down.
     Shutdown {
+        /// [`Ending::Shutdown`] or [`Ending::Halt`].
+        ending: Ending,
         /// The grace period of its containers.
         grace_seconds: i64,
         /// Dropped once nothing of the pod runs and its volumes are released.
@@ -389,8 +391,8 @@ impl Worker {
             PodEvent::VolumesChanged => self.state.on_volumes_changed(now),
             PodEvent::Restart(id) => self.state.on_restart_request(&id),
             PodEvent::Evicted(eviction) => self.on_evicted(eviction, now),
-            PodEvent::Shutdown { grace_seconds, ended, reported } => {
-                self.state.on_shutdown(grace_seconds, now);
+            PodEvent::Shutdown { ending, grace_seconds, ended, reported } => {
+                self.state.on_shutdown(ending, grace_seconds, now);
                 self.ended = Some(ended);
                 self.reported = Some(reported);
             }

@@ -4,11 +4,18 @@
 //! agent checks the reason. If the host keeps running, so do the containers. Otherwise the node reports NotReady,
 //! rejects new pods and terminates the existing ones. Unlike a logind inhibitor, this needs no D-Bus, is not bounded by
 //! logind's own limit, and works for shutdowns that bypass logind.
+//!
+//! A [`HaltRequest`] has the same effect on a host that keeps running. Each pod then gets its whole grace period, and
+//! does not fail, so that it continues with the next agent.
 
+mod request;
 mod stages;
+
+pub use request::HaltRequest;
 
 use crate::config::KubeletConfig;
 use crate::context::{Context, ShutdownState};
+use crate::pod::state::Ending;
 use crate::pod::worker::{PodEvent, WorkerMessage};
 use futures::future::{join, join_all};
 use rkube_runtime::EventType;
@@ -26,21 +33,26 @@ const SYSTEMD_CHECK: &str = r#"test "$(systemctl is-system-running)" = stopping"
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of a report to the API server, which may be shutting down too.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a halt waits for that report before the pods terminate. `rkube up` has stopped its API server by then.
+const HALT_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for the last update of standby copies, without which a failover would lose writes.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Added to a stage's grace period, for SIGKILL and for releasing volumes.
 const CLEANUP_MARGIN: Duration = Duration::from_secs(4);
 
-/// The maximum time that the kubelet needs for its pods if it is stopped now; zero unless the host is shutting down.
+/// The maximum time that the kubelet needs for its pods if it is stopped now; zero if they keep running. The process that
+/// requests a halt limits its duration.
 pub async fn time_needed(config: &KubeletConfig) -> Duration {
-    if !is_host_shutting_down(config).await {
-        return Duration::ZERO;
+    match ending_of_pods(config).await {
+        None => return Duration::ZERO,
+        Some(Ending::Halt) => return Duration::MAX,
+        Some(_) => {}
     }
     let stages = config.shutdown_grace.iter().map(|(_, seconds)| stage_limit(*seconds));
     CHECK_TIMEOUT + REPORT_TIMEOUT + stages.sum::<Duration>() + REPORT_TIMEOUT + COPY_TIMEOUT
 }
 
-/// Cancels `done` after `stop`: at once, or after the pods have terminated if the host is shutting down.
+/// Cancels `done` after `stop`: at once, or after the pods have terminated.
 pub(crate) async fn handle_stop(
     (stop, done): (CancellationToken, CancellationToken),
     context: Arc<Context>,
@@ -48,13 +60,26 @@ pub(crate) async fn handle_stop(
 ) {
     let _done = done.drop_guard();
     stop.cancelled().await;
-    if is_host_shutting_down(&context.config).await {
-        announce(&context).await;
-        terminate_pods(&context, &orders).await;
+    if let Some(ending) = ending_of_pods(&context.config).await {
+        let report_timeout =
+            if ending == Ending::Halt { HALT_REPORT_TIMEOUT } else { REPORT_TIMEOUT };
+        announce(&context, report_timeout).await;
+        terminate_pods(&context, &orders, ending).await;
         if timeout(COPY_TIMEOUT, crate::storage::standby::upkeep::flush(&context)).await.is_err() {
             tracing::warn!("timed out updating the standby copies of volumes");
         }
     }
+}
+
+/// How the pods end if the agent stops now; `None` if they keep running.
+async fn ending_of_pods(config: &KubeletConfig) -> Option<Ending> {
+    match HaltRequest::exists(&config.data_dir) {
+        Ok(true) => return Some(Ending::Halt),
+        Ok(false) => {}
+        // The requesting process stops the containers that remain.
+        Err(error) => tracing::warn!(%error, "failed to check whether a halt is requested"),
+    }
+    is_host_shutting_down(config).await.then_some(Ending::Shutdown)
 }
 
 /// Whether the host is shutting down. False if in doubt, because terminated pods do not come back.
@@ -77,13 +102,13 @@ async fn is_host_shutting_down(config: &KubeletConfig) -> bool {
 }
 
 /// Reports NotReady before any pod terminates, so that replacements are scheduled elsewhere.
-async fn announce(context: &Context) {
+async fn announce(context: &Context, report_timeout: Duration) {
     tracing::info!("the node is shutting down; terminating its pods");
     let message = "The node is shutting down; terminating its pods.";
     context.recorder.node(&context.config.node_name, EventType::Normal, "Shutdown", message);
     context.shutdown.send_replace(ShutdownState::Unreported);
     let mut shutdown_state = context.shutdown.subscribe();
-    if timeout(REPORT_TIMEOUT, shutdown_state.wait_for(|state| *state == ShutdownState::Reported))
+    if timeout(report_timeout, shutdown_state.wait_for(|state| *state == ShutdownState::Reported))
         .await
         .is_err()
     {
@@ -91,17 +116,19 @@ async fn announce(context: &Context) {
     }
 }
 
-async fn terminate_pods(context: &Context, orders: &mpsc::Sender<WorkerMessage>) {
+async fn terminate_pods(context: &Context, orders: &mpsc::Sender<WorkerMessage>, ending: Ending) {
+    let into_stages = if ending == Ending::Halt { stages::without_limits } else { stages::of };
     let mut reports = Vec::new();
-    for (priority, stage) in stages::of(&context.config.shutdown_grace, &context.known.all()) {
+    for (priority, stage) in into_stages(&context.config.shutdown_grace, &context.known.all()) {
         let all_ended = async {
             let mut ends = Vec::new();
             for (uid, grace_seconds) in stage.pods {
                 let (ended, end) = oneshot::channel();
                 let (reported, report) = oneshot::channel();
                 // A pod without a worker has nothing running. The message is dropped, which signals completion.
-                let _ =
-                    orders.send((uid, PodEvent::Shutdown { grace_seconds, ended, reported })).await;
+                let _ = orders
+                    .send((uid, PodEvent::Shutdown { ending, grace_seconds, ended, reported }))
+                    .await;
                 ends.push(end);
                 reports.push(report);
             }
@@ -112,6 +139,10 @@ async fn terminate_pods(context: &Context, orders: &mpsc::Sender<WorkerMessage>)
         if timeout(stage_limit(stage.seconds), all_ended).await.is_err() {
             tracing::warn!(priority, "not all pods terminated within the shutdown grace period");
         }
+    }
+    let is_api_unreachable = *context.shutdown.borrow() == ShutdownState::Unreported;
+    if is_api_unreachable {
+        return;
     }
     // A volume that is reported as in use here cannot be attached to another node.
     if timeout(REPORT_TIMEOUT, join(join_all(reports), context.csi.until_reported())).await.is_err()

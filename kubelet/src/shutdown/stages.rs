@@ -30,6 +30,17 @@ pub fn of(grace: &[(i32, u32)], pods: &[Arc<Pod>]) -> BTreeMap<i32, Stage> {
     stages
 }
 
+/// The same stages, in which each pod has its own grace period.
+pub fn without_limits(grace: &[(i32, u32)], pods: &[Arc<Pod>]) -> BTreeMap<i32, Stage> {
+    let unlimited = Vec::from_iter(grace.iter().map(|&(priority, _)| (priority, u32::MAX)));
+    let mut stages = of(&unlimited, pods);
+    for stage in stages.values_mut() {
+        let longest = stage.pods.iter().map(|(_, seconds)| *seconds).max().unwrap_or(0);
+        stage.seconds = u32::try_from(longest).unwrap_or(0);
+    }
+    stages
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

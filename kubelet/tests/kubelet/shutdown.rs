@@ -4,6 +4,7 @@ use crate::support::eventually;
 use crate::{Node, condition, phase};
 use rkube_cri::Call;
 use rkube_kubelet::KubeletConfig;
+use rkube_kubelet::shutdown::HaltRequest;
 use serde_json::json;
 
 /// The host counts as shutting down once the file `down` exists.
@@ -70,10 +71,34 @@ async fn pods_survive_an_agent_restart_and_terminate_by_priority_on_shutdown() {
     }
 }
 
-/// systemd's default stop timeout is 90 seconds.
+#[tokio::test]
+async fn halted_pods_get_their_whole_grace_period_and_continue_with_the_next_agent() {
+    let mut node = Node::start_with(settings).await;
+    let high = pod(&node, "high", 1000);
+    let halted = node.running(&high).await;
+    drop(HaltRequest::create(&node.dir).unwrap());
+    node.restart().await;
+    assert_eq!(stops(&node), [""; 0], "a request ends with its holder");
+
+    // A further pod shows that the new agent has listed the pods.
+    node.running(&pod(&node, "low", 0)).await;
+    let request = HaltRequest::create(&node.dir).unwrap();
+    node.stop().await;
+    drop(request);
+    assert_eq!(stops(&node), ["low 300", "high 300"]);
+    assert_eq!(phase(node.api.get(&high).as_ref()), "Running");
+
+    node.run();
+    let restarts =
+        |pod: &serde_json::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
+    node.api.until(&high, "restarted", |pod| pod.is_some_and(restarts)).await;
+    assert_ne!(node.running(&high).await, halted);
+}
+
+/// The unit that `rkube install` writes waits 660 seconds.
 #[tokio::test]
 async fn stop_time_is_needed_only_during_a_host_shutdown() {
-    for (check, seconds) in [("true", 89), ("false", 0), ("", 0)] {
+    for (check, seconds) in [("true", 644), ("false", 0), ("", 0)] {
         let config = KubeletConfig { shutdown_check: Some(check.into()), ..Default::default() };
         assert_eq!(rkube_kubelet::shutdown::time_needed(&config).await.as_secs(), seconds);
     }

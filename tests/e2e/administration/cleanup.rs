@@ -8,19 +8,62 @@ use crate::support::machine::Machine;
 pub const TESTS: &[StandaloneTest] = &[
     ("host_is_reusable_after_cleanup", clean_and_use_again),
     ("cleanup_works_with_ipv6_and_other_cni_paths", other_machine),
+    ("only_the_own_kind_of_data_is_deleted", foreign_data),
 ];
+
+fn foreign_data() {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    let assert_rejected = |script: &str, cause: &str| {
+        let error = machine.shell(script).fails();
+        assert!(error.contains(cause), "{script}: {error}");
+    };
+    let up = |flags: &str| format!("rkube up --simulate --secure-port 0 {flags} -- true");
+
+    shell("mkdir -p disk/photos own/server own/logs; touch disk/photos/a own/server/a own/logs/a");
+    shell(&up("--data-dir disk"));
+    shell(&up("--data-dir disk --fresh"));
+    assert!(shell("rkube cleanup --data-dir disk --delete-data").contains("and kept photos"));
+    assert_rejected(&up("--data-dir own --fresh"), "already has `logs`");
+    assert!(
+        shell("rkube cleanup --data-dir own --delete-data --yes").contains("nothing was deleted")
+    );
+    assert_eq!(shell("find disk own -type f | sort"), "disk/photos/a\nown/logs/a\nown/server/a\n");
+
+    // A server continues a trial in the same directory, as after `rkube install`.
+    shell(&up(""));
+    let serve = "setsid -f rkube server --no-agent --advertise-address=10.9.0.1 >>log 2>&1";
+    let until =
+        |script: &str| eventually(script, 60, || (machine.shell(script).code == 0).then_some(()));
+    shell(serve);
+    until("rkubectl create configmap precious");
+    for stop in ["rkubectl get configmap precious", "rkube cleanup"] {
+        shell(stop);
+        for command in [up(""), up("--fresh"), "rkube cleanup --delete-data".into()] {
+            assert_rejected(&command, "holds the data of `rkube server`");
+        }
+    }
+    // `flock` stands for a server in a container, which `cleanup` cannot stop.
+    assert_rejected(
+        "flock data/server/lock rkube cleanup --delete-data --yes",
+        "in use by a server",
+    );
+    shell(serve);
+    until("rkubectl get configmap precious");
+    shell("rkube cleanup --delete-data --yes; test ! -e data");
+}
 
 fn clean_and_use_again() {
     let machine = Machine::start();
     machine.serve(&[]);
     let first = machine.container_after("");
-    let output = machine.cleanup();
+    let output = machine.cleanup_with(&[]);
     assert!(
         output.contains("stopped `rkube server`") && output.contains("the data is kept"),
         "{output}"
     );
     machine.assert_nothing_left();
-    let again = machine.cleanup();
+    let again = machine.cleanup_with(&[]);
     assert!(again.starts_with("nothing to clean up"), "{again}");
 
     machine.serve(&[]);
@@ -76,7 +119,7 @@ fn other_machine() {
         &format!("--container-runtime-endpoint={own}/containerd.sock"),
     ]);
     machine.container_after(&first);
-    machine.cleanup();
+    machine.cleanup_with(&[]);
     assert_eq!(shell("ls /etc/cni/net.d"), "");
     machine.assert_nothing_left();
 }

@@ -5,6 +5,7 @@ use crate::StandaloneTest;
 use crate::cluster::demo_images;
 use crate::run::{eventually, poll_until};
 use crate::support::machine::Machine;
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 pub const TESTS: &[StandaloneTest] = &[
@@ -14,6 +15,7 @@ pub const TESTS: &[StandaloneTest] = &[
     ("node_changes_address_and_is_revoked", moved_and_revoked),
     ("installed_without_systemd_and_without_a_registry", installed),
     ("up_is_ready_when_ended_containers_are_reported", up_again),
+    ("up_stops_containers_with_their_grace_periods", up_stops_gracefully),
     ("upgraded_one_at_a_time (make test-upgrade)", upgraded),
     ("compose_project_is_taken_over (make test-upgrade)", compose_project),
 ];
@@ -310,7 +312,22 @@ fn installed() {
     shell(
         "cd /etc/rkube; echo RKUBE_SERVICE_CIDR=fd02::/64 >environment; rkube install --dry-run server; rm environment",
     );
-    shell("rkube stop --all; test -d data/server");
+    let saves = "trap 'sleep 3; echo saved >/d/log; exit' USR1; touch /d/started; sleep 600 & wait";
+    let dir = machine.dir.path().join("saved");
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"}, "spec": {
+        "os": {"name": "linux"},
+        "volumes": [{"name": "d", "hostPath": {"path": dir, "type": "DirectoryOrCreate"}}],
+        "containers": [{"name": "db", "image": "file:1", "command": ["sh", "-c", saves],
+            "securityContext": {"runAsUser": 0}, "lifecycle": {"stopSignal": "SIGUSR1"},
+            "volumeMounts": [{"name": "d", "mountPath": "/d"}]}]}});
+    std::fs::write(machine.dir.path().join("db.json"), pod.to_string()).unwrap();
+    shell("rkubectl apply -f db.json");
+    until(&machine, "test -e saved/started");
+    // Without an agent, the command stops the containers itself.
+    until(&machine, "! pkill -f 'rkube server --[c]onfig'");
+    let output = shell("rkube stop --all; test -d data/server; cat saved/log");
+    assert!(output.starts_with("waiting for default/db (up to 30 s)"), "{output}");
+    assert!(output.ends_with("\nsaved\n"), "{output}");
     machine.assert_nothing_left();
     shell("rkube uninstall --delete-data; test ! -e data");
     assert_eq!(inventory(), before);
@@ -402,6 +419,38 @@ services:
         machine.shell("rkubectl compose exec job true").ok();
     }
     stop_up(&machine);
+}
+
+/// Ctrl-C waits for a container that saves its data, and a second one does not. All pods continue with the next run.
+fn up_stops_gracefully() {
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    let file = r#"name: slow
+services:
+  db:
+    image: registry.rkube.local/web:1
+    user: root
+    restart: always
+    stop_grace_period: 10m
+    pre_stop: [{command: [sh, -c, 'echo hook >>/d/log']}]
+    volumes: ["./saved:/d"]
+    entrypoint: [sh, -c, 'trap "sleep 4; until [ -e /d/may ]; do sleep 1; done; echo saved >>/d/log; exit" TERM;
+      echo started >>/d/log; sleep 600 & wait']"#;
+    std::fs::write(machine.data().with_file_name("compose.yaml"), file).unwrap();
+    start_up(&machine, "rkube");
+    shell("rkubectl run bare --image=rkube.local/pause:1; rkubectl compose up --wait");
+    shell("rkubectl wait --for=condition=Ready pod/bare; touch saved/may");
+    until(&machine, "grep started saved/log");
+    stop_up(&machine);
+    assert_eq!(shell("cat saved/log; rm saved/may"), "started\nhook\nsaved\n");
+
+    start_up(&machine, "rkube");
+    until(&machine, "rkubectl get pod bare | grep '1/1 *Running *1 '");
+    until(&machine, "tail -n 1 saved/log | grep started");
+    shell("pkill -INT -o -f '^[^ ]*rkube up'");
+    until(&machine, "grep 'waiting for slow/db-.* (up to 600 s); Ctrl-C kills them' log");
+    stop_up(&machine);
+    assert_eq!(shell("cat saved/log"), "started\nhook\nsaved\nstarted\nhook\n");
 }
 
 /// A project that the earlier release has started and partly stopped keeps its data under every command of this one.

@@ -187,7 +187,11 @@ fn drain_by_kubectl(machines: &mut Machines) {
 }
 
 fn cleanup(machines: &mut Machines) {
-    step(machines, 'c', "rkube cleanup --delete-data; mountpoint $agent; is '' \"$(ls $agent)\"");
+    step(
+        machines,
+        'c',
+        "rkube cleanup --delete-data --yes --force; mountpoint $agent; is '' \"$(ls $agent)\"",
+    );
 }
 
 fn failovers(machines: &mut Machines) {

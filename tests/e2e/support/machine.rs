@@ -126,9 +126,14 @@ impl Machine {
         })
     }
 
+    /// Runs `rkube cleanup` without waiting for the containers.
     pub fn cleanup(&self) -> String {
+        self.cleanup_with(&["--force"])
+    }
+
+    pub fn cleanup_with(&self, flags: &[&str]) -> String {
         let [data, cgroup] = self.flags();
-        self.run(&[env!("CARGO_BIN_EXE_rkube"), "cleanup", &data, &cgroup]).ok()
+        self.run(&[&[env!("CARGO_BIN_EXE_rkube"), "cleanup", &data, &cgroup], flags].concat()).ok()
     }
 
     pub fn assert_nothing_left(&self) {

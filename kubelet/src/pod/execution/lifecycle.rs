@@ -68,9 +68,13 @@ pub fn pre_stop(container: &Container) -> Option<&LifecycleHandler> {
 /// Linux has no signal of that name.
 pub fn stop_signal(container: &Container) -> Option<Result<u32>> {
     let name = container.lifecycle.as_ref()?.stop_signal.as_deref()?;
+    Some(signal_number(name).with_context(|| format!("unknown signal {name:?}")))
+}
+
+/// The number of a signal with a name such as `SIGTERM`.
+pub fn signal_number(name: &str) -> Option<u32> {
     let plain = || u32::try_from(name.parse::<Signal>().ok()? as i32).ok();
-    let number = plain().or_else(|| real_time(name));
-    Some(number.with_context(|| format!("unknown signal {name:?}")))
+    plain().or_else(|| real_time(name))
 }
 
 /// Parses a real-time signal name such as `SIGRTMIN`, `SIGRTMIN+3` or `SIGRTMAX-2`.

@@ -3,6 +3,7 @@
 use super::actions::{Job, Outcome, delay_if_failed};
 use super::runtime_queries::PollDelays;
 use super::{lifecycle, stray_task};
+use crate::context::ShutdownState;
 use crate::diagnostics::inflow;
 use crate::pod::spec::containers::{Role, find_any};
 use crate::pod::spec::start;
@@ -63,7 +64,9 @@ impl Job {
             self.known.iter().flat_map(|status| status.conditions.iter().flatten());
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let is_main = find_any(&self.pod, container).is_some_and(|(_, role)| role == Role::Main);
-        if is_ready && is_main && self.terminating.is_cancelled() {
+        // Without the API server, no endpoint changes.
+        let is_api_unreachable = *self.context.shutdown.borrow() == ShutdownState::Unreported;
+        if is_ready && is_main && self.terminating.is_cancelled() && !is_api_unreachable {
             let namespace = self.pod.namespace().unwrap_or_default();
             if self.context.network.leave_services(&namespace, &self.uid()).await {
                 let is_isolated =

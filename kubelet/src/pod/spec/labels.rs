@@ -12,6 +12,8 @@ pub const POD_UID: &str = "io.kubernetes.pod.uid";
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 /// Container annotation: the termination grace period in seconds, used when the pod spec is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+/// Container annotation: the name of its `stopSignal`, for a stop without the agent.
+pub const STOP_SIGNAL: &str = "rkube.io/stop-signal";
 /// Annotation of a container: the hash of the spec that it was created from.
 pub const HASH: &str = "io.kubernetes.container.hash";
 /// Annotation of a container: the resources that it was created with, as JSON.

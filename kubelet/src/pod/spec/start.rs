@@ -5,7 +5,7 @@ use super::resources::linux_resources;
 use super::sandbox::pod_labels;
 use super::security::{Seccomp, of_container};
 use crate::logs::log_files;
-use crate::pod::spec::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES};
+use crate::pod::spec::labels::{CONTAINER_NAME, GRACE, HASH, MOUNTS, RESOURCES, STOP_SIGNAL};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMountStatus};
 use rkube_cri::Map;
 use rkube_cri::config::{
@@ -97,7 +97,10 @@ fn annotations(pod: &Pod, container: &Container, mounted: &[VolumeMountStatus]) 
             path(&container.termination_message_path),
         ),
     ];
-    entries.map(|(key, value)| (key.to_owned(), value)).into()
+    let stop_signal =
+        container.lifecycle.as_ref().and_then(|lifecycle| lifecycle.stop_signal.clone());
+    let entries = entries.into_iter().chain(stop_signal.map(|name| (STOP_SIGNAL, name)));
+    entries.map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// The container's resources as JSON, for an annotation that later reads rely on.
