@@ -66,6 +66,8 @@ impl Cleanup {
         }
         if self.is_service {
             systemctl(&["stop", "rkube"])?;
+            // A service that was killed counts as failed. This fails for a unit that is not loaded.
+            let _ = systemctl(&["reset-failed", "rkube"]);
         }
         let mut done = users.describe_stopped();
         // The cluster of any other user leaves nothing outside of its directory and its cgroup.
