@@ -38,6 +38,7 @@ use rkube_process::Tasks;
 use rkube_wire::diagnostics::Socket;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -170,6 +171,8 @@ pub struct Context {
 }
 
 impl Context {
+    /// # Errors
+    /// The state of the host, or of the previous agent, cannot be read.
     pub fn new(
         config: KubeletConfig,
         client: Client,
@@ -178,7 +181,8 @@ impl Context {
         network: Arc<dyn PodNetwork>,
         place: Placement,
         tasks: Tasks,
-    ) -> Self {
+    ) -> io::Result<Self> {
+        let boot_id = boot_id()?;
         let recorder = Recorder::start(client.clone(), &config.node_name);
         let images = Images::new(
             &config,
@@ -187,22 +191,22 @@ impl Context {
             objects.clone(),
             recorder.clone(),
         );
-        let csi = Csi::new(&config, client.clone(), objects.clone(), recorder.clone());
-        Self {
+        let csi = Csi::new(&config, client.clone(), objects.clone(), recorder.clone())?;
+        Ok(Self {
             prober: Prober::new(runtime.clone()),
             cgroups: match config.cgroup_root.as_str() {
                 "" => Cgroups::default(),
-                _ => Cgroups::detect(),
+                _ => Cgroups::detect()?,
             },
             volumes: Arc::new(Volumes::new(&config)),
-            replicas: Arc::new(Replicas::load(&config)),
+            replicas: Arc::new(Replicas::load(&config)?),
             known: Known::default(),
             writing: KeyedLocks::default(),
             pauses: Pauses::default(),
             builds: Builds::new(&config),
             csi: Arc::new(csi),
-            devices: Arc::new(Devices::new(&config, &boot_id())),
-            dra: Dra::new(&config, client.clone(), &boot_id()),
+            devices: Arc::new(Devices::new(&config, &boot_id)?),
+            dra: Dra::new(&config, client.clone(), &boot_id)?,
             user_namespaces: UserNamespaces::new(&config),
             pressures: watch::Sender::default(),
             shutdown: watch::Sender::default(),
@@ -222,7 +226,7 @@ impl Context {
             network,
             place,
             tasks,
-        }
+        })
     }
 
     /// Records which pod a container or sandbox belongs to, so that its exit event reaches the right worker. Returns
@@ -241,9 +245,9 @@ impl Context {
     }
 
     /// The PIDs in a pod's cgroup; none if pods have no cgroups.
-    pub fn processes_of(&self, uid: &str) -> Vec<i32> {
+    pub fn processes_of(&self, uid: &str) -> io::Result<Vec<i32>> {
         match self.config.cgroup_of(uid) {
-            cgroup if cgroup.is_empty() => Vec::new(),
+            cgroup if cgroup.is_empty() => Ok(Vec::new()),
             cgroup => self.cgroups.processes(&cgroup),
         }
     }

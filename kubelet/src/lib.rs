@@ -85,7 +85,7 @@ pub enum KubeletError {
 /// the running containers.
 ///
 /// # Errors
-/// Its directories cannot be created or its server cannot listen.
+/// Its directories cannot be created, its state cannot be read, or its server cannot listen.
 pub fn run(
     config: KubeletConfig,
     client: Client,
@@ -117,7 +117,8 @@ async fn run_node(
             .map_err(|source| KubeletError::Io { what: dir.display().to_string(), source })?;
     }
     rkube_cri::OBSERVER.get_or_init(|| metrics::observe_runtime_call);
-    let machine = Machine::detect(&config);
+    let unreadable = |source| KubeletError::Io { what: "the state of the node".into(), source };
+    let machine = Machine::detect(&config).map_err(unreadable)?;
     let place = Placement {
         node: config.node_name.clone(),
         host_ips: config.node_ips().collect(),
@@ -128,15 +129,10 @@ async fn run_node(
     };
     let (changed, changes) = mpsc::channel(CHANNEL_CAPACITY);
     let objects = Objects::start(client.clone(), changed, tasks.clone());
-    let context = Arc::new(Context::new(
-        config,
-        client,
-        runtime.clone(),
-        objects,
-        network,
-        place,
-        tasks.clone(),
-    ));
+    let context = Arc::new(
+        Context::new(config, client, runtime.clone(), objects, network, place, tasks.clone())
+            .map_err(unreadable)?,
+    );
     // The previous agent may have died in a backup, together with the process that thaws the pods.
     context.cgroups.thaw_all(&context.config.cgroup_root);
     let shutdown = CancellationToken::new();

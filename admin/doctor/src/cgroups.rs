@@ -37,7 +37,8 @@ fn is_writable(path: &Path) -> bool {
 }
 
 pub(crate) fn check(setup: &Setup) -> Finding {
-    if let Err(error) = rkube_kubelet::Cgroups::detect().check_controllers() {
+    let cgroups = rkube_kubelet::Cgroups::detect().map_err(anyhow::Error::from);
+    if let Err(error) = cgroups.and_then(|cgroups| cgroups.check_controllers()) {
         return Finding::from_node_error(SUBJECT, &error);
     }
     let version = if is_unified() { "v2" } else { "v1" };

@@ -112,7 +112,7 @@ async fn oci_runtime(setup: &Setup) -> Finding {
     let crun = async {
         let file = oci_runtime::find_crun(&setup.path).await?;
         // Rootless nodes see only the controllers that are delegated to them.
-        if !setup.is_rootless() && Cgroups::detect().is_hybrid_with_v2_controllers() {
+        if !setup.is_rootless() && Cgroups::detect()?.is_hybrid_with_v2_controllers() {
             Err(anyhow!("crun rejects hybrid cgroups with a controller in cgroup v2"))
         } else {
             Ok(file)

@@ -126,7 +126,7 @@ impl Cluster {
     /// Prepares the cgroups and the network for real nodes.
     async fn set_up_host(&mut self) -> Result<()> {
         // An agent cannot do this, because this process is outside of its PID namespace.
-        Cgroups::detect().vacate_root().map_err(|error| anyhow!(error))?;
+        Cgroups::detect()?.vacate_root().map_err(|error| anyhow!(error))?;
         if self.publisher.outside.is_separate() {
             let port = self.args.secure_port;
             let api = self.publisher.publish_loopback(port);

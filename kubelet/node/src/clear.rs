@@ -28,7 +28,7 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
         roots.extend(as_slice(cgroup_root));
     }
     for cgroup_root in roots {
-        let machine = Machine::of_config(&KubeletConfig { cgroup_root, ..config.clone() });
+        let machine = Machine::of_config(&KubeletConfig { cgroup_root, ..config.clone() })?;
         let stopped = tokio::task::spawn_blocking(move || machine.stop_all()).await?;
         done.extend(describe(stopped.context("failed to stop the node's containers")?));
     }

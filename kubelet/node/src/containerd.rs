@@ -116,8 +116,9 @@ impl Containerd {
         if verified.as_ref() == Some(&installed) {
             return false;
         }
+        let Ok(processes) = self.processes() else { return false };
         let is_outdated =
-            self.processes().iter().any(|process| match process.variable(PROGRAM_VARIABLE) {
+            processes.iter().any(|process| match process.variable(PROGRAM_VARIABLE) {
                 Some(started) => started != installed,
                 // An earlier version of rkube has started it.
                 None => process.runs_deleted_file(),
@@ -128,7 +129,8 @@ impl Containerd {
 
     /// Whether containerd runs, but its socket has been deleted.
     pub fn lacks_socket(&self) -> bool {
-        !self.socket().exists() && !self.present().is_empty()
+        let is_deleted = self.socket().try_exists().is_ok_and(|exists| !exists);
+        is_deleted && self.present().is_ok_and(|pids| !pids.is_empty())
     }
 
     /// Makes [`Containerd::supervise`] restart containerd, unless the installed program would fail.
@@ -190,7 +192,7 @@ impl Containerd {
     /// changed, or a working program has replaced it.
     async fn ensure(&self) -> Result<()> {
         let is_changed = self.write_config()?;
-        if self.wait_for_present().await {
+        if self.wait_for_present().await? {
             if is_changed {
                 self.stop("its configuration has changed").await?;
             } else if self.is_outdated() && self.check_installed().await.is_ok() {
@@ -243,13 +245,13 @@ impl Containerd {
 
     /// Stops the running containerd. Containers keep running.
     async fn stop(&self, reason: &str) -> Result<()> {
-        let present = self.present();
+        let present = self.present()?;
         tracing::info!(?present, reason, "restarting containerd");
         for pid in present {
             kill(Pid::from_raw(pid), Signal::SIGTERM).context("failed to stop containerd")?;
         }
         let gone = async {
-            while !self.present().is_empty() {
+            while !self.present().is_ok_and(|pids| pids.is_empty()) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -260,15 +262,15 @@ impl Containerd {
 
     /// Whether a containerd that was started earlier is listening. A process that runs but does not listen is starting
     /// or exiting, so this waits for it: two would conflict over the same files.
-    async fn wait_for_present(&self) -> bool {
+    async fn wait_for_present(&self) -> Result<bool> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             if self.listens().await {
-                return true;
+                return Ok(true);
             }
-            let present = self.present();
+            let present = self.present()?;
             if present.is_empty() {
-                return false;
+                return Ok(false);
             }
             if Instant::now() > deadline {
                 tracing::warn!(?present, "containerd is not listening on its socket, killing it");
@@ -279,18 +281,18 @@ impl Containerd {
     }
 
     /// The PIDs of the processes that run with this configuration file.
-    fn present(&self) -> Vec<i32> {
-        self.processes().iter().map(|process| process.pid).collect()
+    fn present(&self) -> Result<Vec<i32>> {
+        Ok(self.processes()?.iter().map(|process| process.pid).collect())
     }
 
-    fn processes(&self) -> Vec<Process> {
+    fn processes(&self) -> Result<Vec<Process>> {
         let config = self.config_file();
-        let mut all = processes::all();
+        let mut all = processes::try_all().context("failed to list processes")?;
         // That is the command line of `check_installed`.
         all.retain(|process| {
             process.is_containerd(&config) && process.value_of("config").is_none()
         });
-        all
+        Ok(all)
     }
 
     async fn listens(&self) -> bool {
@@ -610,19 +612,19 @@ mod tests {
     async fn starting_containerd_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         let containerd = Containerd::new(dir.path().to_owned(), Vec::new());
-        assert!(!containerd.wait_for_present().await, "none runs");
+        assert!(!containerd.wait_for_present().await.unwrap(), "none runs");
         let mut command = std::process::Command::new("sh");
         command.arg0("containerd").args(["-c", "read line", "--config"]).stdin(Stdio::piped());
         let mut other = command.arg(containerd.config_file()).spawn().unwrap();
         // A process that has only just started shows no arguments yet.
-        while containerd.present().is_empty() {
+        while containerd.present().unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
         let waiting = containerd.wait_for_present();
         tokio::pin!(waiting);
         assert!(futures::poll!(&mut waiting).is_pending());
         let _listener = tokio::net::UnixListener::bind(containerd.socket()).unwrap();
-        assert!(waiting.await);
+        assert!(waiting.await.unwrap());
         other.kill().unwrap();
         other.wait().unwrap();
     }

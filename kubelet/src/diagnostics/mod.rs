@@ -118,8 +118,8 @@ pub async fn sockets(
     let cgroup = cgroup.to_owned();
     let read = move || {
         let processes = |id: &str| cgroups.processes(&names::of_container(&cgroup, id));
-        let containers = running.iter().map(|c| (c.name.as_str(), processes(&c.id)));
-        sockets::listening(Path::new("/proc"), &Vec::from_iter(containers))
+        let containers = running.iter().map(|c| Some((c.name.as_str(), processes(&c.id).ok()?)));
+        sockets::listening(Path::new("/proc"), &containers.collect::<Option<Vec<_>>>()?)
     };
     let found = tokio::task::spawn_blocking(read).await.ok()??;
     // The sockets of a runtime with its own kernel, such as gVisor or Kata, are not in the node's tables.

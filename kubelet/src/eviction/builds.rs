@@ -23,7 +23,8 @@ pub async fn confine(context: &Arc<Context>, uid: &str, own: PodLimits) -> Resul
         return Ok(None);
     }
     let thresholds = thresholds::thresholds(&context.config).map_err(anyhow::Error::msg)?;
-    let limit = memory_limit(&thresholds, super::observe_memory());
+    let observed = super::observe_memory().context("failed to measure the node's memory")?;
+    let limit = memory_limit(&thresholds, observed);
     // Only the pod has the limit. On a container, containerd would also deny it the node's swap.
     let spare = i64::try_from(limit)?;
     let memory = own.memory.map_or(spare, |own| own.min(spare));

@@ -2,12 +2,13 @@
 
 use super::rank::format_quantity;
 use crate::config::KubeletConfig;
-use crate::node::machine::{DiskUsage, disk_usage};
+use crate::node::machine::{DiskUsage, try_disk_usage};
 use crate::pod::spec::containers::{Role, specs};
 use crate::pod::spec::resources::whole;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use kube::ResourceExt;
 use std::collections::BTreeMap;
+use std::io;
 
 const RESOURCE: &str = "ephemeral-storage";
 
@@ -20,18 +21,25 @@ pub struct StorageUsage {
 
 impl StorageUsage {
     /// Walks the pod's files. The sizes of writable layers come from the runtime.
-    pub fn measure(config: &KubeletConfig, pod: &Pod, layers: &BTreeMap<String, u64>) -> Self {
+    pub fn measure(
+        config: &KubeletConfig,
+        pod: &Pod,
+        layers: &BTreeMap<String, u64>,
+    ) -> io::Result<Self> {
         let uid = pod.uid().unwrap_or_default();
         let logs = config.log_dir(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid);
-        let of_container = |(container, _): (&Container, Role)| {
-            let logs = disk_usage(&logs.join(&container.name));
+        let mut usage = Self::default();
+        for (container, _) in specs(pod) {
+            let logs = try_disk_usage(&logs.join(&container.name))?;
             let layer = layers.get(&container.name).copied().unwrap_or(0);
-            (container.name.clone(), DiskUsage { bytes: logs.bytes + layer, ..logs })
-        };
+            let used = DiskUsage { bytes: logs.bytes + layer, ..logs };
+            usage.containers.insert(container.name.clone(), used);
+        }
         let volumes = config.pod_dir(&uid).join("volumes");
-        let on_disk = empty_dirs(pod)
-            .map(|volume| (volume.name.clone(), disk_usage(&volumes.join(&volume.name))));
-        Self { containers: specs(pod).map(of_container).collect(), volumes: on_disk.collect() }
+        for volume in empty_dirs(pod) {
+            usage.volumes.insert(volume.name.clone(), try_disk_usage(&volumes.join(&volume.name))?);
+        }
+        Ok(usage)
     }
 
     pub fn total(&self) -> DiskUsage {
@@ -169,7 +177,8 @@ mod tests {
             std::fs::create_dir_all(&subdir).unwrap();
             std::fs::write(subdir.join("file"), vec![1; 2 * MIB as usize]).unwrap();
         }
-        let written = StorageUsage::measure(&config, &pod(), &[("b".to_owned(), 3 * MIB)].into());
+        let written =
+            StorageUsage::measure(&config, &pod(), &[("b".to_owned(), 3 * MIB)].into()).unwrap();
         assert!(
             written.containers["a"].bytes >= 2 * MIB && written.volumes["free"].bytes >= 2 * MIB
         );

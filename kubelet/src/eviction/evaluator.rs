@@ -81,7 +81,9 @@ pub fn is_met(threshold: &Threshold, seen: &Observations, with_min_reclaim: bool
 
 /// The available and the required amount of a threshold's resource.
 pub fn describe(threshold: &Threshold, seen: &Observations) -> String {
-    let Some(seen) = seen.get(&threshold.signal) else { return String::new() };
+    let Some(seen) = seen.get(&threshold.signal) else {
+        return format!("{}: unknown", threshold.signal);
+    };
     let wanted = threshold.required(seen.capacity);
     let display = |amount: u64| match threshold.signal {
         Signal::Memory | Signal::NodeFs | Signal::ImageFs => format!("{} MiB", amount >> 20),

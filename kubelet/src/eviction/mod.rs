@@ -5,6 +5,8 @@
 //! The decisions are in pure modules: `thresholds` parses the settings, `evaluator` finds the met thresholds, `condition`
 //! decides how long a pressure is reported, `rank` selects the pod to evict, `disk` checks storage limits, and `admission`
 //! filters new pods.
+//!
+//! A signal that cannot be measured is omitted from the observations, and so meets no threshold.
 
 pub mod admission;
 pub mod builds;
@@ -18,7 +20,8 @@ pub mod signal;
 pub mod thresholds;
 
 use crate::context::Context;
-use crate::node::machine::{Free, meminfo};
+use crate::node::machine::{pids, storage};
+use crate::node::memory::Memory;
 use crate::pod::evicted::Eviction;
 use crate::pod::spec::containers::specs;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
@@ -35,7 +38,7 @@ use rkube_cri::ContainerState;
 use rkube_runtime::EventType;
 use signal::Signal;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use thresholds::Threshold;
@@ -105,8 +108,31 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     }
 }
 
-fn observe_memory() -> Observation {
-    Observation { available: meminfo("MemAvailable"), capacity: meminfo("MemTotal") }
+fn observe_memory() -> Option<Observation> {
+    let memory = Memory::read()
+        .inspect_err(|error| tracing::warn!(%error, "failed to measure the node's memory"))
+        .ok()?;
+    Some(Observation { available: memory.available, capacity: memory.total })
+}
+
+fn observe_pids() -> Option<Observation> {
+    let (capacity, available) = pids()
+        .inspect_err(|error| tracing::warn!(%error, "failed to count the node's PIDs"))
+        .ok()?;
+    Some(Observation { available, capacity })
+}
+
+fn observe_bytes(dir: &Path) -> Option<Observation> {
+    let (capacity, available) = storage(dir)?;
+    Some(Observation { available, capacity })
+}
+
+fn observe_inodes(dir: &Path) -> Option<Observation> {
+    let stat = nix::sys::statvfs::statvfs(dir).ok()?;
+    let available = stat.files_available();
+    let capacity = stat.files();
+    // Some filesystems allocate inodes dynamically and report none.
+    (capacity > 0).then_some(Observation { available, capacity })
 }
 
 impl Manager {
@@ -174,28 +200,17 @@ impl Manager {
     }
 
     fn observe(&self) -> Observations {
-        let config = &self.context.config;
-        let free = Free::measure(&config.data_dir);
-        let mut seen = Observations::from([
+        let data_dir = &self.context.config.data_dir;
+        let images = self.images.as_deref();
+        let signals = [
             (Signal::Memory, observe_memory()),
-            (Signal::NodeFs, Observation { available: free.disk, capacity: free.disk_size }),
-            (Signal::Pids, Observation { available: free.pids, capacity: free.max_pids }),
-        ]);
-        let inodes = |dir: &std::path::Path| {
-            let stat = nix::sys::statvfs::statvfs(dir).ok()?;
-            let available = stat.files_available();
-            let capacity = stat.files();
-            // Some filesystems allocate inodes dynamically and report none.
-            (capacity > 0).then_some(Observation { available, capacity })
-        };
-        seen.extend(inodes(&config.data_dir).map(|seen| (Signal::NodeFsInodes, seen)));
-        if let Some(dir) = &self.images {
-            let bytes = crate::node::machine::storage(dir);
-            let bytes = bytes.map(|(capacity, available)| Observation { available, capacity });
-            seen.extend(bytes.map(|seen| (Signal::ImageFs, seen)));
-            seen.extend(inodes(dir).map(|seen| (Signal::ImageFsInodes, seen)));
-        }
-        seen
+            (Signal::Pids, observe_pids()),
+            (Signal::NodeFs, observe_bytes(data_dir)),
+            (Signal::NodeFsInodes, observe_inodes(data_dir)),
+            (Signal::ImageFs, images.and_then(observe_bytes)),
+            (Signal::ImageFsInodes, images.and_then(observe_inodes)),
+        ];
+        signals.into_iter().filter_map(|(signal, seen)| Some((signal, seen?))).collect()
     }
 
     /// Reclaims resources or evicts pods. Returns the UID of a pod evicted for node pressure.
@@ -234,7 +249,7 @@ impl Manager {
         }
         let candidates = self.candidates(threshold.signal, &active).await?;
         let first = rank::first(candidates, threshold.signal)?;
-        let seen = self.observe().get(&threshold.signal).copied();
+        let seen = self.observe().remove(&threshold.signal)?;
         let grace_seconds = match threshold.grace {
             None => IMMEDIATE_GRACE_SECONDS,
             Some(_) => config.eviction_max_pod_grace_period.max(IMMEDIATE_GRACE_SECONDS),
@@ -271,7 +286,7 @@ impl Manager {
         ended
     }
 
-    /// The ephemeral storage usage of pods; `None` if the runtime does not respond.
+    /// The ephemeral storage usage of pods; `None` if it is unknown for any of them.
     async fn storage_usage(&self, pods: Vec<Arc<Pod>>) -> Option<Vec<(Arc<Pod>, StorageUsage)>> {
         if pods.is_empty() {
             return Some(Vec::new());
@@ -287,12 +302,12 @@ impl Manager {
         let look = move || {
             let look = |pod: Arc<Pod>| {
                 let layers = layers.remove(&pod.uid().unwrap_or_default()).unwrap_or_default();
-                let written = StorageUsage::measure(&config, &pod, &layers);
-                (pod, written)
+                let written = StorageUsage::measure(&config, &pod, &layers).ok()?;
+                Some((pod, written))
             };
-            pods.into_iter().map(look).collect()
+            pods.into_iter().map(look).collect::<Option<Vec<_>>>()
         };
-        tokio::task::spawn_blocking(look).await.ok()
+        tokio::task::spawn_blocking(look).await.ok()?
     }
 
     /// All pods with their usage of the starved resource.
@@ -328,10 +343,10 @@ impl Manager {
             Signal::Pids => {
                 let count = |pod: &Arc<Pod>| {
                     let cgroup = self.context.config.cgroup_of(&pod.uid().unwrap_or_default());
-                    let used = self.context.cgroups.processes(&cgroup).len() as u64;
-                    candidate(pod, used, 0, Vec::new())
+                    let used = self.context.cgroups.processes(&cgroup).ok()?.len() as u64;
+                    Some(candidate(pod, used, 0, Vec::new()))
                 };
-                Some(active.iter().map(count).collect())
+                active.iter().map(count).collect()
             }
             Signal::NodeFsInodes | Signal::ImageFsInodes => {
                 let written = self.storage_usage(active.to_vec()).await?;

@@ -38,18 +38,16 @@ pub fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
 }
 
 /// The status message of an evicted pod.
-pub fn message(threshold: &Threshold, seen: Option<Observation>, pod: &Candidate) -> String {
+pub fn message(threshold: &Threshold, seen: Observation, pod: &Candidate) -> String {
     let resource = threshold.signal.resource();
     let mut text = format!("The node was low on resource: {resource}. ");
-    if let Some(seen) = seen {
-        let wanted = threshold.required(seen.capacity);
-        let free = seen.available;
-        text += &format!(
-            "Threshold quantity: {}, available: {}. ",
-            format_quantity(wanted),
-            format_quantity(free)
-        );
-    }
+    let wanted = threshold.required(seen.capacity);
+    let free = seen.available;
+    text += &format!(
+        "Threshold quantity: {}, available: {}. ",
+        format_quantity(wanted),
+        format_quantity(free)
+    );
     for part in pod.containers.iter().filter(|part| part.used > part.requested) {
         let name = &part.name;
         let used = format_quantity(part.used);
@@ -110,6 +108,6 @@ mod tests {
         let seen = Observation { available: 225_800 << 10, capacity: 8 << 30 };
         let expected = "The node was low on resource: memory. Threshold quantity: 100Mi, available: \
             225800Ki. Container app was using 300Mi, request is 0, has larger consumption of memory. ";
-        assert_eq!(message(memory, Some(seen), &pod), expected);
+        assert_eq!(message(memory, seen, &pod), expected);
     }
 }

@@ -83,7 +83,7 @@ fn ended(containers: &[Container], pods: &[Arc<Pod>]) -> BTreeSet<String> {
     ended.filter(|uid| !runs(uid)).collect()
 }
 
-/// IDs of the images that active pods need; `None` if the runtime does not respond.
+/// IDs of the images that active pods need; `None` if the runtime or the disk does not show them.
 async fn wanted(context: &Context, pods: &[Arc<Pod>]) -> Option<BTreeSet<String>> {
     let active = pods.iter().filter(|pod| !already_terminal(pod));
     let names = active.flat_map(|pod| {
@@ -91,7 +91,7 @@ async fn wanted(context: &Context, pods: &[Arc<Pod>]) -> Option<BTreeSet<String>
         let volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
         specs(pod).filter_map(|(one, _)| one.image.clone()).chain(volumes)
     });
-    let mut ids = image::in_use(&context.config.pods_dir());
+    let mut ids = image::in_use(&context.config.pods_dir()).ok()?;
     for name in names.collect::<BTreeSet<String>>() {
         ids.extend(context.images.inspect(&name).await.ok()?.map(|image| image.id));
     }

@@ -15,10 +15,12 @@ pub use freezer::Freezer;
 pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, MemoryPeak, Usage};
 
+use crate::host::mount_table::MountTable;
 use crate::host::processes;
 use crate::pod::rules::resize;
 use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits};
 use anyhow::{Result, bail};
+use nix::errno::Errno;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -40,25 +42,31 @@ pub struct Cgroups {
 
 impl Cgroups {
     /// Detects the mounted hierarchies.
-    pub fn detect() -> Self {
-        Self::parse(&fs::read_to_string("/proc/self/mounts").unwrap_or_default())
+    pub fn detect() -> io::Result<Self> {
+        Ok(Self::of(&MountTable::read()?))
     }
 
-    fn parse(mounts: &str) -> Self {
+    fn of(table: &MountTable) -> Self {
         let mut found = Self::default();
-        for line in mounts.lines() {
-            let fields: Vec<_> = line.split(' ').collect();
-            let [_, path, kind, options, ..] = fields.as_slice() else { continue };
-            match *kind {
-                "cgroup" => {
-                    let controllers = options.split(',').map(str::to_owned).collect();
-                    found.v1.push((controllers, PathBuf::from(path)));
-                }
-                "cgroup2" => found.v2 = Some(PathBuf::from(path)),
+        for mount in table.mounts() {
+            match mount.kind.as_str() {
+                "cgroup" => found.v1.push((mount.options.clone(), mount.target.clone())),
+                "cgroup2" => found.v2 = Some(mount.target.clone()),
                 _ => {}
             }
         }
         found
+    }
+
+    /// Each line has a mount point, a type and options.
+    #[cfg(test)]
+    fn parse(mounts: &str) -> Self {
+        let line = |mount: &str| {
+            let [target, kind, options] = Vec::from_iter(mount.split(' '))[..] else { return None };
+            Some(format!("1 1 0:1 / {target} rw - {kind} none {options}\n"))
+        };
+        let table = String::from_iter(mounts.lines().filter_map(line));
+        Self::of(&MountTable::parse(table.as_bytes()).unwrap())
     }
 
     /// Checks that the kernel provides the controllers that containers need. The error states the cause and the remedy.
@@ -216,7 +224,7 @@ impl Cgroups {
                     Ok(()) => break,
                     Err(error) if attempt == REMOVE_ATTEMPTS => result = Err(error),
                     Err(_) if attempt == REMOVE_ATTEMPTS / 2 => {
-                        processes::kill_and_wait(&self.processes(cgroup));
+                        processes::kill_and_wait(&self.processes(cgroup)?);
                     }
                     Err(_) => std::thread::sleep(REMOVE_RETRY_DELAY),
                 }
@@ -226,43 +234,53 @@ impl Cgroups {
     }
 
     /// The UIDs of all pods that have a cgroup below `root`.
-    pub fn pods(&self, root: &str) -> Vec<String> {
-        self.children(root).iter().filter_map(|name| names::pod_uid(name)).collect()
+    pub fn pods(&self, root: &str) -> io::Result<Vec<String>> {
+        Ok(self.children(root)?.iter().filter_map(|name| names::pod_uid(name)).collect())
     }
 
     /// The IDs of the containers that have a cgroup below the pod's cgroup.
-    pub fn containers(&self, pod: &str) -> BTreeSet<String> {
-        self.children(pod).iter().map(|name| names::container_id(name).to_owned()).collect()
+    pub fn containers(&self, pod: &str) -> io::Result<BTreeSet<String>> {
+        Ok(self.children(pod)?.iter().map(|name| names::container_id(name).to_owned()).collect())
     }
 
     /// Names of the direct children of a cgroup, across all hierarchies.
-    fn children(&self, cgroup: &str) -> BTreeSet<String> {
-        let listings = self.roots().filter_map(|root| fs::read_dir(below(root, cgroup)).ok());
-        let dirs = listings.flatten().flatten().filter(is_dir);
-        dirs.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+    fn children(&self, cgroup: &str) -> io::Result<BTreeSet<String>> {
+        let mut names = BTreeSet::new();
+        for root in self.roots() {
+            let entries = subdirectories(&below(root, cgroup))?;
+            names.extend(entries.iter().filter_map(|entry| entry.file_name().into_string().ok()));
+        }
+        Ok(names)
     }
 
     /// The PIDs in a cgroup and its descendants.
-    pub fn processes(&self, cgroup: &str) -> Vec<i32> {
+    pub fn processes(&self, cgroup: &str) -> io::Result<Vec<i32>> {
         let mut pids = BTreeSet::new();
-        self.roots().for_each(|root| collect_processes(&below(root, cgroup), &mut pids));
-        pids.into_iter().collect()
+        self.roots().try_for_each(|root| collect_processes(&below(root, cgroup), &mut pids))?;
+        Ok(pids.into_iter().collect())
     }
 
     /// Whether the processes in a cgroup are in another PID namespace, and therefore not this kubelet's.
-    pub fn has_foreign_processes(&self, cgroup: &str) -> bool {
-        self.is_populated(cgroup) && self.processes(cgroup).is_empty()
+    pub fn has_foreign_processes(&self, cgroup: &str) -> io::Result<bool> {
+        Ok(self.is_populated(cgroup)? && self.processes(cgroup)?.is_empty())
     }
 
     /// Whether a cgroup or its descendants contain a process, visible or not. v2 is checked first, also on hybrid
     /// hosts, because v1 counts zombies too.
-    fn is_populated(&self, cgroup: &str) -> bool {
-        let read = |root: &Path, file| fs::read_to_string(below(root, cgroup).join(file)).ok();
-        if let Some(events) = self.v2.as_ref().and_then(|root| read(root, "cgroup.events")) {
-            return events.contains("populated 1");
+    fn is_populated(&self, cgroup: &str) -> io::Result<bool> {
+        let read =
+            |root: &Path, file| if_present(fs::read_to_string(below(root, cgroup).join(file)));
+        if let Some(root) = &self.v2
+            && let Some(events) = read(root, "cgroup.events")?
+        {
+            return Ok(events.contains("populated 1"));
         }
-        let mut counts = self.v1.iter().filter_map(|(_, root)| read(root, "pids.current"));
-        counts.any(|count| count.trim() != "0")
+        for (_, root) in &self.v1 {
+            if read(root, "pids.current")?.is_some_and(|count| count.trim() != "0") {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn roots(&self) -> impl Iterator<Item = &Path> {
@@ -303,27 +321,43 @@ fn weight(shares: i64) -> i64 {
     1 + ((shares - 2) * 9999) / 262_142
 }
 
-fn is_dir(entry: &fs::DirEntry) -> bool {
-    entry.file_type().is_ok_and(|kind| kind.is_dir())
+/// The result of reading a cgroup's file or directory; `None` if the cgroup does not exist, or is being removed.
+fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(Errno::ENODEV as i32) => Ok(None),
+        result => crate::host::rooted::if_exists(result),
+    }
 }
 
-fn collect_processes(dir: &Path, pids: &mut BTreeSet<i32>) {
-    let own = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
+fn subdirectories(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    let mut found = Vec::new();
+    for entry in if_present(fs::read_dir(dir))?.into_iter().flatten() {
+        let Some(entry) = if_present(entry)? else { break };
+        if if_present(entry.file_type())?.is_some_and(|kind| kind.is_dir()) {
+            found.push(entry);
+        }
+    }
+    Ok(found)
+}
+
+fn collect_processes(dir: &Path, pids: &mut BTreeSet<i32>) -> io::Result<()> {
+    let own = match if_present(fs::read_to_string(dir.join("cgroup.procs"))) {
+        // The processes of a threaded cgroup are listed in an ancestor.
+        Err(error) if error.raw_os_error() == Some(Errno::EOPNOTSUPP as i32) => return Ok(()),
+        own => own?.unwrap_or_default(),
+    };
     // A process in another PID namespace is listed as 0.
     pids.extend(own.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(is_dir) {
-        collect_processes(&entry.path(), pids);
-    }
+    subdirectories(dir)?.iter().try_for_each(|entry| collect_processes(&entry.path(), pids))
 }
 
 /// Removes a cgroup and its descendants. Their control files cannot be removed and need not be.
 fn remove_tree(dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(dir) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
-    for entry in entries.flatten().filter(is_dir) {
+    // On a read-only hierarchy, even the removal of a missing directory fails.
+    if !dir.try_exists()? {
+        return Ok(());
+    }
+    for entry in subdirectories(dir)? {
         remove_tree(&entry.path())?;
     }
     match fs::remove_dir(dir) {
@@ -340,9 +374,9 @@ mod tests {
     #[test]
     fn hybrid_mounts_are_parsed() {
         let found = Cgroups::parse(
-            "cgroup /sys/fs/cgroup/cpu,cpuacct cgroup rw,relatime,cpu,cpuacct 0 0\n\
-             cgroup /sys/fs/cgroup/memory cgroup rw,memory 0 0\n\
-             cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\n",
+            "/sys/fs/cgroup/cpu,cpuacct cgroup rw,relatime,cpu,cpuacct\n\
+             /sys/fs/cgroup/memory cgroup rw,memory\n\
+             /sys/fs/cgroup/unified cgroup2 rw\n",
         );
         let dir = found.v1_dir("cpu", "/rkube/pod1");
         assert_eq!(dir, Some(PathBuf::from("/sys/fs/cgroup/cpu,cpuacct/rkube/pod1")));
@@ -361,16 +395,16 @@ mod tests {
         assert_eq!(read("cpu.max"), "50000 100000");
         assert_eq!(read("cpu.weight"), "39");
         assert_eq!(read("memory.max"), "1048576");
-        assert_eq!(found.pods("/rkube"), ["x"]);
-        assert!(!found.has_foreign_processes("/rkube/podx"));
+        assert_eq!(found.pods("/rkube").unwrap(), ["x"]);
+        assert!(!found.has_foreign_processes("/rkube/podx").unwrap());
         fs::write(root.path().join("rkube/podx/cgroup.events"), "populated 1\nfrozen 0\n").unwrap();
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "0\n").unwrap();
         assert!(
-            found.has_foreign_processes("/rkube/podx"),
+            found.has_foreign_processes("/rkube/podx").unwrap(),
             "it contains a process of another PID namespace"
         );
         fs::write(root.path().join("rkube/podx/cgroup.procs"), "7\n").unwrap();
-        assert!(!found.has_foreign_processes("/rkube/podx"));
+        assert!(!found.has_foreign_processes("/rkube/podx").unwrap());
     }
 
     #[test]
@@ -402,11 +436,11 @@ mod tests {
         let v1 = vec![(vec!["pids".to_owned()], pids)];
         let hybrid = Cgroups { v1, v2: Some(unified.clone()) };
         assert!(
-            hybrid.has_foreign_processes("/podx"),
+            hybrid.has_foreign_processes("/podx").unwrap(),
             "without cgroup.events, the v1 count decides"
         );
         fs::write(unified.join("podx/cgroup.events"), "populated 0\nfrozen 0\n").unwrap();
-        assert!(!hybrid.has_foreign_processes("/podx"));
+        assert!(!hybrid.has_foreign_processes("/podx").unwrap());
     }
 
     #[test]
@@ -414,15 +448,24 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let check = |v1: &str, v2: &str| {
             fs::write(root.path().join("cgroup.controllers"), v2).unwrap();
-            let mounts = format!("{v1}\ncgroup2 {} cgroup2 rw 0 0", root.path().display());
+            let mounts = format!("{v1}\n{} cgroup2 rw", root.path().display());
             Cgroups::parse(&mounts).check_controllers()
         };
         check("", "cpuset cpu io memory pids\n").unwrap();
-        check("cgroup /c cgroup rw,cpu,memory 0 0", "").unwrap();
-        check("cgroup /c cgroup rw,net_cls 0 0", "cpu memory\n").unwrap();
+        check("/c cgroup rw,cpu,memory", "").unwrap();
+        check("/c cgroup rw,net_cls", "cpu memory\n").unwrap();
         assert!(check("", "cpuset cpu io pids\n").error_text().contains("cgroup_enable=memory"));
-        assert!(check("cgroup /c cgroup rw,cpu 0 0", "").error_text().contains("memory cgroup"));
+        assert!(check("/c cgroup rw,cpu", "").error_text().contains("memory cgroup"));
         assert!(check("", "cpuset memory\n").error_text().starts_with("the cpu cgroup"));
         assert!(Cgroups::default().check_controllers().error_text().starts_with("no cgroup"));
+    }
+
+    #[test]
+    fn unreadable_cgroup_is_not_taken_for_an_empty_one() {
+        let root = tempfile::tempdir().unwrap();
+        let found = Cgroups { v1: Vec::new(), v2: Some(root.path().to_owned()) };
+        assert_eq!(found.processes("/podx").unwrap(), [0; 0]);
+        fs::create_dir_all(root.path().join("podx/container/cgroup.procs")).unwrap();
+        assert!(found.processes("/podx").is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Reads and removes directories and small state files.
 
 use anyhow::{Result, anyhow};
+use nix::errno::Errno;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +21,28 @@ pub fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// The entry names of a directory; empty if it does not exist.
+/// The content of a file, or an error that names it.
+pub fn read_text(path: &str) -> io::Result<String> {
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("failed to read {path}: {error}"));
+    Ok(String::from_utf8_lossy(&fs::read(path).map_err(named)?).into_owned())
+}
+
+/// Like [`read_text`], for a file whose absence means the same as no content.
+pub fn read_optional_text(path: &str) -> io::Result<String> {
+    match read_text(path) {
+        Err(error) if is_missing(&error) => Ok(String::new()),
+        text => text,
+    }
+}
+
+/// Whether a call failed because this process or the kernel has run out of something, regardless of the call's subject.
+pub fn is_exhaustion(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM | Errno::ENOBUFS))
+}
+
+/// The entry names of a directory; empty if it cannot be read. So an absent name must not decide anything.
 pub fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().into_string().ok())

@@ -101,7 +101,7 @@ fn check_release(crun: &str, containerd: &str) -> Result<()> {
 
 /// Creates and deletes a container with `crun`, in the temporary directory `dir` and a cgroup below `cgroup_root`.
 pub async fn try_crun(crun: &Path, dir: &Path, cgroup_root: &str) -> Result<()> {
-    let cgroups = Cgroups::detect();
+    let cgroups = Cgroups::detect()?;
     cgroups.vacate_root()?;
     let cgroup = format!("{}/{TRIAL}", cgroup_root.trim_end_matches('/'));
     // Removing the cgroup kills the container, also one that a killed agent left.

@@ -1,12 +1,13 @@
 //! Lists and kills the node's processes, using `/proc`.
 
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeSet;
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// What `/proc` appends to the path of a file that no longer has that name.
 pub const DELETED_SUFFIX: &str = " (deleted)";
@@ -69,38 +70,69 @@ impl Process {
 }
 
 /// Lists all processes that are visible in `/proc`.
+///
+/// # Errors
+/// The list would be incomplete.
+pub fn try_all() -> io::Result<Vec<Process>> {
+    pids()?.into_iter().filter_map(|pid| read(pid).transpose()).collect()
+}
+
+/// Like [`try_all`], but empty after a failure. So an absent process must not decide anything.
 pub fn all() -> Vec<Process> {
-    pids().filter_map(read).collect()
+    try_all().unwrap_or_default()
 }
 
-fn pids() -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+/// The result of reading a file in `/proc/PID`; `None` if the process has exited.
+pub(super) fn if_running<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => Ok(None),
+        result => super::rooted::if_exists(result),
+    }
 }
 
-fn read(pid: i32) -> Option<Process> {
-    let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let line = String::from_utf8_lossy(&line);
+/// Like [`if_running`], and also `None` if the process is hidden from this user, who then has not started it.
+fn if_visible<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        result => if_running(result),
+    }
+}
+
+fn pids() -> io::Result<Vec<i32>> {
+    let names = super::files::try_names(Path::new("/proc"))?;
+    let pids = Vec::from_iter(names.iter().filter_map(|name| name.parse().ok()));
+    if pids.is_empty() {
+        return Err(io::Error::other("/proc lists no process"));
+    }
+    Ok(pids)
+}
+
+/// A file of a process; empty if that is not visible.
+fn read_file(pid: i32, name: &str) -> io::Result<String> {
+    let bytes = if_visible(fs::read(format!("/proc/{pid}/{name}")))?.unwrap_or_default();
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn read(pid: i32) -> io::Result<Option<Process>> {
+    let line = read_file(pid, "cmdline")?;
     let arguments: Vec<String> =
         line.trim_end_matches('\0').split('\0').map(String::from).collect();
-    (!arguments[0].is_empty()).then_some(Process { pid, arguments })
+    Ok((!arguments[0].is_empty()).then_some(Process { pid, arguments }))
 }
 
 /// These processes and all their descendants.
-pub fn with_children(pids: &[i32]) -> Vec<i32> {
-    let parents: Vec<(i32, i32)> =
-        self::pids().filter_map(|pid| Some((pid, parent(pid)?))).collect();
+pub fn with_children(pids: &[i32]) -> io::Result<Vec<i32>> {
+    let mut parents = Vec::new();
+    for pid in self::pids()? {
+        parents.extend(stat_field::<i32>(&read_file(pid, "stat")?, 1).map(|parent| (pid, parent)));
+    }
     let mut tree = pids.to_vec();
     let mut next = 0;
     while let Some(pid) = tree.get(next).copied() {
         tree.extend(parents.iter().filter(|(_, parent)| *parent == pid).map(|(child, _)| child));
         next += 1;
     }
-    tree
-}
-
-fn parent(pid: i32) -> Option<i32> {
-    stat_field(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?, 1)
+    Ok(tree)
 }
 
 /// A field of `/proc/PID/stat`, counted from the state.
@@ -110,14 +142,18 @@ pub fn stat_field<T: std::str::FromStr>(stat: &str, index: usize) -> Option<T> {
 }
 
 /// The inodes of the network namespaces that contain a process.
-pub fn network_namespaces() -> BTreeSet<u64> {
-    let inode = |pid| fs::metadata(format!("/proc/{pid}/ns/net")).ok().map(|file| file.ino());
-    pids().filter_map(inode).collect()
+pub fn network_namespaces() -> io::Result<BTreeSet<u64>> {
+    let mut inodes = BTreeSet::new();
+    for pid in pids()? {
+        let namespace = if_visible(fs::metadata(format!("/proc/{pid}/ns/net")))?;
+        inodes.extend(namespace.map(|file| file.ino()));
+    }
+    Ok(inodes)
 }
 
-/// Sends SIGKILL to processes. Returns those that still exist after the timeout.
+/// Sends SIGKILL to processes. Returns those that may still exist after the timeout.
 pub fn kill_and_wait(pids: &[i32]) -> Vec<i32> {
-    let is_there = |pid: &i32| read(*pid).is_some();
+    let is_there = |pid: &i32| !matches!(read(*pid), Ok(None));
     for pid in pids.iter().filter(|pid| **pid > 1) {
         // A process that has already exited is not an error.
         let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
@@ -150,7 +186,7 @@ mod tests {
         while !all().iter().any(|process| process.pid == pid) {
             std::thread::yield_now();
         }
-        assert!(with_children(&[std::process::id() as i32]).contains(&pid));
+        assert!(with_children(&[std::process::id() as i32]).unwrap().contains(&pid));
         assert_eq!(kill_and_wait(&[pid]), [0; 0]);
         child.wait().unwrap();
     }

@@ -48,7 +48,7 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
         return;
     };
     let now = Timestamp::now();
-    let mounted = image::in_use(&context.config.pods_dir());
+    let Ok(mounted) = image::in_use(&context.config.pods_dir()) else { return };
     for image in &images {
         let used = containers.iter().any(|container| uses_image(container, image))
             || mounted.contains(&image.id);

@@ -69,27 +69,32 @@ impl Machine {
     }
 
     /// The locations for a node with these settings, using the host's cgroups.
-    pub fn of_config(config: &KubeletConfig) -> Self {
-        Self::of(config, Cgroups::detect())
+    pub fn of_config(config: &KubeletConfig) -> io::Result<Self> {
+        Ok(Self::of(config, Cgroups::detect()?))
     }
 
-    /// Takes an inventory of the node's resources.
-    pub fn inventory(&self) -> Inventory {
+    /// Takes an inventory of the node's resources. One that is omitted stays until a later inventory.
+    ///
+    /// # Errors
+    /// A read has failed that shows whose a resource is, or whether it is in use.
+    pub fn inventory(&self) -> io::Result<Inventory> {
         let mut pods: BTreeSet<String> = names(&self.pods).collect();
-        pods.extend(csi::pods(&self.drivers));
+        pods.extend(csi::pods(&self.drivers)?);
         pods.extend(names(&self.logs).filter_map(|dir_name| Some(pod_of(&dir_name)?.2.to_owned())));
-        let all = processes::all();
-        let of_cgroups = self.own_pods(&all);
-        let mut containers: BTreeSet<String> = of_cgroups
+        let all = processes::try_all()?;
+        let mut containers: BTreeSet<String> = BUNDLES
             .iter()
-            .flat_map(|uid| self.cgroups.containers(&self.cgroup_of(uid)))
-            .chain(BUNDLES.iter().flat_map(|dir| names(&self.containerd.join(dir))).map(unhidden))
+            .flat_map(|dir| names(&self.containerd.join(dir)))
+            .map(unhidden)
             .chain(self.addresses().into_iter().map(|(_, id)| id))
             .chain(all.iter().filter_map(|process| self.container_of(process)))
             .collect();
+        for uid in self.own_pods(&all)? {
+            containers.extend(self.cgroups.containers(&self.cgroup_of(&uid))?);
+            pods.insert(uid);
+        }
         containers.retain(|id| is_id(id));
-        pods.extend(of_cgroups);
-        Inventory { containers, empty_networks: self.empty_networks(), pods }
+        Ok(Inventory { containers, empty_networks: self.empty_networks()?, pods })
     }
 
     /// The namespace and name of a pod that has a log directory.
@@ -115,7 +120,7 @@ impl Machine {
     /// # Errors
     /// A process cannot be killed or a mount cannot be removed.
     pub fn stop_all(&self) -> io::Result<Stopped> {
-        let all = processes::all();
+        let all = processes::try_all()?;
         let config = self.containerd.join("config.toml");
         let of_it = |what: &dyn Fn(&Process) -> bool| -> Vec<i32> {
             all.iter().filter(|process| what(process)).map(|process| process.pid).collect()
@@ -123,9 +128,11 @@ impl Machine {
         // containerd is killed first, so that it starts nothing in response to the exits.
         let containerds = of_it(&|process| process.is_containerd(&config));
         let runtime = of_it(&|process| self.container_of(process).is_some());
-        let pods = self.own_pods(&all);
-        let mut pids = processes::with_children(&runtime);
-        pids.extend(pods.iter().flat_map(|uid| self.cgroups.processes(&self.cgroup_of(uid))));
+        let pods = self.own_pods(&all)?;
+        let mut pids = processes::with_children(&runtime)?;
+        for uid in &pods {
+            pids.extend(self.cgroups.processes(&self.cgroup_of(uid))?);
+        }
         pids.sort_unstable();
         pids.dedup();
         kill_processes(&containerds)?;
@@ -145,7 +152,7 @@ impl Machine {
             self.cgroups.remove(&self.cgroup_of(uid))?;
         }
         // The cgroup root may contain another node's pods.
-        if self.cgroups.pods(&self.cgroup_root).is_empty() {
+        if self.cgroups.pods(&self.cgroup_root)?.is_empty() {
             self.cgroups.remove(&self.cgroup_root)?;
         }
         let processes = pids.len() + containerds.len();
@@ -153,7 +160,7 @@ impl Machine {
     }
 
     /// Pods that have a cgroup, except those of another node that shares the cgroup root.
-    fn own_pods(&self, all: &[Process]) -> Vec<String> {
+    fn own_pods(&self, all: &[Process]) -> io::Result<Vec<String>> {
         let socket = self.containerd.join("containerd.sock");
         let others: BTreeSet<&str> = all
             .iter()
@@ -161,22 +168,26 @@ impl Machine {
             .filter(|process| process.shim_of(&socket).is_none())
             .filter_map(|process| process.value_of("-id"))
             .collect();
-        let mut pods = self.cgroups.pods(&self.cgroup_root);
-        pods.retain(|uid| {
-            let cgroup = self.cgroup_of(uid);
-            let containers = self.cgroups.containers(&cgroup);
-            !containers.iter().any(|id| others.contains(id.as_str()))
-                && !self.cgroups.has_foreign_processes(&cgroup)
-        });
-        pods
+        let mut own = Vec::new();
+        for uid in self.cgroups.pods(&self.cgroup_root)? {
+            let cgroup = self.cgroup_of(&uid);
+            let containers = self.cgroups.containers(&cgroup)?;
+            let has_foreign_shim = containers.iter().any(|id| others.contains(id.as_str()));
+            if !has_foreign_shim && !self.cgroups.has_foreign_processes(&cgroup)? {
+                own.push(uid);
+            }
+        }
+        Ok(own)
     }
 
     fn remove_container(&self, id: &str) -> io::Result<()> {
-        let all = processes::all();
+        let all = processes::try_all()?;
         let of_it = all.iter().filter(|p| self.container_of(p).as_deref() == Some(id));
         let mut pids: Vec<i32> = of_it.map(|process| process.pid).collect();
-        let cgroups = self.cgroups_of(id, &all);
-        pids.extend(cgroups.iter().flat_map(|cgroup| self.cgroups.processes(cgroup)));
+        let cgroups = self.cgroups_of(id, &all)?;
+        for cgroup in &cgroups {
+            pids.extend(self.cgroups.processes(cgroup)?);
+        }
         if !pids.is_empty() {
             // If containerd knows these processes, it cleans up after them; the next scan finds what it leaves.
             return kill_processes(&pids);
@@ -193,10 +204,14 @@ impl Machine {
     }
 
     /// The cgroups of a container: normally one, below its pod's cgroup.
-    fn cgroups_of(&self, id: &str, all: &[Process]) -> Vec<String> {
-        let pods = self.own_pods(all).into_iter().map(|uid| self.cgroup_of(&uid));
-        let with_it = pods.filter(|pod| self.cgroups.containers(pod).contains(id));
-        with_it.map(|pod| cgroup::names::of_container(&pod, id)).collect()
+    fn cgroups_of(&self, id: &str, all: &[Process]) -> io::Result<Vec<String>> {
+        let mut found = Vec::new();
+        for pod in self.own_pods(all)?.iter().map(|uid| self.cgroup_of(uid)) {
+            if self.cgroups.containers(&pod)?.contains(id) {
+                found.push(cgroup::names::of_container(&pod, id));
+            }
+        }
+        Ok(found)
     }
 
     fn cgroup_of(&self, uid: &str) -> String {
@@ -215,16 +230,16 @@ impl Machine {
     }
 
     /// Network namespaces that contain no process.
-    fn empty_networks(&self) -> BTreeSet<PathBuf> {
+    fn empty_networks(&self) -> io::Result<BTreeSet<PathBuf>> {
         let dir = self.containerd.join(NETWORKS);
         let files: Vec<PathBuf> = names(&dir).map(|name| dir.join(name)).collect();
         if files.is_empty() {
-            return BTreeSet::new();
+            return Ok(BTreeSet::new());
         }
-        let used = processes::network_namespaces();
+        let used = processes::network_namespaces()?;
         let is_empty =
             |file: &PathBuf| fs::metadata(file).is_ok_and(|file| !used.contains(&file.ino()));
-        files.into_iter().filter(is_empty).collect()
+        Ok(files.into_iter().filter(is_empty).collect())
     }
 
     /// The IPAM files of allocated IPs, each with the sandbox that holds the IP.
@@ -316,9 +331,9 @@ mod tests {
         fs::write(ipam.join("10.42.0.3"), format!("{other}\r\neth0")).unwrap();
         fs::write(ipam.join("last_reserved_ip.0"), "10.42.0.3").unwrap();
         let machine = machine(dir.path());
-        assert_eq!(machine.inventory().containers, [ours.clone(), other.clone()].into());
+        assert_eq!(machine.inventory().unwrap().containers, [ours.clone(), other.clone()].into());
         machine.remove(&HostResource::Container(ours)).unwrap();
-        assert_eq!(machine.inventory().containers, [other].into());
+        assert_eq!(machine.inventory().unwrap().containers, [other].into());
         assert!(ipam.join("last_reserved_ip.0").exists());
     }
 
@@ -345,12 +360,25 @@ mod tests {
         fs::create_dir_all(dir.path().join("pods/u1/volumes")).unwrap();
         fs::create_dir_all(dir.path().join("logs/team_web-0_u2/main")).unwrap();
         let machine = machine(dir.path());
-        let found = machine.inventory();
+        let found = machine.inventory().unwrap();
         assert_eq!(found.containers, [id.clone()].into());
         assert_eq!(found.pods, ["u1".to_owned(), "u2".to_owned()].into());
         assert_eq!(machine.name_of("u2"), Some(("team".into(), "web-0".into())));
         assert_eq!(machine.name_of("u1"), None);
         machine.remove(&HostResource::Container(id)).unwrap();
         assert!(!bundle.exists() && !hidden.exists());
+    }
+
+    #[test]
+    fn network_is_not_empty_because_processes_cannot_be_listed() {
+        mounts::with_own_mounts(|dir| {
+            let networks = dir.join("containerd").join(NETWORKS);
+            fs::create_dir_all(&networks).unwrap();
+            std::os::unix::fs::symlink("/", networks.join("cni-1")).unwrap();
+            mounts::while_proc_is_unreadable(|| {
+                assert!(machine(dir).empty_networks().is_err());
+                assert!(machine(dir).inventory().is_err());
+            });
+        });
     }
 }

@@ -138,7 +138,14 @@ async fn runtime_gone(context: &Context) {
 /// Scans once and removes orphans that are old enough. Returns whether the scan was possible.
 async fn scan(context: &Arc<Context>, machine: &Arc<Machine>, suspects: &mut Suspects) -> bool {
     // Take the inventory first, so that the owner of every listed resource is known when owners are listed.
-    let Some(found) = blocking(machine, Machine::inventory).await else { return false };
+    let found = match blocking(machine, Machine::inventory).await {
+        Some(Ok(found)) => found,
+        Some(Err(error)) => {
+            tracing::warn!(%error, "failed to look for orphaned resources, will retry");
+            return false;
+        }
+        None => return false,
+    };
     let is_idle = !context.starts.any_pending();
     let Some(owners) = owners(context).await else { return false };
     let orphans = find_orphans(found, &owners);

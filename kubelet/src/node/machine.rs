@@ -1,11 +1,13 @@
-//! The host's capacity, identity and free resources.
+//! The host's capacity, identity and disk usage.
 
+use super::memory::Memory;
 use super::reservation::reserved_memory;
 use crate::config::KubeletConfig;
+use crate::host::files::{is_exhaustion, read_text};
 use crate::pod::spec::resources::{milli, whole};
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::{fs, io};
 
 /// Host properties that do not change while the kubelet runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,40 +32,32 @@ pub struct Machine {
     pub boot_id: String,
 }
 
-/// The host's currently free resources.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Free {
-    /// Available memory in bytes.
-    pub memory: u64,
-    /// Free space on the filesystem that pods write to, in bytes.
-    pub disk: u64,
-    /// The total size of that filesystem, in bytes.
-    pub disk_size: u64,
-    /// Available PIDs.
-    pub pids: u64,
-    /// The kernel's `pid_max`.
-    pub max_pids: u64,
-}
-
 impl Machine {
     /// Inspects the host. The settings may override its CPU and memory capacity.
-    pub fn detect(config: &KubeletConfig) -> Self {
+    ///
+    /// # Errors
+    /// A capacity is unknown. With a capacity of zero, the node would reject the pods that it runs.
+    pub fn detect(config: &KubeletConfig) -> io::Result<Self> {
         let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let cpu = config.node_cpu.as_deref().and_then(milli);
         let memory = config.node_memory.as_deref().and_then(whole);
-        let memory = memory.unwrap_or_else(|| i64::try_from(meminfo("MemTotal")).unwrap_or(0));
-        Self {
+        let memory = match memory {
+            Some(configured) => configured,
+            None => i64::try_from(Memory::read()?.total).unwrap_or(i64::MAX),
+        };
+        let (disk_size, _) = storage(&config.data_dir)
+            .ok_or_else(|| io::Error::other("failed to measure the disk of the data directory"))?;
+        Ok(Self {
             cpu_milli: cpu.unwrap_or(i64::try_from(cpus).unwrap_or(1) * 1000),
             memory,
             reserved_memory: reserved_memory(config, memory),
-            storage: storage(&config.data_dir)
-                .map_or(0, |(total, _)| i64::try_from(total).unwrap_or(0)),
+            storage: i64::try_from(disk_size).unwrap_or(i64::MAX),
             architecture: architecture(std::env::consts::ARCH).to_owned(),
             kernel: first_line("/proc/sys/kernel/osrelease"),
             os_image: os_image(&fs::read_to_string("/etc/os-release").unwrap_or_default()),
             machine_id: first_line("/etc/machine-id"),
-            boot_id: boot_id(),
-        }
+            boot_id: boot_id()?,
+        })
     }
 
     /// The bytes of memory that pods can request.
@@ -72,22 +66,14 @@ impl Machine {
     }
 }
 
-impl Free {
-    /// Measures the host's free resources.
-    pub fn measure(dir: &Path) -> Self {
-        let (disk_size, disk) = storage(dir).unwrap_or((u64::MAX, u64::MAX));
-        let number = |path: &str| first_line(path).parse::<u64>().unwrap_or(u64::from(u32::MAX));
-        let max_pids = number("/proc/sys/kernel/pid_max");
-        let tasks = first_line("/proc/loadavg");
-        let tasks = tasks.split(' ').nth(3).and_then(|word| word.split('/').nth(1)?.parse().ok());
-        Self {
-            memory: meminfo("MemAvailable"),
-            disk,
-            disk_size,
-            pids: max_pids.saturating_sub(tasks.unwrap_or(0)),
-            max_pids,
-        }
-    }
+/// The kernel's `pid_max`, and how many of these PIDs are free.
+pub fn pids() -> io::Result<(u64, u64)> {
+    let max: u64 =
+        read_text("/proc/sys/kernel/pid_max")?.trim().parse().map_err(io::Error::other)?;
+    let load = read_text("/proc/loadavg")?;
+    let tasks = load.split(' ').nth(3).and_then(|word| word.split('/').nth(1)?.parse().ok());
+    let tasks = tasks.ok_or_else(|| io::Error::other("/proc/loadavg has no number of tasks"))?;
+    Ok((max, max.saturating_sub(tasks)))
 }
 
 /// The kernel's limit on the number of processes and threads.
@@ -97,8 +83,8 @@ pub fn max_tasks() -> Option<i64> {
 }
 
 /// The kernel's unique ID of this boot.
-pub fn boot_id() -> String {
-    first_line("/proc/sys/kernel/random/boot_id")
+pub fn boot_id() -> io::Result<String> {
+    Ok(read_text("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
 /// The usable and the free bytes of a filesystem. Reserved space (for root, or by a quota) counts for neither, as in
@@ -118,13 +104,33 @@ pub struct DiskUsage {
     pub inodes: u64,
 }
 
-/// The disk usage of a directory tree. Walks all its files.
+/// The disk usage of a directory tree, without what cannot be read. Walks all its files.
 pub fn disk_usage(dir: &Path) -> DiskUsage {
+    walk(dir, |_| {})
+}
+
+/// Like [`disk_usage`], for a comparison of pods. A pod can create directories that are never readable, so those are
+/// still omitted: they would prevent every eviction.
+///
+/// # Errors
+/// The agent lacked the resources to read a directory.
+pub fn try_disk_usage(dir: &Path) -> io::Result<DiskUsage> {
+    let mut failure = None;
+    let usage = walk(dir, |error| {
+        if is_exhaustion(&error) {
+            failure = Some(error);
+        }
+    });
+    failure.map_or(Ok(usage), Err)
+}
+
+fn walk(dir: &Path, mut on_error: impl FnMut(io::Error)) -> DiskUsage {
     let mut sum = DiskUsage::default();
     let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            let Ok(meta) = entry.metadata() else { continue };
+        let Ok(entries) = fs::read_dir(dir).map_err(&mut on_error) else { continue };
+        for entry in entries.flatten() {
+            let Ok(meta) = entry.metadata().map_err(&mut on_error) else { continue };
             sum.bytes += meta.blocks() * 512;
             sum.inodes += 1;
             if meta.is_dir() {
@@ -138,14 +144,6 @@ pub fn disk_usage(dir: &Path) -> DiskUsage {
 fn first_line(path: &str) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     text.lines().next().unwrap_or_default().to_owned()
-}
-
-/// Reads a field of `/proc/meminfo`, in bytes.
-pub fn meminfo(field: &str) -> u64 {
-    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = text.lines().find(|line| line.starts_with(field));
-    let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
-    kib.unwrap_or(0) * 1024
 }
 
 fn architecture(name: &str) -> &str {

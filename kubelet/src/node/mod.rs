@@ -3,6 +3,7 @@
 pub mod images;
 pub mod lease;
 pub mod machine;
+pub(crate) mod memory;
 pub mod register;
 pub mod reservation;
 pub mod status;

@@ -8,7 +8,7 @@
 //! to matter to the scheduler, or when a volume was created or removed.
 
 use super::lease;
-use super::machine::{Free, Machine};
+use super::machine::Machine;
 use super::status::{
     POD_START_STALLED, View, allocatable_changes, is_equivalent, node_status, not_ready,
 };
@@ -100,7 +100,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let mut in_use = context.csi.in_use();
     let mut devices = context.devices.changes();
     let mut shutdown = context.shutdown.subscribe();
-    let mut view = View { machine, free: Free::measure(&config.data_dir), ..View::default() };
+    let mut view = View { machine, ..View::default() };
     let node = register(client, config, &view).await;
     let starting = "Starting kubelet.";
     context.recorder.node(&config.node_name, EventType::Normal, "Starting", starting);
@@ -165,7 +165,6 @@ async fn refresh_view(context: &Context, view: &mut View) {
         context.recorder.node(node, EventType::Warning, POD_START_STALLED, why);
     }
     view.start_stall = stall;
-    view.free = Free::measure(&context.config.data_dir);
     let volumes = context.volumes.clone();
     let measure = move || (volumes.free_bytes(), crate::storage::local::check_btrfs().is_ok());
     if let Ok(measured) = tokio::task::spawn_blocking(measure).await {
@@ -210,7 +209,7 @@ impl Reporter {
         let is_capacity_current = !is_significant_change(
             self.reported_free_bytes,
             view.volume_free_bytes,
-            view.free.disk_size,
+            view.machine.storage.unsigned_abs(),
         ) && self.reported_btrfs == view.has_btrfs;
         let changes = self.unreconciled.as_ref().map(|s| allocatable_changes(s, &view.devices));
         let changes = changes.unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Computes the node's status. Pure.
 
-use super::machine::{Free, Machine};
+use super::machine::Machine;
 use crate::config::KubeletConfig;
 use crate::eviction::signal::Pressure;
 use crate::plugins::devices::{Count, is_extended};
@@ -26,8 +26,6 @@ pub const POD_START_STALLED: &str = "PodStartStalled";
 pub struct View {
     /// The host's capacity and identity.
     pub machine: Machine,
-    /// The host's free resources.
-    pub free: Free,
     /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
     /// Bytes that can still be allocated to local volumes.

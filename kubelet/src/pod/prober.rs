@@ -1,6 +1,7 @@
 //! Executes the checks of probes and hooks: HTTP, TCP or gRPC from the node, or a command in the container.
 
 use super::probes::{Failure, Success};
+use crate::host::files::is_exhaustion;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -12,6 +13,7 @@ use rkube_transport::Cause;
 use rkube_transport::http::handshake;
 use rkube_transport::tls::{self, Insecure};
 use rustls::pki_types::ServerName;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -53,6 +55,10 @@ impl Prober {
                 timeout.as_secs()
             ))),
             Err(error) if error.is_unanswered() => Err(Failure::Unanswered(error.message)),
+            // The runtime has no descriptor left to start the command.
+            Err(error) if error.message.contains("too many open files") => {
+                Err(Failure::Unanswered(error.message))
+            }
             Err(error) => Err(Failure::Unable(error.message)),
         }
     }
@@ -199,12 +205,23 @@ fn shown(bytes: &[u8]) -> String {
 #[error("connect: connection refused")]
 pub struct Refused;
 
+/// The node lacked a descriptor, memory or a local port for the connection, which shows nothing about the application.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotSent(io::Error);
+
 async fn dial(host: &str, port: u16) -> Result<TcpStream> {
-    let stream = TcpStream::connect((host, port)).await.map_err(|error| match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => anyhow!(Refused),
-        _ => anyhow!(error),
-    });
+    let stream = TcpStream::connect((host, port)).await.map_err(dial_error);
     stream.with_context(|| format!("dial tcp {}", authority(host, port)))
+}
+
+fn dial_error(error: io::Error) -> anyhow::Error {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused => anyhow!(Refused),
+        io::ErrorKind::AddrNotAvailable => anyhow!(NotSent(error)),
+        _ if is_exhaustion(&error) => anyhow!(NotSent(error)),
+        _ => anyhow!(error),
+    }
 }
 
 fn get_request(
@@ -432,5 +449,15 @@ mod tests {
     fn a_health_request_is_framed() {
         assert_eq!(health_request("").as_ref(), [0, 0, 0, 0, 0]);
         assert_eq!(health_request("ab").as_ref(), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
+    }
+
+    #[test]
+    fn probe_that_the_node_cannot_send_has_no_result() {
+        use nix::errno::Errno;
+        let failure = |errno: Errno| Failure::from(dial_error(errno.into()).context("Get"));
+        for errno in [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::EADDRNOTAVAIL] {
+            assert!(matches!(failure(errno), Failure::Unanswered(_)), "{errno}");
+        }
+        assert!(matches!(failure(Errno::EHOSTUNREACH), Failure::Failed(_)));
     }
 }

@@ -4,7 +4,7 @@
 //! run until it has succeeded. A probe's first result counts towards the thresholds like any later one. A probe that
 //! could not be run has no result and counts neither as a success nor as a failure.
 
-use super::prober::Prober;
+use super::prober::{NotSent, Prober, Refused};
 use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{
     Container, ExecAction, GRPCAction, HTTPGetAction, Pod, Probe, TCPSocketAction,
@@ -233,14 +233,20 @@ pub enum Failure {
     Refused(String),
     /// The check cannot be run: the port or the command does not exist.
     Unable(String),
-    /// The runtime did not respond, so it is unknown whether the command ran.
+    /// The node could not send the check, or the runtime did not respond. The application's state is unknown.
     Unanswered(String),
 }
 
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         let text = format!("{error:#}");
-        if error.is::<super::prober::Refused>() { Self::Refused(text) } else { Self::Failed(text) }
+        if error.is::<Refused>() {
+            Self::Refused(text)
+        } else if error.is::<NotSent>() {
+            Self::Unanswered(text)
+        } else {
+            Self::Failed(text)
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 
 use crate::context::{Context, ShutdownState};
 use crate::eviction;
+use crate::host::rooted::if_exists;
 use crate::pod::rules::admission::{self, NodeCapacity, Rejection};
 use crate::pod::spec::labels::{CLUSTER, GRACE, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::spec::resources::Amount;
@@ -39,6 +40,7 @@ const EXIT_CHANNEL_CAPACITY: usize = 64;
 const RELIST_INTERVAL: Duration = Duration::from_secs(20);
 /// How often the last seen revision is persisted.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(30);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The number of concurrent status calls during a full listing.
 const MAX_CONCURRENT_INSPECTS: usize = 8;
 
@@ -51,9 +53,22 @@ struct Seen {
 }
 
 impl Seen {
-    fn read(path: &Path) -> Self {
-        let text = fs::read(path).unwrap_or_default();
-        serde_json::from_slice(&text).unwrap_or_default()
+    fn read(path: &Path) -> std::io::Result<Self> {
+        let text = if_exists(fs::read(path))?.unwrap_or_default();
+        Ok(serde_json::from_slice(&text).unwrap_or_default())
+    }
+
+    /// Retries until the file is read, because an outdated list would otherwise be trusted.
+    async fn load(path: &Path) -> Self {
+        loop {
+            match Self::read(path) {
+                Ok(seen) => return seen,
+                Err(error) => {
+                    tracing::warn!(%error, path = %path.display(), "failed to read the last seen revision, will retry");
+                }
+            }
+            tokio::time::sleep(READ_RETRY_DELAY).await;
+        }
     }
 
     /// Whether a list of `cluster_id` at `revision` may be trusted to be complete and current.
@@ -87,8 +102,10 @@ pub async fn run(
     let listener_context = context.clone();
     let _listening = tasks
         .spawn("runtime-events", move || listen(listener_context.clone(), events_sender.clone()));
+    let seen_file = context.config.data_dir.join("seen.json");
+    let Some(seen) = shutdown.run_until_cancelled(Seen::load(&seen_file)).await else { return };
     let leftovers = list_runtime(&context).await;
-    let mut pods = Pods::new(context, ended, leftovers);
+    let mut pods = Pods::new(context, ended, leftovers, seen);
     let mut relist = tokio::time::interval(RELIST_INTERVAL);
     let mut persist_ticks = tokio::time::interval(PERSIST_INTERVAL);
     relist.tick().await;
@@ -223,8 +240,12 @@ struct Pods {
 }
 
 impl Pods {
-    fn new(context: Arc<Context>, ended: mpsc::Sender<WorkerExit>, leftovers: Leftovers) -> Self {
-        let seen = Seen::read(&context.config.data_dir.join("seen.json"));
+    fn new(
+        context: Arc<Context>,
+        ended: mpsc::Sender<WorkerExit>,
+        leftovers: Leftovers,
+        seen: Seen,
+    ) -> Self {
         let persisted = seen.clone();
         let workers = HashMap::new();
         let panicked = Vec::new();
@@ -515,7 +536,8 @@ mod tests {
         let path = dir.path().join("seen.json");
         let seen = Seen { cluster_id: "a".into(), revision: 7 };
         seen.write(&path).unwrap();
-        assert_eq!(Seen::read(&path), seen);
-        assert_eq!(Seen::read(&dir.path().join("none")), Seen::default());
+        assert_eq!(Seen::read(&path).unwrap(), seen);
+        assert_eq!(Seen::read(&dir.path().join("none")).unwrap(), Seen::default());
+        assert!(Seen::read(dir.path()).is_err());
     }
 }

@@ -28,7 +28,7 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
             let path = Query::of(&request).get("path").unwrap_or_default().to_owned();
             respond(move || {
                 let found = fs::metadata(path)?;
-                Ok(Identity { boot_id: boot_id(), device: found.dev(), inode: found.ino() })
+                Ok(Identity { boot_id: boot_id()?, device: found.dev(), inode: found.ino() })
             })
             .await
         }

@@ -70,9 +70,16 @@ pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriEr
     let Some(image) = images.iter().find(|image| Some(&image.id) == id.as_ref()) else {
         return Ok(text(StatusCode::OK, ""));
     };
+    let mounted = match volumes::image::in_use(&context.config.pods_dir()) {
+        Ok(ids) => ids,
+        Err(error) => {
+            let why = format!("failed to find the images that pods have mounted: {error}");
+            return Ok(text(StatusCode::INTERNAL_SERVER_ERROR, why));
+        }
+    };
     if image.pinned
         || runtime.list_containers().await?.iter().any(|container| gc::uses_image(container, image))
-        || volumes::image::in_use(&context.config.pods_dir()).contains(&image.id)
+        || mounted.contains(&image.id)
     {
         return Ok(text(StatusCode::CONFLICT, format!("the image {name} is in use")));
     }

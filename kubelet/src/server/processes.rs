@@ -51,7 +51,12 @@ pub async fn serve(
         (Method::GET, []) => {
             let of_pod = context.config.cgroup_of(&pod.uid().unwrap_or_default());
             let pids = context.cgroups.processes(&names::of_container(&of_pod, &id));
-            let pids = std::collections::BTreeSet::from_iter(pids);
+            let pids = pids.map_err(|error| {
+                text(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    format!("failed to list processes: {error}\n"),
+                )
+            })?;
             Ok(json(&Vec::from_iter(pids.into_iter().filter_map(describe))))
         }
         (Method::POST, ["signal"]) => {

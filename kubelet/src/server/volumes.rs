@@ -115,12 +115,24 @@ async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {
 
 fn remove(shared: &Shared, name: &str) -> Response<Body> {
     let context = &shared.context;
-    let is_user = |uid: &str| context.volumes.is_used_by(name, uid, &context.processes_of(uid));
-    let pods = shared.context.known.all();
-    if let Some(pod) = pods.iter().find(|pod| pod.uid().is_some_and(|uid| is_user(&uid))) {
+    for pod in context.known.all() {
+        let uid = pod.uid().unwrap_or_default();
         let pod = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
-        let why = format!("volume {name} is in use by pod {pod}; delete the pod first\n");
-        return text(StatusCode::CONFLICT, why);
+        match context
+            .processes_of(&uid)
+            .and_then(|pids| context.volumes.is_used_by(name, &uid, &pids))
+        {
+            Ok(false) => {}
+            Ok(true) => {
+                let why = format!("volume {name} is in use by pod {pod}; delete the pod first\n");
+                return text(StatusCode::CONFLICT, why);
+            }
+            Err(error) => {
+                let why =
+                    format!("failed to check whether pod {pod} uses volume {name}: {error}\n");
+                return text(StatusCode::INTERNAL_SERVER_ERROR, why);
+            }
+        }
     }
     match context
         .replicas

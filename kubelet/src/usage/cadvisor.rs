@@ -3,7 +3,6 @@
 use super::exposition::{Exposition, labels, number, seconds};
 use super::measure::{Measured, Traffic};
 use crate::host::cgroup::{Cgroups, DeviceIo, Limits, Statistics, Usage};
-use crate::node::machine::meminfo;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -22,7 +21,7 @@ pub fn cadvisor(measured: &Measured, cgroups: &Cgroups) -> String {
         "Number of logical CPU cores.",
         [("", number(cores as u64), None)],
     );
-    let memory = number(meminfo("MemTotal"));
+    let memory = number(measured.total_memory);
     out.gauge(
         "machine_memory_bytes",
         "Total memory of the machine, in bytes.",

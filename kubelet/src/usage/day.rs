@@ -5,6 +5,7 @@
 use super::measure::node_usage;
 use crate::context::Context;
 use crate::host::cgroup::Usage;
+use crate::node::memory::Memory;
 use jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
@@ -97,7 +98,9 @@ impl Day {
             }
             counters.insert(uid, (now, usage.cpu_nanoseconds));
         };
-        add(String::new(), node_usage(), Series::default(), false);
+        if let Ok(usage) = Memory::read().and_then(|memory| node_usage(&memory)) {
+            add(String::new(), usage, Series::default(), false);
+        }
         for pod in context.known.all() {
             let uid = pod.uid().unwrap_or_default();
             let Some(usage) = context.cgroups.usage(&context.config.cgroup_of(&uid)) else {

@@ -4,7 +4,8 @@
 
 use crate::context::Context;
 use crate::host::cgroup::{Usage, names};
-use crate::node::machine::meminfo;
+use crate::host::files::read_text;
+use crate::node::memory::Memory;
 use crate::pod::spec::containers::find_any;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::Result;
@@ -21,6 +22,8 @@ use std::sync::Arc;
 pub struct Measured {
     pub at: Timestamp,
     pub node: Usage,
+    /// The node's total memory in bytes.
+    pub total_memory: u64,
     pub pods: Vec<Pod>,
 }
 
@@ -68,7 +71,7 @@ pub struct Traffic {
 /// Measures the node and all pods.
 ///
 /// # Errors
-/// The runtime does not respond.
+/// The runtime does not respond, or `/proc` cannot be read.
 pub async fn measure(context: &Arc<Context>) -> Result<Measured> {
     let runtime = &context.runtime;
     let (stats, running) = tokio::join!(runtime.stats(), runtime.list_containers());
@@ -76,7 +79,7 @@ pub async fn measure(context: &Arc<Context>) -> Result<Measured> {
     let running = running?;
     let (context, pods) = (Arc::clone(context), context.known.all());
     let look = move || collect_usage(&context, &pods, &stats, running);
-    Ok(tokio::task::spawn_blocking(look).await?)
+    Ok(tokio::task::spawn_blocking(look).await??)
 }
 
 fn collect_usage(
@@ -84,7 +87,7 @@ fn collect_usage(
     pods: &[Arc<ApiPod>],
     stats: &[Stats],
     running: Vec<Running>,
-) -> Measured {
+) -> io::Result<Measured> {
     // Some runtimes still report stats for an exited container, with zeros.
     let running = running.into_iter().filter(|one| one.state == ContainerState::Running);
     let running: BTreeMap<String, Running> = running.map(|one| (one.id.clone(), one)).collect();
@@ -96,7 +99,13 @@ fn collect_usage(
         let stats = of_pods.get(pod.uid()?.as_str())?;
         Some(measure_pod(context, pod, stats, &running))
     });
-    Measured { at: Timestamp::now(), node: node_usage(), pods: pods.collect() }
+    let memory = Memory::read()?;
+    Ok(Measured {
+        at: Timestamp::now(),
+        node: node_usage(&memory)?,
+        total_memory: memory.total,
+        pods: pods.collect(),
+    })
 }
 
 fn measure_pod(
@@ -116,7 +125,7 @@ fn measure_pod(
         name: pod.name_any(),
         started_at: started.map(|time| time.0),
         usage: context.cgroups.usage(&cgroup).unwrap_or_else(sum),
-        network: network(&context.cgroups.processes(&cgroup)),
+        network: context.cgroups.processes(&cgroup).map(|pids| network(&pids)).unwrap_or_default(),
         uid,
         cgroup,
         containers,
@@ -160,14 +169,14 @@ fn label<'a>(stats: &'a Stats, key: &str) -> &'a str {
 }
 
 /// The usage of the whole host, whose capacity is also the node's.
-pub fn node_usage() -> Usage {
-    let memory = meminfo("MemTotal").saturating_sub(meminfo("MemFree"));
-    Usage {
-        cpu_nanoseconds: cpu_nanoseconds(&fs::read_to_string("/proc/stat").unwrap_or_default()),
-        memory,
-        working_set: memory.saturating_sub(meminfo("Inactive(file)")),
-        rss: meminfo("AnonPages"),
-    }
+pub fn node_usage(memory: &Memory) -> io::Result<Usage> {
+    let used = memory.total.saturating_sub(memory.free);
+    Ok(Usage {
+        cpu_nanoseconds: cpu_nanoseconds(&read_text("/proc/stat")?),
+        memory: used,
+        working_set: used.saturating_sub(memory.inactive_file),
+        rss: memory.anonymous,
+    })
 }
 
 /// The host's CPU time since boot. `/proc/stat` counts it in ticks of 10 ms.

@@ -5,7 +5,7 @@ use super::rates::Rates;
 use super::volumes::{Volume, summarized};
 use crate::config::KubeletConfig;
 use crate::host::cgroup::{Cgroups, Usage};
-use crate::node::machine::{meminfo, storage};
+use crate::node::machine::storage;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub fn summary(
         StatsRenderer { rates: rates.since_earlier(measured.at, cpu_times(measured)), cgroups };
     let mut node = rates.usage("/", measured.at, &measured.node);
     node["nodeName"] = config.node_name.clone().into();
-    let available = meminfo("MemTotal").saturating_sub(measured.node.working_set);
+    let available = measured.total_memory.saturating_sub(measured.node.working_set);
     node["memory"]["availableBytes"] = available.into();
     if let Some((all, free)) = storage(&config.data_dir) {
         node["fs"] = json!({"time": time(measured.at), "capacityBytes": all,

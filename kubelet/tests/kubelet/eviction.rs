@@ -2,6 +2,7 @@
 
 use crate::support::Api;
 use crate::{Node, condition, phase};
+use nix::mount::{MsFlags, mount};
 use rkube_cri::Call;
 use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
@@ -51,6 +52,31 @@ async fn lowest_priority_pod_is_evicted_under_memory_pressure() {
     assert_eq!(phase(node.api.get(&kept).as_ref()), "Running");
     let reasons = node.api.reasons();
     assert!(["Evicted", "EvictionThresholdMet"].iter().all(|r| reasons.contains(&(*r).into())));
+}
+
+#[tokio::test]
+async fn unknown_memory_causes_no_eviction() {
+    // Checks are frequent under pressure; the soft threshold's grace period never expires.
+    let soft = |config: KubeletConfig| KubeletConfig {
+        eviction_hard: pairs("memory.available", "1Mi"),
+        eviction_soft: pairs("memory.available", "1Ei"),
+        eviction_soft_grace_period: pairs("memory.available", "1h"),
+        eviction_transition_seconds: Some(1),
+        ..config
+    };
+    let node = Node::start_with(soft).await;
+    node.runtime.add_image("web:1");
+    let pod = node.pod("calm", spec(0));
+    running(&node.api, &pod).await;
+    let pressed = |node: Option<&Value>| condition(node, "MemoryPressure") == "True";
+    node.api.until("/api/v1/nodes/n1", "under pressure", pressed).await;
+    // The node has a mount namespace of its own.
+    let none = None::<&str>;
+    mount(Some("/dev/null"), "/proc/meminfo", none, MsFlags::MS_BIND, none).unwrap();
+    let relieved = |node: Option<&Value>| condition(node, "MemoryPressure") == "False";
+    node.api.until("/api/v1/nodes/n1", "without pressure", relieved).await;
+    assert_eq!(phase(node.api.get(&pod).as_ref()), "Running");
+    assert!(!node.api.reasons().contains(&"EvictionThresholdMet".into()));
 }
 
 #[tokio::test]

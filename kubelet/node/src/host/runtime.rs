@@ -18,7 +18,7 @@ pub fn try_cgroups(host: &Host) -> Result<()> {
     if root.is_empty() {
         return Ok(());
     }
-    let cgroups = Cgroups::detect();
+    let cgroups = Cgroups::detect()?;
     cgroups.check_controllers()?;
     cgroups.check_creation(root)
 }

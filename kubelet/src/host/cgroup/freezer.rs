@@ -29,7 +29,10 @@ impl Cgroups {
         if cgroup.rsplit('/').next().and_then(super::names::pod_uid).is_some() {
             return freezer.thaw();
         }
-        self.children(cgroup).iter().for_each(|child| self.thaw_all(&format!("{cgroup}/{child}")));
+        match self.children(cgroup) {
+            Ok(names) => names.iter().for_each(|child| self.thaw_all(&format!("{cgroup}/{child}"))),
+            Err(error) => tracing::error!(%error, cgroup, "failed to list the cgroups to thaw"),
+        }
     }
 }
 

@@ -146,7 +146,7 @@ mod tests {
         for (kind, files) in [("cgroup cpu,memory,pids,blkio", v1), ("cgroup2 rw", v2)] {
             let root = tempfile::tempdir().unwrap();
             files.iter().for_each(|(name, text)| fs::write(root.path().join(name), text).unwrap());
-            let cgroups = Cgroups::parse(&format!("none {} {kind} 0 0", root.path().display()));
+            let cgroups = Cgroups::parse(&format!("{} {kind}", root.path().display()));
             assert_eq!(cgroups.statistics("/"), expected, "{kind}");
             assert_eq!(cgroups.statistics("/gone"), Statistics::default());
         }

@@ -155,7 +155,9 @@ async fn release(context: &Context, digest: &str) -> Result<()> {
     let has_digest = |name: &String| digest_of(name) == Some(digest);
     if let Some(image) = runtime.image_status(&copy_name(digest)).await? {
         if runtime.list_containers().await?.iter().any(|container| uses_image(container, &image))
-            || volumes::image::in_use(&context.config.pods_dir()).contains(&image.id)
+            || volumes::image::in_use(&context.config.pods_dir())
+                .map_err(anyhow::Error::from)?
+                .contains(&image.id)
         {
             return Ok(());
         }

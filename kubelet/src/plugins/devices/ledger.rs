@@ -5,13 +5,13 @@
 //! valid until the next boot, after which nothing runs and device IDs may differ.
 
 use super::grant::Grant;
-use crate::host::files::{read_versioned, remove_if_exists};
+use crate::host::files::{read_versioned, remove_if_exists, try_names};
 use anyhow::{Result, anyhow};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 const CHECKPOINT_FILE: &str = "devices.json";
 const VERSION: u32 = 1;
@@ -40,32 +40,29 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> Self {
+    pub fn open(data_dir: &Path, pods_dir: &Path, boot: &str) -> io::Result<Self> {
         let file = data_dir.join(CHECKPOINT_FILE);
         let node = read_versioned::<NodeCheckpoint>(&file, VERSION).unwrap_or_else(|error| {
             tracing::error!(error = format!("{error:#}"), "failed to read the device checkpoint; resources are unknown until their device plugins \
                  register");
             None
         });
-        let of_pod = |pod_dir: fs::DirEntry| {
-            let found =
-                read_versioned::<PodCheckpoint>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
-                    .transpose()?;
+        let of_pod = |uid: String| {
+            let found = read_versioned::<PodCheckpoint>(
+                &pods_dir.join(&uid).join(CHECKPOINT_FILE),
+                VERSION,
+            )
+            .transpose()?;
             let grants = found.map(|pod| if pod.boot == boot { pod.grants } else { Vec::new() });
-            Some((pod_dir.file_name().into_string().ok()?, grants))
+            Some((uid, grants))
         };
-        Self {
+        Ok(Self {
             file,
             pods_dir: pods_dir.to_owned(),
             boot: boot.to_owned(),
             resources: node.map(|node| node.resources).unwrap_or_default(),
-            pods: fs::read_dir(pods_dir)
-                .into_iter()
-                .flatten()
-                .flatten()
-                .filter_map(of_pod)
-                .collect(),
-        }
+            pods: try_names(pods_dir)?.into_iter().filter_map(of_pod).collect(),
+        })
     }
 
     pub fn resources(&self) -> &BTreeSet<String> {
@@ -136,6 +133,7 @@ impl Ledger {
 mod tests {
     use super::*;
     use rkube_testing::ErrorText;
+    use std::fs;
 
     const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "grants": [{
         "container": "c", "resource": "a.b/gpu", "ids": ["x"], "preStart": false,
@@ -155,7 +153,8 @@ mod tests {
     #[test]
     fn device_allocations_persist_until_reboot() {
         let dir = with_pod(FIRST_VERSION);
-        let [same, next] = ["b1", "b2"].map(|boot| Ledger::open(dir.path(), dir.path(), boot));
+        let [same, next] =
+            ["b1", "b2"].map(|boot| Ledger::open(dir.path(), dir.path(), boot).unwrap());
         assert_eq!(same.taken("a.b/gpu").unwrap(), BTreeSet::from(["x".to_owned()]));
         assert_eq!(next.taken("a.b/gpu").unwrap(), BTreeSet::new());
         assert_eq!([same.lacks("u1", "a.b/gpu"), next.lacks("u1", "a.b/gpu")], [false, true]);
@@ -165,7 +164,7 @@ mod tests {
     #[test]
     fn pod_with_unreadable_checkpoint_may_hold_any_device() {
         let dir = with_pod(r#"{"version": 2}"#);
-        let mut ledger = Ledger::open(dir.path(), dir.path(), "b1");
+        let mut ledger = Ledger::open(dir.path(), dir.path(), "b1").unwrap();
         let why = ledger.taken("a.b/gpu").error_text();
         assert!(
             why.ends_with("unsupported format version 2; this agent supports version 1"),

@@ -27,6 +27,7 @@ use plugin::{Offer, Plugin};
 use rkube_cri::Runtime;
 use rkube_cri::config::ContainerConfig;
 use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use tokio::sync::watch;
 
@@ -45,13 +46,13 @@ pub struct Devices {
 
 impl Devices {
     /// Loads the checkpoints of the previous agent process. Plugins must register again.
-    pub fn new(config: &KubeletConfig, boot_id: &str) -> Self {
-        Self {
+    pub fn new(config: &KubeletConfig, boot_id: &str) -> io::Result<Self> {
+        Ok(Self {
             plugins: Mutex::default(),
-            ledger: Mutex::new(Ledger::open(&config.data_dir, &config.pods_dir(), boot_id)),
+            ledger: Mutex::new(Ledger::open(&config.data_dir, &config.pods_dir(), boot_id)?),
             allocation_lock: tokio::sync::Mutex::default(),
             changed: watch::Sender::default(),
-        }
+        })
     }
 
     /// Registers the plugin at `socket`, replacing any plugin with the same resource or socket.

@@ -27,6 +27,7 @@ use rkube_cri::Runtime;
 use rkube_cri::config::ContainerConfig;
 use rkube_runtime::decode;
 use std::collections::BTreeSet;
+use std::io;
 
 /// The DRA manager: the node's drivers and the claims prepared for each pod.
 pub struct Dra {
@@ -41,15 +42,15 @@ pub struct Dra {
 
 impl Dra {
     /// Loads the checkpoints of the previous agent process. Drivers must register again.
-    pub fn new(config: &KubeletConfig, client: Client, boot_id: &str) -> Self {
-        let records = Mutex::new(Records::open(&config.pods_dir(), boot_id));
-        Self {
+    pub fn new(config: &KubeletConfig, client: Client, boot_id: &str) -> io::Result<Self> {
+        let records = Mutex::new(Records::open(&config.pods_dir(), boot_id)?);
+        Ok(Self {
             drivers: Drivers::default(),
             client,
             records,
             locks: KeyedLocks::default(),
             releasing: Mutex::default(),
-        }
+        })
     }
 
     /// Prepares the pod's claims that are not prepared yet. The pod's directory must exist.

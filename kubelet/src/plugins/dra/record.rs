@@ -1,12 +1,12 @@
 //! Checkpoints the claims that drivers may have prepared for a pod, in `resource-claims.json` in the pod's directory.
 
 use super::claim::Claim;
-use crate::host::files::{read_versioned, remove_if_exists};
+use crate::host::files::{read_versioned, remove_if_exists, try_names};
 use anyhow::{Context as _, Result, anyhow};
 use rkube_process::file;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 const CHECKPOINT_FILE: &str = "resource-claims.json";
@@ -39,16 +39,17 @@ pub struct Records {
 }
 
 impl Records {
-    pub fn open(pods_dir: &Path, boot: &str) -> Self {
-        let of_pod = |pod_dir: fs::DirEntry| {
-            let found =
-                read_versioned::<PodCheckpoint>(&pod_dir.path().join(CHECKPOINT_FILE), VERSION)
-                    .transpose()?;
-            Some((pod_dir.file_name().into_string().ok()?, found.map(|r| r.claims_in(boot))))
+    pub fn open(pods_dir: &Path, boot: &str) -> io::Result<Self> {
+        let of_pod = |uid: String| {
+            let found = read_versioned::<PodCheckpoint>(
+                &pods_dir.join(&uid).join(CHECKPOINT_FILE),
+                VERSION,
+            )
+            .transpose()?;
+            Some((uid, found.map(|r| r.claims_in(boot))))
         };
-        let pod_dirs = fs::read_dir(pods_dir).into_iter().flatten().flatten();
-        let pods = pod_dirs.filter_map(of_pod).collect();
-        Self { pods_dir: pods_dir.to_owned(), boot: boot.to_owned(), pods }
+        let pods = try_names(pods_dir)?.into_iter().filter_map(of_pod).collect();
+        Ok(Self { pods_dir: pods_dir.to_owned(), boot: boot.to_owned(), pods })
     }
 
     pub fn of_pod(&self, pod: &str) -> Vec<Claim> {
@@ -125,6 +126,7 @@ impl Records {
 mod tests {
     use super::*;
     use rkube_testing::ErrorText;
+    use std::fs;
 
     const FIRST_VERSION: &str = r#"{"version": 1, "boot": "b1", "claims": [{
         "namespace": "n", "name": "c", "uid": "c1", "drivers": ["a.b"],
@@ -142,7 +144,8 @@ mod tests {
     #[test]
     fn after_reboot_a_claim_is_still_held_but_not_prepared() {
         let dir = with_pods(&[("u1", FIRST_VERSION)]);
-        let [same, next] = ["b1", "b2"].map(|boot| Records::open(dir.path(), boot).of_pod("u1"));
+        let [same, next] =
+            ["b1", "b2"].map(|boot| Records::open(dir.path(), boot).unwrap().of_pod("u1"));
         assert_eq!(same[0].devices.as_ref().unwrap()[0].cdi, ["a.b/gpu=x"]);
         assert_eq!(next, [Claim { devices: None, ..same[0].clone() }]);
     }
@@ -150,7 +153,7 @@ mod tests {
     #[test]
     fn pod_with_unreadable_checkpoint_may_hold_any_claim() {
         let dir = with_pods(&[("u1", FIRST_VERSION), ("u2", r#"{"version": 2}"#)]);
-        let mut records = Records::open(dir.path(), "b1");
+        let mut records = Records::open(dir.path(), "b1").unwrap();
         let claim = records.of_pod("u1").remove(0);
         assert!(
             records

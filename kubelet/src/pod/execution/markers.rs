@@ -9,7 +9,7 @@ pub fn holders(pods_dir: &Path, marker: &Path) -> io::Result<BTreeSet<String>> {
     let mut uids = BTreeSet::new();
     for entry in fs::read_dir(pods_dir)? {
         let entry = entry?;
-        if entry.path().is_dir() && entry.path().join(marker).try_exists()? {
+        if entry.file_type()?.is_dir() && entry.path().join(marker).try_exists()? {
             uids.insert(entry.file_name().to_string_lossy().into_owned());
         }
     }

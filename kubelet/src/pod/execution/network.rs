@@ -1,6 +1,7 @@
 //! The steps of a [`Job`] that connect a sandbox to the node's network: its hosts file, host ports and DNS server.
 
 use super::actions::Job;
+use crate::host::files::read_optional_text;
 use crate::pod::spec::sandbox::{embedded_dns, host_gateway_entries, host_ports, hosts_file};
 use anyhow::{Context as _, Result, anyhow};
 use rkube_cri::Sandbox;
@@ -17,7 +18,7 @@ impl Job {
         let config = &self.context.config;
         let dir = config.pod_dir(&self.uid());
         fs::create_dir_all(&dir)?;
-        let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let node_hosts = read_optional_text("/etc/hosts")?;
         let text = hosts_file(&self.pod, &sandbox.ips, config, &node_hosts);
         let gateway = host_gateway_entries(&self.pod, &ips(sandbox), config);
         fs::write(dir.join("etc-hosts"), text + &gateway.map_err(io::Error::other)?)
@@ -65,8 +66,8 @@ impl Job {
     /// Ensures that a pod with Docker networks has its DNS server. No container starts without it.
     pub(crate) async fn serve_dns(&self, sandbox: &Sandbox) -> Result<()> {
         let context = &self.context;
-        let host = || fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        let Some(mut settings) = embedded_dns(&self.pod, &context.config, host)? else {
+        let host = read_optional_text("/etc/resolv.conf")?;
+        let Some(mut settings) = embedded_dns(&self.pod, &context.config, || host)? else {
             return Ok(());
         };
         let serve = async {

@@ -2,6 +2,7 @@
 
 use super::actions::{Job, Outcome, delay_if_failed};
 use super::stray_task;
+use crate::host::files::read_optional_text;
 use crate::host::{cni_results, oci_runtime::RUNC_HANDLER};
 use crate::metrics::time_cgroup;
 use crate::pod::rules::demands;
@@ -82,7 +83,7 @@ impl Job {
     }
 
     pub(super) fn sandbox_config(&self, attempt: u32) -> Result<PodSandboxConfig> {
-        let resolv = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+        let resolv = read_optional_text("/etc/resolv.conf")?;
         let mut config = sandbox_config(&self.pod, attempt, &self.context.config, &resolv)?;
         self.map_sandbox(&mut config)?;
         Ok(config)

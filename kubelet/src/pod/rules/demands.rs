@@ -7,6 +7,7 @@
 //! SELinux labels are not required on a host without SELinux: manifests set them for hosts that have it and are
 //! expected to run elsewhere too. There an event reports that they have no effect.
 
+use crate::host::files::read_optional_text;
 use crate::pod::execution::lifecycle;
 use crate::pod::spec::security::{APPARMOR_ANNOTATION, annotated_apparmor};
 use crate::user_namespaces::{self, IDS_PER_POD};
@@ -15,7 +16,6 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, Volum
 use kube::ResourceExt;
 use rkube_api::extensions::docker::NETWORKS;
 use rkube_cri::{Features, Runtime};
-use std::fs;
 use std::path::Path;
 
 /// The node feature that a field needs.
@@ -59,12 +59,12 @@ pub struct NodeFeatures {
 impl NodeFeatures {
     /// Detects this node's features for one runtime handler.
     async fn detect(runtime: &dyn Runtime, handler: &str) -> Result<Self> {
-        let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
+        let apparmor = !rkube_process::host::in_user_namespace()
+            && read_optional_text("/sys/module/apparmor/parameters/enabled")?.starts_with('Y');
         Ok(Self {
             runtime: runtime.features(handler).await.map_err(|error| anyhow!(error.message))?,
             selinux: Path::new("/sys/fs/selinux/enforce").exists(),
-            apparmor: enabled.is_ok_and(|text| text.starts_with('Y'))
-                && !rkube_process::host::in_user_namespace(),
+            apparmor,
         })
     }
 

@@ -10,8 +10,9 @@
 
 use super::mounter::run;
 use super::source::{files_path, is_mounted_for_pod};
-use crate::host::files::{names, remove_dir_if_exists};
+use crate::host::files::{remove_dir_if_exists, try_names};
 use crate::host::mounts::unmount_below;
+use crate::host::rooted::if_exists;
 use anyhow::{Context as _, Result, anyhow};
 use rkube_cri::{Runtime, View};
 use rkube_process::file;
@@ -68,7 +69,8 @@ async fn mount_one(
     let home = home(pod_dir, volume);
     let target = files_path(pod_dir, volume);
     if is_mounted_for_pod(pod_dir, volume)? {
-        return read(&home).with_context(|| format!("{} is missing or unreadable", home.display()));
+        return read(&home)?
+            .with_context(|| format!("{} is missing or unreadable", home.display()));
     }
     let found = runtime.image_status(image).await.map_err(|error| anyhow!(error.message))?;
     let found = found.context("the image is no longer present on the node")?;
@@ -94,7 +96,7 @@ async fn mount_one(
 /// # Errors
 /// The runtime does not respond, or unmounting fails.
 pub async fn release(runtime: &dyn Runtime, pod_dir: &Path, uid: &str) -> Result<()> {
-    for volume in volumes(pod_dir) {
+    for volume in volumes(pod_dir)? {
         release_one(runtime, pod_dir, uid, &volume).await?;
     }
     Ok(())
@@ -135,26 +137,29 @@ pub async fn with_files<T: Send + 'static>(
 }
 
 /// The IDs of all images that pods have mounted.
-pub fn in_use(pods: &Path) -> BTreeSet<String> {
-    let pods = names(pods).map(|uid| pods.join(uid));
-    let notes = pods.flat_map(|pod| {
-        volumes(&pod).into_iter().filter_map(move |volume| read(&home(&pod, &volume)))
-    });
-    notes.map(|note| note.id).collect()
+pub fn in_use(pods: &Path) -> io::Result<BTreeSet<String>> {
+    let mut ids = BTreeSet::new();
+    for pod_dir in try_names(pods)?.iter().map(|uid| pods.join(uid)) {
+        for volume in volumes(&pod_dir)? {
+            ids.extend(read(&home(&pod_dir, &volume))?.map(|record| record.id));
+        }
+    }
+    Ok(ids)
 }
 
 fn home(pod_dir: &Path, volume: &str) -> PathBuf {
     pod_dir.join("images").join(volume)
 }
 
-fn volumes(pod_dir: &Path) -> Vec<String> {
-    names(&pod_dir.join("images")).collect()
+fn volumes(pod_dir: &Path) -> io::Result<Vec<String>> {
+    try_names(&pod_dir.join("images"))
 }
 
-fn read(home: &Path) -> Option<ImageRecord> {
-    let record: ImageRecord =
-        serde_json::from_slice(&fs::read(home.join("image.json")).ok()?).ok()?;
-    (record.version == VERSION).then_some(record)
+/// `None` if the record is missing, or of an unknown format.
+fn read(home: &Path) -> io::Result<Option<ImageRecord>> {
+    let text = if_exists(fs::read(home.join("image.json")))?;
+    let record = text.and_then(|text| serde_json::from_slice::<ImageRecord>(&text).ok());
+    Ok(record.filter(|record| record.version == VERSION))
 }
 
 /// The runtime's snapshot key for an image volume.
@@ -240,6 +245,11 @@ mod tests {
             fs::write(home.join("image.json"), serde_json::to_vec(&record).unwrap()).unwrap();
         }
         fs::create_dir(pods.path().join("u3")).unwrap();
-        assert_eq!(in_use(pods.path()), ["sha256:1", "sha256:2"].map(str::to_owned).into());
+        assert_eq!(
+            in_use(pods.path()).unwrap(),
+            ["sha256:1", "sha256:2"].map(str::to_owned).into()
+        );
+        fs::create_dir_all(home(&pods.path().join("u3"), "tools").join("image.json")).unwrap();
+        assert!(in_use(pods.path()).is_err(), "an unreadable record may name any image");
     }
 }

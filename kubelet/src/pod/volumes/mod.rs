@@ -235,7 +235,7 @@ fn empty_dir(path: &Path, source: &EmptyDirVolumeSource, group: Option<u32>) -> 
         let text = format!("emptyDir.medium {medium:?} is not supported");
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
-    let is_new = !path.exists();
+    let is_new = !path.try_exists()?;
     fs::create_dir_all(path)?;
     if medium == "Memory" && !is_mount(path)? {
         let limit = source.size_limit.as_ref().and_then(|q| super::spec::resources::whole(&q.0));

@@ -6,6 +6,7 @@
 
 use super::volume::Volume;
 use crate::host::mounts::{is_shared, mounts_below, unmount_below};
+use crate::node::machine::boot_id;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rkube_api::csi::hash;
 use rkube_process::file;
@@ -106,16 +107,12 @@ impl KubeletRoot {
         }
         if !mounts_below(&self.0)?.contains(&self.0) {
             fs::create_dir_all(state_dir)?;
-            let marker = Shared { version: VERSION, path: self.0.clone(), boot: boot()? };
+            let marker = Shared { version: VERSION, path: self.0.clone(), boot: boot_id()? };
             file::write(&state_dir.join(MARKER_FILE), &serde_json::to_vec(&marker)?, file::PUBLIC)?;
             mount(Some(&self.0), &self.0, None::<&str>, BIND, None::<&str>)?;
         }
         Ok(mount(None::<&str>, &self.0, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?)
     }
-}
-
-fn boot() -> io::Result<String> {
-    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
 /// Removes the bind mount that made the root directory shared, unless it is in use.
@@ -124,7 +121,7 @@ pub fn unshare(state_dir: &Path) -> io::Result<usize> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         bytes => serde_json::from_slice::<Shared>(&bytes?)?,
     };
-    if marker.boot != boot()? {
+    if marker.boot != boot_id()? {
         return fs::remove_file(state_dir.join(MARKER_FILE)).map(|()| 0);
     }
     let unmounted = match umount2(&marker.path, MntFlags::UMOUNT_NOFOLLOW) {

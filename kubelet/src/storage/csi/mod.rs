@@ -87,10 +87,10 @@ impl Csi {
         client: Client,
         objects: Arc<Objects>,
         recorder: Recorder,
-    ) -> Self {
+    ) -> io::Result<Self> {
         let state_dir = state_dir(config);
-        let records = Records::open(&state_dir);
-        Self {
+        let records = Records::open(&state_dir)?;
+        Ok(Self {
             node: config.node_name.clone(),
             client,
             objects,
@@ -108,7 +108,7 @@ impl Csi {
             released: tokio::sync::Notify::new(),
             records: Mutex::new(records),
             state_dir,
-        }
+        })
     }
 
     /// Starts the tasks that maintain the CSINode and unstage unused volumes. They run until dropped.
@@ -206,13 +206,13 @@ pub fn state_dir(config: &KubeletConfig) -> PathBuf {
 }
 
 /// UIDs of the pods that may have CSI volumes.
-pub fn pods(dir: &Path) -> BTreeSet<String> {
-    Records::open(dir).pods()
+pub fn pods(dir: &Path) -> io::Result<BTreeSet<String>> {
+    Ok(Records::open(dir)?.pods())
 }
 
 /// Unmounts everything that drivers have mounted for a node, as a reboot would. Returns the number of mounts.
 pub fn unmount_all(dir: &Path) -> io::Result<usize> {
-    let records = Records::open(dir);
+    let records = Records::open(dir)?;
     let paths = records.all().flat_map(|(_, record)| record.paths());
     Ok(kubelet_root::unmount_all(paths)? + kubelet_root::unshare(dir)?)
 }

@@ -3,6 +3,8 @@
 //! Each volume has a file in `<data dir>/csi/volumes`. An agent that restarts, even during a call, reads there what
 //! must be undone.
 
+use crate::host::files::try_names;
+use crate::host::rooted::if_exists;
 use anyhow::{Result, anyhow};
 use rkube_api::csi::unique_name;
 use rkube_process::file;
@@ -54,9 +56,8 @@ impl VolumeCheckpoint {
         }
     }
 
-    fn read(file: &Path) -> Result<Self> {
-        let text = fs::read(file)?;
-        let record: Self = serde_json::from_slice(&text)?;
+    fn parse(text: &[u8]) -> Result<Self> {
+        let record: Self = serde_json::from_slice(text)?;
         match record.version {
             VERSION => Ok(record),
             other => Err(anyhow!(
@@ -80,20 +81,25 @@ pub struct Records {
 
 impl Records {
     /// Loads the records from the agent's CSI state directory.
-    pub fn open(state_dir: &Path) -> Self {
+    ///
+    /// # Errors
+    /// A file cannot be read. Without it, a mounted volume would be detached.
+    pub fn open(state_dir: &Path) -> io::Result<Self> {
         let dir = state_dir.join("volumes");
-        let files = fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        let files = files.filter(|file| file.extension().is_some_and(|end| end == "json"));
-        let read = |file: PathBuf| {
-            let id = file.file_stem()?.to_str()?.to_owned();
-            let record = VolumeCheckpoint::read(&file);
-            let record = record.inspect_err(|error| {
-                let file = file.display();
-                tracing::error!(%file, error = format!("{error:#}"), "failed to read CSI volume record; unmount the volume manually");
-            });
-            Some((id, record.ok()?))
-        };
-        Self { all: files.filter_map(read).collect(), dir }
+        let mut all = BTreeMap::new();
+        for name in try_names(&dir)? {
+            let Some(id) = name.strip_suffix(".json") else { continue };
+            let file = dir.join(&name);
+            let Some(text) = if_exists(fs::read(&file))? else { continue };
+            match VolumeCheckpoint::parse(&text) {
+                Ok(record) => _ = all.insert(id.to_owned(), record),
+                Err(error) => {
+                    let file = file.display();
+                    tracing::error!(%file, error = format!("{error:#}"), "failed to read CSI volume record; unmount the volume manually");
+                }
+            }
+        }
+        Ok(Self { dir, all })
     }
 
     pub fn get(&self, id: &str) -> Option<&VolumeCheckpoint> {
@@ -151,7 +157,7 @@ mod tests {
     #[test]
     fn records_survive_an_agent_restart() {
         let dir = tempfile::tempdir().unwrap();
-        let mut records = Records::open(dir.path());
+        let mut records = Records::open(dir.path()).unwrap();
         let mut record = VolumeCheckpoint::new("d", "h");
         record.is_attached = true;
         record.staged = Some("/k/staged".into());
@@ -163,7 +169,7 @@ mod tests {
         records.remove("b").unwrap();
 
         fs::write(dir.path().join("volumes/c.json"), r#"{"version": 2}"#).unwrap();
-        let records = Records::open(dir.path());
+        let records = Records::open(dir.path()).unwrap();
         assert_eq!(records.all().collect::<Vec<_>>(), [(&"a".to_owned(), &record)]);
         assert_eq!(records.in_use(), ["kubernetes.io/csi/d^h".to_owned()].into());
         assert_eq!(records.pods(), ["u1".to_owned(), "waits".to_owned()].into());

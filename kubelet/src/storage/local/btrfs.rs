@@ -25,7 +25,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const SNAPSHOTS: &str = "snapshots";
 const DIVERGED: &str = "diverged";
@@ -43,16 +43,22 @@ const MOUNT_OPTIONS: &str = "loop,noatime,nodev,nodiscard";
 /// # Errors
 /// Names what is missing.
 pub fn check_btrfs() -> Result<()> {
-    static IN_KERNEL: LazyLock<bool> = LazyLock::new(|| {
-        fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("\tbtrfs\n"))
-            || run("modprobe", ["--dry-run", "btrfs"]).is_ok()
-    });
     let is_root = nix::unistd::geteuid().is_root() && !rkube_process::host::in_user_namespace();
     ensure!(is_root, "the agent does not run as root");
     ensure!(programs::exists("btrfs") && programs::exists("mkfs.btrfs"), "btrfs-progs is missing");
-    ensure!(*IN_KERNEL, "the kernel has no btrfs");
+    ensure!(is_in_kernel(), "the kernel has no btrfs");
     ensure!(Path::new("/dev/loop-control").exists(), "there are no loop devices");
     Ok(())
+}
+
+/// Remembers only a positive result, because the check itself may have failed.
+fn is_in_kernel() -> bool {
+    static WAS_FOUND: AtomicBool = AtomicBool::new(false);
+    let is_found = WAS_FOUND.load(Ordering::Relaxed)
+        || fs::read_to_string("/proc/filesystems").is_ok_and(|all| all.contains("\tbtrfs\n"))
+        || run("modprobe", ["--dry-run", "btrfs"]).is_ok();
+    WAS_FOUND.fetch_or(is_found, Ordering::Relaxed);
+    is_found
 }
 
 pub struct Btrfs;
@@ -130,15 +136,16 @@ fn property(subvolume: &Path, name: &str) -> Result<String> {
     Ok(value.with_context(|| format!("btrfs does not show {name:?}"))?.trim().to_owned())
 }
 
-fn is_subvolume(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_ok_and(|found| found.is_dir() && found.ino() == ROOT_INODE)
+fn is_subvolume(path: &Path) -> Result<bool> {
+    let found = if_exists(fs::symlink_metadata(path))?;
+    Ok(found.is_some_and(|found| found.is_dir() && found.ino() == ROOT_INODE))
 }
 
 /// Also removes nested subvolumes, and anything else that another node's stream may have created.
 fn delete(path: &Path) -> Result<()> {
     match if_exists(fs::symlink_metadata(path))? {
         None => {}
-        Some(_) if is_subvolume(path) && btrfs(&["subvolume", "delete"], &[path]).is_ok() => {}
+        Some(_) if is_subvolume(path)? && btrfs(&["subvolume", "delete"], &[path]).is_ok() => {}
         Some(found) if found.is_dir() => fs::remove_dir_all(path)?,
         Some(_) => fs::remove_file(path)?,
     }
@@ -204,7 +211,7 @@ impl Subvolumes {
         self.0.join("data")
     }
 
-    pub fn has_data(&self) -> bool {
+    pub fn has_data(&self) -> Result<bool> {
         is_subvolume(&self.data())
     }
 
@@ -219,9 +226,14 @@ impl Subvolumes {
     }
 
     /// The path of an existing snapshot. The ID may come from another node.
-    pub fn find(&self, id: &str) -> Option<PathBuf> {
+    pub fn try_find(&self, id: &str) -> Result<Option<PathBuf>> {
         let path = self.0.join(SNAPSHOTS).join(id);
-        (id.parse::<u128>().is_ok() && is_subvolume(&path)).then_some(path)
+        Ok((id.parse::<u128>().is_ok() && is_subvolume(&path)?).then_some(path))
+    }
+
+    /// Like [`Self::try_find`], for a caller that can do without the snapshot.
+    pub fn find(&self, id: &str) -> Option<PathBuf> {
+        self.try_find(id).ok()?
     }
 
     /// `btrfs receive` makes a snapshot read-only as its last step.
@@ -277,7 +289,7 @@ impl Subvolumes {
 
     /// Creates the data from a snapshot, which stays read-only as the base of the next transfer.
     pub fn promote(&self, id: &str) -> Result<()> {
-        let snapshot = self.find(id).context("the standby copy no longer exists")?;
+        let snapshot = self.try_find(id)?.context("the standby copy no longer exists")?;
         btrfs(&["subvolume", "snapshot"], &[&snapshot, &self.data()])?;
         self.sync()
     }
@@ -298,7 +310,7 @@ impl Subvolumes {
 
     /// Sets the content of a snapshot aside, if that snapshot exists.
     pub fn set_aside(&self, id: &str) -> Result<()> {
-        let Some(snapshot) = self.find(id) else { return Ok(()) };
+        let Some(snapshot) = self.try_find(id)? else { return Ok(()) };
         btrfs(&["subvolume", "snapshot"], &[&snapshot, &self.dir(DIVERGED)?.join(Self::new_id())])?;
         self.sync()
     }

@@ -5,7 +5,8 @@
 
 use super::loop_devices::{self, LoopDevice};
 use super::tools::{BUSY_RETRY_DELAY, BUSY_TIMEOUT, run};
-use super::{Backend, CreateError, Volumes, users};
+use super::{Backend, CreateError, Volumes};
+use crate::host::rooted::if_exists;
 use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -33,7 +34,7 @@ impl Backend for Device {
         let disk = File::options().write(true).open(file(home));
         let longer = disk.and_then(|disk| extend(&disk, bytes));
         longer.with_context(|| file(home).display().to_string())?;
-        match attached(home) {
+        match attached(home)? {
             Some(device) => run("losetup", ["--set-capacity".as_ref(), device.as_os_str()])
                 .map(drop)
                 .map_err(anyhow::Error::from),
@@ -74,16 +75,19 @@ impl Volumes {
     pub fn detach_unused_devices(&self) -> Result<()> {
         // Every pod cleanup calls this and few pods have a device, so check before taking the lock.
         let names = super::names(&self.dir).filter(|name| !name.starts_with('.'));
-        let attached_names: Vec<_> =
-            names.filter(|name| attached(&self.dir.join(name)).is_some()).collect();
+        let mut attached_names = Vec::new();
+        for name in names {
+            if attached(&self.dir.join(&name))?.is_some() {
+                attached_names.push(name);
+            }
+        }
         if attached_names.is_empty() {
             return Ok(());
         }
         let _changing = self.changing.lock();
-        let pods = self.config.pods_dir();
         for name in attached_names {
             let home = self.dir.join(&name);
-            if !users::is_used(&home, &pods, &[]) {
+            if !self.is_used(&name)? {
                 detach(&home).with_context(|| format!("failed to detach volume {name}"))?;
             }
         }
@@ -112,7 +116,7 @@ fn extend(disk: &File, bytes: u64) -> io::Result<()> {
 
 /// Returns the volume's loop device, attaching it if necessary.
 fn attach(home: &Path) -> Result<PathBuf> {
-    if let Some(device) = attached(home) {
+    if let Some(device) = attached(home)? {
         return Ok(device);
     }
     let options = ["--find", "--show"].map(OsStr::new);
@@ -127,18 +131,22 @@ fn attach(home: &Path) -> Result<PathBuf> {
 }
 
 /// Returns the volume's loop device, if it is attached.
-pub fn attached(home: &Path) -> Option<PathBuf> {
-    let image = file(home).canonicalize().ok()?;
-    loops().find(|(_, shown)| *shown == image).map(|(device, _)| device)
+pub fn attached(home: &Path) -> io::Result<Option<PathBuf>> {
+    let image = match if_exists(file(home).canonicalize()) {
+        Ok(Some(image)) => image,
+        Err(error) if error.kind() != io::ErrorKind::NotADirectory => return Err(error),
+        _ => return Ok(None),
+    };
+    Ok(loops()?.into_iter().find(|(_, shown)| *shown == image).map(|(device, _)| device))
 }
 
 /// Detaches the volume's device.
 fn detach(home: &Path) -> Result<()> {
-    let Some(device) = attached(home) else { return Ok(()) };
+    let Some(device) = attached(home)? else { return Ok(()) };
     run("losetup", ["--detach".as_ref(), device.as_os_str()])?;
     // The kernel defers this while another program probes the device, which `attach` must then not reuse.
     let deadline = Instant::now() + BUSY_TIMEOUT;
-    while attached(home).is_some() && Instant::now() < deadline {
+    while attached(home)?.is_some() && Instant::now() < deadline {
         std::thread::sleep(BUSY_RETRY_DELAY);
     }
     Ok(())
@@ -147,8 +155,10 @@ fn detach(home: &Path) -> Result<()> {
 /// Detaches all devices whose backing files are in a directory, and returns their number. Only for the directories of
 /// stopped nodes.
 pub fn detach_below(dir: &Path) -> io::Result<usize> {
-    let Ok(dir) = dir.canonicalize() else { return Ok(0) };
-    let devices = loops().filter(|(_, shown)| shown.starts_with(&dir) && shown.ends_with("disk"));
+    let Some(dir) = if_exists(dir.canonicalize())? else { return Ok(0) };
+    let devices = loops()?
+        .into_iter()
+        .filter(|(_, shown)| shown.starts_with(&dir) && shown.ends_with("disk"));
     let mut count = 0;
     for (device, _) in devices {
         let detached = run("losetup", ["--detach".as_ref(), device.as_os_str()]);
@@ -159,6 +169,10 @@ pub fn detach_below(dir: &Path) -> io::Result<usize> {
 }
 
 /// All loop devices, each with its backing file.
-fn loops() -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    LoopDevice::all().filter_map(|device| Some((device.node(), device.backing_file()?)))
+fn loops() -> io::Result<Vec<(PathBuf, PathBuf)>> {
+    let mut attached = Vec::new();
+    for device in LoopDevice::all()? {
+        attached.extend(device.backing_file()?.map(|file| (device.node(), file)));
+    }
+    Ok(attached)
 }

@@ -5,6 +5,7 @@
 use super::tools::{BUSY_RETRY_DELAY, ToolError, run, unmount};
 use super::{Backend, CreateError, create_data_dir, loop_devices};
 use crate::host::mounts::is_mount;
+use crate::host::rooted::if_exists;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use rkube_wire::volumes::tasks::SMALL_BLOCKS_BELOW_BYTES;
 use std::ffi::OsStr;
@@ -148,7 +149,7 @@ fn mount(home: &Path) -> Result<()> {
 pub fn open(home: &Path, file_system: &str, options: &str) -> Result<()> {
     let image = file(home);
     let target = home.join("mount");
-    if is_mount(&target).unwrap_or(false) {
+    if if_exists(is_mount(&target))? == Some(true) {
         return Ok(());
     }
     if !image.is_file() {

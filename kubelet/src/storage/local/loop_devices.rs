@@ -4,10 +4,14 @@
 //! copy of that directory from its start, so the agent creates the missing nodes.
 
 use super::tools::ToolError;
-use crate::host::files::names;
+use crate::host::files::try_names;
 use anyhow::{Context as _, Result};
+use nix::errno::Errno;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 const SYS_BLOCK_DIR: &str = "/sys/block";
 
@@ -17,9 +21,9 @@ pub struct LoopDevice {
 }
 
 impl LoopDevice {
-    pub fn all() -> impl Iterator<Item = LoopDevice> {
-        let names = names(Path::new(SYS_BLOCK_DIR)).filter(|name| name.starts_with("loop"));
-        names.map(|name| LoopDevice { name })
+    pub fn all() -> io::Result<Vec<LoopDevice>> {
+        let names = try_names(Path::new(SYS_BLOCK_DIR))?.into_iter();
+        Ok(names.filter(|name| name.starts_with("loop")).map(|name| LoopDevice { name }).collect())
     }
 
     pub fn node(&self) -> PathBuf {
@@ -27,18 +31,28 @@ impl LoopDevice {
     }
 
     /// The file that the device is attached to, if any.
-    pub fn backing_file(&self) -> Option<PathBuf> {
-        self.attribute("loop/backing_file").ok().map(PathBuf::from)
+    pub fn backing_file(&self) -> io::Result<Option<PathBuf>> {
+        let error = match fs::read(self.attribute("loop/backing_file")) {
+            Ok(line) => {
+                let path = line.strip_suffix(b"\n").unwrap_or(&line);
+                return Ok(Some(OsStr::from_bytes(path).into()));
+            }
+            Err(error) => error,
+        };
+        match error.raw_os_error().map(Errno::from_raw) {
+            // The device is detached, or is being detached.
+            Some(Errno::ENOENT | Errno::ENODEV | Errno::ENXIO) => Ok(None),
+            _ => Err(error),
+        }
     }
 
-    fn attribute(&self, name: &str) -> std::io::Result<String> {
-        let text = std::fs::read_to_string(Path::new(SYS_BLOCK_DIR).join(&self.name).join(name))?;
-        Ok(text.trim_end_matches('\n').to_owned())
+    fn attribute(&self, name: &str) -> PathBuf {
+        Path::new(SYS_BLOCK_DIR).join(&self.name).join(name)
     }
 
     fn create_node(&self) -> Result<()> {
-        let number = self.attribute("dev")?;
-        let (major, minor) = number.split_once(':').context("invalid device number")?;
+        let number = fs::read_to_string(self.attribute("dev"))?;
+        let (major, minor) = number.trim_end().split_once(':').context("invalid device number")?;
         let device = makedev(major.parse()?, minor.parse()?);
         Ok(mknod(&self.node(), SFlag::S_IFBLK, Mode::S_IRUSR | Mode::S_IWUSR, device)?)
     }
@@ -61,11 +75,11 @@ pub fn attach(tool: impl Fn() -> Result<String, ToolError>) -> Result<String, To
 }
 
 fn count_nodes() -> usize {
-    LoopDevice::all().filter(|device| device.node().exists()).count()
+    LoopDevice::all().into_iter().flatten().filter(|device| device.node().exists()).count()
 }
 
 fn create_missing_nodes() {
-    for device in LoopDevice::all().filter(|device| !device.node().exists()) {
+    for device in LoopDevice::all().into_iter().flatten().filter(|device| !device.node().exists()) {
         if let Err(error) = device.create_node() {
             tracing::debug!(
                 error = format!("{error:#}"),

@@ -292,8 +292,8 @@ impl Volumes {
             return Ok(());
         }
         let busy = || VolumeError::Busy(format!("volume {name} is in use on the node"));
-        if device::attached(&home).is_some() && users::is_used(&home, &self.config.pods_dir(), &[])
-        {
+        let is_attached = device::attached(&home).map_err(failed)?.is_some();
+        if is_attached && self.is_used(name).map_err(failed)? {
             return Err(busy());
         }
         tools::unmount(&home.join("mount")).map_err(|error| match error.kind() {
@@ -318,12 +318,6 @@ impl Volumes {
     /// The size of the largest claim that still fits, with the metadata of its file system.
     pub fn free_bytes(&self) -> u64 {
         image::capacity_of(self.capacity().free())
-    }
-
-    /// Whether a volume is mounted for the pod with this UID and these processes.
-    pub fn is_used_by(&self, name: &str, uid: &str, processes: &[i32]) -> bool {
-        check_name(name).is_ok()
-            && users::is_used(&self.dir.join(name), &self.config.pod_dir(uid), processes)
     }
 
     /// Removes volumes whose creation or removal was interrupted by a crash.

@@ -3,19 +3,22 @@
 
 use super::tools::run;
 use super::{Backend, CreateError, create_data_dir, data};
+use crate::host::mount_table::MountTable;
+use crate::host::rooted::if_exists;
 use anyhow::{Context as _, Result};
 use sha2::{Digest, Sha256};
 use std::ffi::OsString;
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::{fs, io};
 
 /// The backend for volumes with a project quota.
 pub struct Quota;
 
 impl Backend for Quota {
     fn create(&self, home: &Path, bytes: u64) -> Result<(), CreateError> {
-        let disk = disk(home).ok_or_else(|| {
+        let disk = disk(home).map_err(|error| CreateError::Failed(error.to_string()))?;
+        let disk = disk.ok_or_else(|| {
             CreateError::Unsupported("the filesystem is not mounted with project quotas".to_owned())
         })?;
         create_data_dir(home)
@@ -44,13 +47,13 @@ impl Backend for Quota {
 
     fn forget(&self, home: &Path) -> Result<()> {
         // If quotas have been disabled since, or the directory is lost, there is no limit to remove.
-        let has_limit = disk(home).is_some() && assigned_project(home).is_ok();
+        let has_limit = disk(home)?.is_some() && assigned_project(home).is_ok();
         if has_limit { set_limit(home, 0) } else { Ok(()) }
     }
 }
 
 fn set_limit(home: &Path, bytes: u64) -> Result<()> {
-    let disk = disk(home).with_context(|| {
+    let disk = disk(home)?.with_context(|| {
         format!(
             "the filesystem of {} no longer has project quotas; remount it with prjquota",
             home.display()
@@ -89,23 +92,18 @@ fn setquota_args(project: u32, bytes: u64, disk: &str) -> Vec<OsString> {
 }
 
 /// The device that holds a directory, if it is mounted with project quotas.
-fn disk(dir: &Path) -> Option<String> {
-    let device = fs::metadata(dir).ok()?.dev();
+fn disk(dir: &Path) -> io::Result<Option<String>> {
+    let Some(metadata) = if_exists(fs::metadata(dir))? else { return Ok(None) };
+    let device = metadata.dev();
     let device = format!("{}:{}", nix::sys::stat::major(device), nix::sys::stat::minor(device));
-    with_quotas(&fs::read_to_string("/proc/thread-self/mountinfo").ok()?, &device)
+    Ok(with_quotas(&MountTable::read()?, &device))
 }
 
-fn with_quotas(mounts: &str, device: &str) -> Option<String> {
-    mounts.lines().find_map(|line| {
-        let (place, disk) = line.split_once(" - ")?;
-        let mut disk = disk.split(' ');
-        let kind = disk.next()?;
-        let source = disk.next()?;
-        let options = disk.next()?;
-        let has_quotas = options.split(',').any(|option| matches!(option, "prjquota" | "pquota"));
-        let is_it = place.split(' ').nth(2) == Some(device) && matches!(kind, "ext4" | "xfs");
-        (is_it && has_quotas).then(|| source.to_owned())
-    })
+fn with_quotas(table: &MountTable, device: &str) -> Option<String> {
+    let mount = table.mounts().iter().find(|mount| mount.device == device)?;
+    let is_supported = matches!(mount.kind.as_str(), "ext4" | "xfs");
+    let has_quotas = mount.has_option("prjquota") || mount.has_option("pquota");
+    (is_supported && has_quotas).then(|| mount.source.to_string_lossy().into_owned())
 }
 
 #[cfg(test)]
@@ -118,7 +116,8 @@ mod tests {
             30 22 8:2 / /data rw - ext4 /dev/sda2 rw,prjquota\n\
             31 22 8:3 / /more rw - xfs /dev/sda3 rw,attr2,inode64,prjquota\n\
             32 22 8:4 / /odd rw - f2fs /dev/sda4 rw,prjquota\n";
-        let found = |device| with_quotas(mounts, device);
+        let table = MountTable::parse(mounts.as_bytes()).unwrap();
+        let found = |device| with_quotas(&table, device);
         assert_eq!(found("8:2").as_deref(), Some("/dev/sda2"));
         assert_eq!(found("8:3").as_deref(), Some("/dev/sda3"));
         assert_eq!([found("8:1"), found("8:4"), found("8:5")], [None, None, None]);

@@ -20,7 +20,7 @@
 //! - The age of previous data is measured with the wall clock, so a clock that jumps ahead shortens the day.
 
 use super::record::{BackendKind, VolumeMetadata};
-use super::{Volumes, check_name, tools, users};
+use super::{Volumes, check_name, tools};
 use crate::eviction::thresholds::disk_reserve;
 use crate::host::files::{names, remove_dir_if_exists, try_names};
 use crate::host::rooted::Handle;
@@ -82,8 +82,8 @@ impl Volumes {
     }
 
     /// Whether any pod has the volume mounted.
-    pub fn is_used(&self, name: &str) -> bool {
-        users::is_used(&self.dir.join(name), &self.config.pods_dir(), &[])
+    pub fn is_used(&self, name: &str) -> std::io::Result<bool> {
+        Ok(!self.users(name)?.is_empty())
     }
 
     /// The space that a volume's files occupy.
@@ -193,7 +193,7 @@ impl Volumes {
     /// Unmounts a volume that no pod uses, and returns its directory.
     pub(super) fn close(&self, name: &str) -> Result<PathBuf> {
         check_name(name)?;
-        ensure!(!self.is_used(name), "a pod still uses volume {name}");
+        ensure!(!self.is_used(name)?, "a pod still uses volume {name}");
         let home = self.dir.join(name);
         tools::unmount(&home.join("mount"))
             .with_context(|| format!("failed to unmount volume {name}"))?;

@@ -293,7 +293,11 @@ fn missing_nodes_of_loop_devices_are_created() {
         let volumes = Volumes::new(config);
         assert!(volumes.put("pvc-1", 16 * MIB).unwrap().enforced);
 
-        for device in loop_devices::LoopDevice::all().filter(|device| device.node().exists()) {
+        for device in loop_devices::LoopDevice::all()
+            .unwrap()
+            .into_iter()
+            .filter(|device| device.node().exists())
+        {
             fs::remove_file(device.node()).unwrap();
         }
         volumes.put_device("pvc-2", MIB).unwrap();
@@ -310,9 +314,12 @@ fn volume_in_use_is_detected_and_not_removed() {
         let volume = volumes.put("pvc-1", 16 * MIB).unwrap();
         let target = config.pod_dir("u1").join("volumes/data");
         fs::create_dir_all(&target).unwrap();
-        assert!(!volumes.is_used_by("pvc-1", "u1", &[]));
+        assert!(!volumes.is_used_by("pvc-1", "u1", &[]).unwrap());
         mount(Some(&volume.path), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
-        assert!(volumes.is_used_by("pvc-1", "u1", &[]) && !volumes.is_used_by("pvc-1", "u2", &[]));
+        assert!(
+            volumes.is_used_by("pvc-1", "u1", &[]).unwrap()
+                && !volumes.is_used_by("pvc-1", "u2", &[]).unwrap()
+        );
         let file = File::create(volume.path.join("open")).unwrap();
         assert!(matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_))));
         assert!(volume.path.join("open").exists());
@@ -403,12 +410,15 @@ fn block_device_stays_attached_while_in_use_and_expands_online() {
         let volume = volumes.put_device("pvc-1", 16 * MIB).unwrap();
         assert_eq!(volume, Volume { path: home.join("disk"), bytes: 16 * MIB, enforced: true });
         assert!(volumes.device.used(&home) >= 16 * MIB, "its space is preallocated");
-        assert_eq!(device::attached(&home), None);
+        assert_eq!(device::attached(&home).unwrap(), None);
 
         let places = ["u1", "u2"].map(|uid| config.pod_dir(uid).join("devices/data"));
         places.iter().for_each(|place| bind_device(&volumes, "pvc-1", place));
         fs::write(&places[0], "kept").unwrap();
-        assert!(volumes.is_used_by("pvc-1", "u1", &[]) && !volumes.is_used_by("pvc-1", "u3", &[]));
+        assert!(
+            volumes.is_used_by("pvc-1", "u1", &[]).unwrap()
+                && !volumes.is_used_by("pvc-1", "u3", &[]).unwrap()
+        );
         assert!(matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_))));
         assert_eq!(volumes.put_device("pvc-1", 32 * MIB).unwrap().bytes, 32 * MIB);
         assert_eq!(places.each_ref().map(|place| size_of_device(place)), [32 * MIB; 2]);
@@ -416,11 +426,11 @@ fn block_device_stays_attached_while_in_use_and_expands_online() {
         // One pod is removed, then the other, which only the next agent process notices.
         unmount(&places[0]);
         volumes.detach_unused_devices().unwrap();
-        assert!(device::attached(&home).is_some());
+        assert!(device::attached(&home).unwrap().is_some());
         unmount(&places[1]);
         let volumes = Volumes::new(config);
         volumes.detach_unused_devices().unwrap();
-        assert_eq!(device::attached(&home), None);
+        assert_eq!(device::attached(&home).unwrap(), None);
         assert!(fs::read(home.join("disk")).unwrap().starts_with(b"kept"));
 
         bind_device(&volumes, "pvc-1", &places[0]);

@@ -52,7 +52,11 @@ pub fn run<S: AsRef<OsStr>>(
 
 /// Unmounts a directory. It is not an error if nothing is mounted.
 pub fn unmount(target: &Path) -> io::Result<()> {
-    if !is_mount(target).unwrap_or(false) {
+    // A file system that has failed cannot be examined, but can be unmounted.
+    let may_be_mount = is_mount(target).unwrap_or_else(|error| {
+        !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+    });
+    if !may_be_mount {
         return Ok(());
     }
     let deadline = Instant::now() + BUSY_TIMEOUT;

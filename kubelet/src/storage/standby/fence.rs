@@ -1,38 +1,60 @@
 //! Stops the pods of a volume that another node may be using, and keeps them from starting.
 //!
 //! The processes are killed through their cgroups, which needs neither the runtime nor the control plane.
+//!
+//! While the mount table cannot be read, no pod starts, and the fence kills the pods that were last seen with the volume.
+//! Those are all its users, because the table is read when the agent starts and before each start of a process.
 
 use super::state::{Entry, now};
 use crate::context::Context;
-use crate::host::files::names;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rkube_runtime::EventType;
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The UIDs of the pods that have a volume mounted.
-pub fn users(context: &Context, volume: &str) -> Vec<String> {
-    let pods = names(&context.config.pods_dir());
-    pods.filter(|uid| context.volumes.is_used_by(volume, uid, &[])).collect()
+pub fn users(context: &Context, volume: &str) -> io::Result<BTreeSet<String>> {
+    let users = context.volumes.users(volume)?;
+    context.replicas.with(volume, |entry| {
+        // Another thread may have recorded a later table, so only the pods that are gone are forgotten.
+        let seen = entry.seen_users.get_or_insert_default();
+        seen.retain(|uid| context.known.has(uid));
+        seen.extend(users.iter().cloned());
+    });
+    Ok(users)
 }
 
-/// Returns the UIDs of the pods that still had processes.
-pub fn kill_users(context: &Context, volume: &str) -> Vec<String> {
-    let mut killed = Vec::new();
-    for uid in users(context, volume) {
-        let mut had_processes = false;
-        // A process in another PID namespace is listed as 0.
-        for pid in context.processes_of(&uid).into_iter().filter(|pid| *pid > 0) {
-            had_processes |= kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok();
-        }
-        if had_processes {
-            killed.push(uid);
+/// Returns whether the pods still had processes.
+///
+/// # Errors
+/// Some processes may have been missed. All that were found are killed nevertheless.
+pub fn kill_users(context: &Context, volume: &str) -> io::Result<bool> {
+    let mut failure = None;
+    let uids = users(context, volume).unwrap_or_else(|error| {
+        failure = Some(error);
+        context
+            .replicas
+            .with(volume, |entry| entry.seen_users.clone())
+            .flatten()
+            .unwrap_or_default()
+    });
+    let mut pids = Vec::new();
+    for uid in uids {
+        match context.processes_of(&uid) {
+            Ok(found) => pids.extend(found),
+            Err(error) => failure = Some(error),
         }
     }
-    killed
+    let mut had_processes = false;
+    for pid in pids {
+        had_processes |= kill(Pid::from_raw(pid), Signal::SIGKILL).is_ok();
+    }
+    failure.map_or(Ok(had_processes), Err)
 }
 
 fn volumes_where(context: &Context, selects: impl Fn(&Entry) -> bool) -> Vec<String> {
@@ -41,27 +63,30 @@ fn volumes_where(context: &Context, selects: impl Fn(&Entry) -> bool) -> Vec<Str
 }
 
 /// Kills the pods of the volumes whose standby may have been promoted.
-pub async fn enforce(context: &Arc<Context>) {
+pub async fn enforce(context: &Arc<Context>) -> io::Result<()> {
     let node = &context.replicas.node;
     let fenced = volumes_where(context, |entry| {
         // Any other role is settled only after the pods have been killed.
         let may_have_pods = entry.replica.is_primary(node) || !entry.is_settled;
         may_have_pods && !entry.replica.may_run(node, now())
     });
-    if fenced.is_empty() {
-        return;
+    let unexamined = volumes_where(context, |entry| entry.seen_users.is_none());
+    if fenced.is_empty() && unexamined.is_empty() {
+        return Ok(());
     }
     let context = context.clone();
     let work = move || {
+        let mut result = Ok(());
         for volume in &fenced {
-            let killed = kill_users(&context, volume);
-            if !killed.is_empty() {
-                report_kill(&context, volume);
+            match kill_users(&context, volume) {
+                Ok(true) => report_kill(&context, volume),
+                Ok(false) => {}
+                Err(error) => result = Err(error),
             }
         }
+        result.and(unexamined.iter().try_for_each(|volume| users(&context, volume).map(drop)))
     };
-    // The next call tries again.
-    let _ = tokio::task::spawn_blocking(work).await;
+    tokio::task::spawn_blocking(work).await?
 }
 
 fn report_kill(context: &Context, volume: &str) {
@@ -73,9 +98,27 @@ fn report_kill(context: &Context, volume: &str) {
 
 /// Waits until all volumes that a pod has mounted allow it to start a process.
 pub async fn until_allowed(context: &Context, uid: &str) {
-    let is_fenced = |entry: &Entry| !entry.replica.may_start(&context.replicas.node, now());
-    let is_mounted = |volume: &String| context.volumes.is_used_by(volume, uid, &[]);
-    while volumes_where(context, is_fenced).iter().any(is_mounted) {
+    let mut has_warned = false;
+    loop {
+        match may_start(context, uid) {
+            Ok(true) => return,
+            Err(error) if !has_warned => {
+                tracing::warn!(%error, uid, "failed to find the standby volumes of a pod, which waits");
+                has_warned = true;
+            }
+            Ok(false) | Err(_) => {}
+        }
         tokio::time::sleep(RECHECK_INTERVAL).await;
     }
+}
+
+fn may_start(context: &Context, uid: &str) -> io::Result<bool> {
+    let mut mounted = BTreeSet::new();
+    for volume in volumes_where(context, |_| true) {
+        if users(context, &volume)?.contains(uid) {
+            mounted.insert(volume);
+        }
+    }
+    let is_fenced = |entry: &Entry| !entry.replica.may_start(&context.replicas.node, now());
+    Ok(!volumes_where(context, is_fenced).iter().any(|volume| mounted.contains(volume)))
 }

@@ -54,13 +54,13 @@ fn record_settlement(entry: &mut Entry, is_primary: bool, result: &Result<()>) {
 fn as_primary(context: &Context, volume: &str, replica: &Replica) -> Result<()> {
     let missing = || format!("the data of volume {volume} is not on this node");
     let subvolumes = context.volumes.subvolumes(volume)?.with_context(missing)?;
-    if replica.promoting && !subvolumes.has_data() {
+    if replica.promoting && !subvolumes.has_data()? {
         // With its former role, a restarted agent would set the new data aside.
         context.replicas.save()?;
         let copy = replica.copy.as_ref().with_context(missing)?;
         subvolumes.promote(&copy.snapshot)?;
     }
-    ensure!(subvolumes.has_data(), missing());
+    ensure!(subvolumes.has_data()?, missing());
     // The claim may have been expanded after the last transfer.
     if replica.promoting
         && let Err(error) = context.volumes.expand(volume, replica.assignment.bytes)
@@ -80,7 +80,7 @@ fn as_copy_holder(context: &Context, volume: &str, replica: &Replica) -> Result<
         set_unique_data_aside(context, volume, replica, subvolumes)?;
     }
     let has_copy = match (&replica.copy, &subvolumes) {
-        (Some(copy), Some(subvolumes)) => subvolumes.find(&copy.snapshot).is_some(),
+        (Some(copy), Some(subvolumes)) => subvolumes.try_find(&copy.snapshot)?.is_some(),
         _ => false,
     };
     replicas.with(volume, |entry| {
@@ -108,9 +108,9 @@ fn set_unique_data_aside(
     replica: &Replica,
     subvolumes: &Subvolumes,
 ) -> Result<()> {
-    if subvolumes.has_data() {
-        let running_pods = fence::kill_users(context, volume);
-        ensure!(running_pods.is_empty(), "pods still use the former data");
+    if subvolumes.has_data()? {
+        let had_processes = fence::kill_users(context, volume)?;
+        ensure!(!had_processes, "pods still use the former data");
         // With its former role, a restarted agent would report the data as lost.
         context.replicas.save()?;
         let sent_to_new_primary =
@@ -137,7 +137,7 @@ fn delete_copy(
             return Ok(());
         }
     }
-    ensure!(!context.volumes.is_used(volume), "a pod still has the former data mounted");
+    ensure!(!context.volumes.is_used(volume)?, "a pod still has the former data mounted");
     context.volumes.remove(volume)?;
     let mut entries = context.replicas.entries();
     let has_same_roles =

@@ -12,8 +12,9 @@ use parking_lot::{Mutex, MutexGuard};
 use rkube_process::file;
 use rkube_standby::replica::Replica;
 use rkube_wire::volumes::standby::{Assignment, Report};
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -44,6 +45,8 @@ pub struct Entry {
     pub error: Option<String>,
     /// When data was set aside.
     pub diverged: Vec<Timestamp>,
+    /// The UIDs of the pods that were seen with the volume mounted; `None` until the mounts have been read.
+    pub seen_users: Option<BTreeSet<String>>,
 }
 
 impl Entry {
@@ -57,6 +60,7 @@ impl Entry {
             lock: None,
             error: None,
             diverged: Vec::new(),
+            seen_users: None,
         }
     }
 
@@ -92,18 +96,17 @@ pub struct VolumeLock {
     pub interrupted: CancellationToken,
 }
 
-fn read(file: &Path) -> Result<BTreeMap<String, Replica>> {
-    match if_exists(std::fs::read(file))? {
-        Some(content) => Ok(serde_json::from_slice(&content)?),
-        None => Ok(BTreeMap::new()),
-    }
-}
-
 impl Replicas {
-    /// Without a readable file no pod can start with these volumes, until the leader assigns the roles again.
-    pub fn load(config: &KubeletConfig) -> Self {
+    /// With a damaged file no pod can start with these volumes, until the leader assigns the roles again.
+    ///
+    /// # Errors
+    /// The file cannot be read. Without its roles, the agent would not fence the pods that are running.
+    pub fn load(config: &KubeletConfig) -> io::Result<Self> {
         let file = config.data_dir.join(FILE);
-        let stored = read(&file).unwrap_or_else(|error| {
+        let content = if_exists(std::fs::read(&file))?;
+        let parsed =
+            content.map_or(Ok(BTreeMap::new()), |content| serde_json::from_slice(&content));
+        let stored: BTreeMap<String, Replica> = parsed.unwrap_or_else(|error| {
             tracing::error!(%error, file = %file.display(), "failed to read the roles of volumes");
             BTreeMap::new()
         });
@@ -113,7 +116,7 @@ impl Replicas {
             replica.restart(now());
             entries.insert(name, Entry::new(replica));
         }
-        Replicas {
+        Ok(Replicas {
             node: config.node_name.clone(),
             started: Timestamp::now(),
             assigned: Notify::new(),
@@ -121,7 +124,7 @@ impl Replicas {
             volumes_dir: config.data_dir.join("volumes"),
             entries: Mutex::new(entries),
             saved: Mutex::new(saved),
-        }
+        })
     }
 
     pub fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {

@@ -34,9 +34,16 @@ struct Batch {
 /// Runs until dropped. A node without such volumes does nothing.
 pub async fn run(context: Arc<Context>) {
     let mut heartbeats = BTreeMap::new();
+    let mut is_fence_failing = false;
     loop {
         let assigned = context.replicas.assigned.notified();
-        fence::enforce(&context).await;
+        let fenced = fence::enforce(&context).await;
+        if let Err(error) = &fenced
+            && !is_fence_failing
+        {
+            tracing::error!(%error, "failed to find the processes that use a standby volume, will retry");
+        }
+        is_fence_failing = fenced.is_err();
         let batches = batches(&context);
         let peers = Vec::from_iter(batches.iter().filter_map(|batch| batch.peer.as_ref()));
         heartbeats.retain(|peer, _| peers.contains(&peer));

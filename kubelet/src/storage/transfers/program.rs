@@ -1,5 +1,6 @@
 //! Runs restic, tar, cp and btrfs, so that they end with their connection or the agent, and follow no link in a volume.
 
+use crate::host::mount_table::MountTable;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -180,10 +181,8 @@ fn isolate(host: Option<&str>, view: Option<&View>) -> Result<()> {
     flags.set(MsFlags::MS_RDONLY, !writable);
     mount(none, target, none, flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT, none)?;
     // An older kernel ignores the flag.
-    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
-    let mut options = mounts.lines().filter_map(|line| line.split(' ').nth(5));
     ensure!(
-        options.any(|options| options.contains("nosymfollow")),
+        MountTable::read()?.mounts().iter().any(|mount| mount.has_option("nosymfollow")),
         "Linux 5.10 or later is required"
     );
     Ok(())

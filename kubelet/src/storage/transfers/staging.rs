@@ -98,7 +98,7 @@ fn snapshots(context: &Context, names: &[String]) -> Result<Vec<Reading>> {
     let mut volumes = Vec::new();
     for name in names {
         let Some(subvolumes) = context.volumes.subvolumes(name)? else { return Ok(Vec::new()) };
-        let is_complete_in_snapshot = subvolumes.has_data() && subvolumes.nested()?.is_none();
+        let is_complete_in_snapshot = subvolumes.has_data()? && subvolumes.nested()?.is_none();
         if !is_complete_in_snapshot {
             return Ok(Vec::new());
         }
@@ -192,13 +192,14 @@ fn check_space(session: &Session, needed: u64) -> Result<()> {
 /// The pods that can write to these volumes, by UID.
 fn users(context: &Context, volumes: &[String]) -> Result<BTreeMap<String, Freezer>> {
     let mut pods = BTreeMap::new();
-    for uid in volumes.iter().flat_map(|volume| fence::users(context, volume)) {
+    let users = volumes.iter().map(|volume| fence::users(context, volume));
+    for uid in users.collect::<std::io::Result<Vec<_>>>()?.into_iter().flatten() {
         let cgroup = context.config.cgroup_of(&uid);
         if let Some(freezer) = context.cgroups.freezer(&cgroup) {
             pods.insert(uid, freezer);
             continue;
         }
-        let has_no_processes = !cgroup.is_empty() && context.cgroups.processes(&cgroup).is_empty();
+        let has_no_processes = !cgroup.is_empty() && context.cgroups.processes(&cgroup)?.is_empty();
         ensure!(
             has_no_processes,
             "the pods cannot be paused, because they have no cgroup with a freezer"

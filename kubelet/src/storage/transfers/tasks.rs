@@ -152,7 +152,7 @@ impl<'a> Tasks<'a> {
     /// A pod that was deleted by force may still be running.
     fn await_release(&self, volume: &str) -> Result<()> {
         let start = Instant::now();
-        while self.session.context.volumes.is_used(volume) {
+        while self.session.context.volumes.is_used(volume)? {
             ensure!(start.elapsed() < RELEASE_TIMEOUT, "a pod still uses volume {volume}");
             self.session.check()?;
             std::thread::sleep(RELEASE_POLL_INTERVAL);
