@@ -5,12 +5,14 @@
 //!
 //! - [`decide`] returns a promotion only if no roles need a change, and if all of this holds for every volume:
 //!   - The primary has not reported, and its standby has had no contact with it for [`PROMOTION_TIMEOUT`], or for
-//!     `AGENT_TIMEOUT` if its machine may be up.
+//!     `UNCONFIRMED_TIMEOUT` if only the leader cannot reach its machine.
+//!   - Its machine has not responded to the leader.
 //!   - The class fails over automatically, and the roles are armed.
 //!   - The standby is that of the other volumes, and has a copy of the present epoch that is within `maxDataLoss`.
-//! - There is no promotion if the view has an obstacle, or has a shared volume while the primary's machine may be up.
+//! - There is no promotion if the view has an obstacle, or has a shared volume unless the primary fails the standby's probes.
 //! - The rules arm a volume only after its standby has received a copy in the present epoch. Arming starts a new epoch.
-//! - Roles change only if the primary has reported that its data is not lost, or if a node knows a later epoch.
+//! - A primary whose machine is up without its agent is disarmed, because nothing would stop its pods in a later partition.
+//! - Otherwise, roles change only if the primary has reported that its data is not lost, or if a node knows a later epoch.
 //!
 //! # Assumptions
 //!
@@ -27,8 +29,8 @@ use std::time::Duration;
 
 /// A primary that has missed its standby for this long is disarmed, so that it need not stop its pods.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Replaces [`PROMOTION_TIMEOUT`] if the primary's machine may be up. Its agent may only be restarting.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Replaces [`PROMOTION_TIMEOUT`] if the standby's probes do not confirm that the primary's machine is down.
+const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A volume's roles, and the reports of the nodes that responded.
 #[derive(Clone, Debug)]
@@ -39,6 +41,17 @@ pub struct Observed {
     pub reports: BTreeMap<String, Report>,
 }
 
+/// What the leader's attempt to connect to the machine of a silent primary has shown.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum Machine {
+    /// The leader has not tried, or could not.
+    #[default]
+    Unknown,
+    /// Its kernel has responded.
+    Up,
+    Unreachable,
+}
+
 /// Volumes of one primary.
 #[derive(Clone, Debug, Default)]
 pub struct View {
@@ -46,7 +59,9 @@ pub struct View {
     /// The node that all should have as their standby. Without one, each keeps its own.
     pub desired_standby: Option<String>,
     /// Whether the primary's node is marked as unreachable, and fails the standby's probes.
-    pub is_machine_down: bool,
+    pub fails_probes: bool,
+    /// Needed if [`View::is_primary_silent`].
+    pub machine: Machine,
     /// Why the pods could not run on the standby, or why there is none.
     pub obstacle: Option<String>,
     /// Whether the pods could not run on any other node, so that stopping them in a partition would gain nothing.
@@ -151,6 +166,11 @@ impl Observed {
         if let Some(later) = self.later_roles() {
             return Some(later);
         }
+        let is_unfenced =
+            view.machine == Machine::Up && self.is_primary_silent_for(PROMOTION_TIMEOUT);
+        if is_unfenced && self.roles.armed {
+            return Some(self.roles.with_roles(&self.roles.primary, self.roles.standby.as_deref()));
+        }
         let working_primary = self.primary().filter(|primary| !primary.lost)?;
         let next = self.next_roles(working_primary, view);
         (next != self.roles).then_some(next)
@@ -182,6 +202,11 @@ impl Observed {
 }
 
 impl View {
+    /// Whether the primary has been silent for so long that the state of its machine matters.
+    pub fn is_primary_silent(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.is_primary_silent_for(PROMOTION_TIMEOUT))
+    }
+
     /// The standby of the first volume, to which all would be promoted.
     fn standby(&self) -> Option<&String> {
         self.volumes.first()?.roles.standby.as_ref()
@@ -189,6 +214,9 @@ impl View {
 
     /// Why the standby would not be promoted without the user.
     fn blocker(&self) -> Option<String> {
+        if self.machine == Machine::Up {
+            return Some("its machine is up, so its pods may still be running".into());
+        }
         for volume in &self.volumes {
             if let Some(blocker) = volume.blocker(self.standby()) {
                 return Some(blocker.into());
@@ -197,17 +225,21 @@ impl View {
         self.obstacle.clone().or_else(|| self.second_writer())
     }
 
-    /// If only the agent is down, its containers continue. Their writes to the replicated volumes would be set aside,
+    /// The containers of an isolated machine continue if its agent is down too. Their writes to the replicated volumes would be set aside,
     /// but those to any other volume would mix with their successors'.
     fn second_writer(&self) -> Option<String> {
         let volume = self.shared_volume.as_ref()?;
-        let may_still_run = !self.is_machine_down;
+        let may_still_run = !self.fails_probes;
         may_still_run.then(|| format!("its machine may be up, so {volume} could get two writers"))
     }
 
     fn promotion(&self) -> Option<Action> {
         let standby = self.standby()?;
-        let min_silence = if self.is_machine_down { PROMOTION_TIMEOUT } else { AGENT_TIMEOUT };
+        let min_silence = match self.machine {
+            _ if self.fails_probes => PROMOTION_TIMEOUT,
+            Machine::Unreachable => UNCONFIRMED_TIMEOUT,
+            Machine::Up | Machine::Unknown => return None,
+        };
         let has_failed =
             self.volumes.iter().all(|volume| volume.is_primary_silent_for(min_silence));
         let is_allowed = self.blocker().is_none();
@@ -303,7 +335,12 @@ mod tests {
             ..Report::default()
         };
         let volume = Observed { roles, policy, reports: [("b".into(), report)].into() };
-        View { volumes: vec![volume.clone(), volume], is_machine_down: true, ..View::default() }
+        View {
+            volumes: vec![volume.clone(), volume],
+            fails_probes: true,
+            machine: Machine::Unreachable,
+            ..View::default()
+        }
     }
 
     fn standby(view: &mut View) -> &mut Report {
@@ -316,7 +353,7 @@ mod tests {
         type Case = (fn(&mut View), State, &'static str);
         let cases: [Case; 8] = [
             (|view| standby(view).silence = Duration::from_secs(29), State::Unprotected, "respond"),
-            (|view| view.is_machine_down = false, State::Unprotected, "respond"),
+            (|view| view.fails_probes = false, State::Unprotected, "respond"),
             (|view| standby(view).age = Duration::from_secs(301), State::Stranded, "maxDataLoss"),
             (|view| view.volumes[1].policy.automatic = false, State::Stranded, "manual"),
             (|view| view.volumes[1].roles.armed = false, State::Stranded, "running"),
@@ -337,21 +374,45 @@ mod tests {
 
     #[test]
     fn pods_with_a_shared_volume_fail_over_only_if_their_machine_is_down() {
-        for (is_machine_down, shared_volume, state) in [
+        for (fails_probes, shared_volume, state) in [
             (true, Some("nfs"), State::Unprotected),
             (false, None, State::Unprotected),
             (false, Some("nfs"), State::Stranded),
         ] {
-            let mut view = View {
-                is_machine_down,
-                shared_volume: shared_volume.map(String::from),
-                ..failed()
-            };
+            let mut view =
+                View { fails_probes, shared_volume: shared_volume.map(String::from), ..failed() };
             view.volumes.remove(0);
-            view.volumes[0].reports.get_mut("b").unwrap().silence = AGENT_TIMEOUT;
+            view.volumes[0].reports.get_mut("b").unwrap().silence = UNCONFIRMED_TIMEOUT;
             assert_eq!(assess(&view, &view.volumes[0]).0, state);
             assert_eq!(decide(&view).is_empty(), state == State::Stranded);
         }
+    }
+
+    #[test]
+    fn primary_without_its_agent_is_disarmed_instead_of_replaced() {
+        for fails_probes in [true, false] {
+            let mut view = View { machine: Machine::Up, fails_probes, ..failed() };
+            view.volumes.truncate(1);
+            view.volumes[0].reports.get_mut("b").unwrap().silence = UNCONFIRMED_TIMEOUT;
+            let disarmed = view.volumes[0].roles.with_roles("a", Some("b"));
+            assert_eq!(decide(&view), [Action::Update(0, disarmed.clone())]);
+            view.volumes[0].roles = disarmed;
+            for machine in [Machine::Up, Machine::Unreachable] {
+                view.machine = machine;
+                assert_eq!(decide(&view), []);
+                assert_eq!(assess(&view, &view.volumes[0]).0, State::Stranded);
+            }
+        }
+    }
+
+    #[test]
+    fn promotion_needs_evidence_about_the_machine() {
+        let mut view = View { machine: Machine::Unknown, fails_probes: false, ..failed() };
+        view.volumes.truncate(1);
+        view.volumes[0].reports.get_mut("b").unwrap().silence = UNCONFIRMED_TIMEOUT;
+        assert_eq!(decide(&view), []);
+        view.machine = Machine::Unreachable;
+        assert_eq!(decide(&view), [Action::Promote("b".into(), UNCONFIRMED_TIMEOUT)]);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //!
 //! - An epoch has one primary.
 //! - When a standby is promoted automatically, a running agent on the former primary has killed the volume's pods.
+//! - Containers outlive a stopped agent. So no standby is promoted automatically while the primary's machine responds to the
+//!   leader, nor after it has responded without its agent for [`replica::PROMOTION_TIMEOUT`].
 //! - An automatic promotion loses at most the writes of the class's `maxDataLoss`, and of the time that it takes.
 //! - The failure of a standby does not stop the primary's pods, provided that a leader reaches the primary in time.
 //!
@@ -21,9 +23,9 @@
 //! # Assumptions
 //!
 //! - The clocks of two nodes run at rates within 5 % of real time. Their values do not matter, nor which member leads.
-//! - The primary's agent runs. Containers outlive a stopped agent, so they may continue after a promotion. They then
-//!   write to a copy that is set aside later. Pods that can also write to shared storage fail over only if their machine
-//!   fails the probes of the standby.
+//! - A machine that runs is not cut off from the leader within [`replica::PROMOTION_TIMEOUT`] of the failure of its agent.
+//!   Nothing would distinguish that from a loss of power. Its containers then write to a copy that is set aside later. Pods
+//!   that can also write to shared storage fail over only if their machine also fails the probes of the standby.
 
 pub mod decide;
 pub mod replica;

@@ -1,7 +1,7 @@
 //! Runs the leader's decisions and the nodes' rules under partitions, delayed messages, crashes, drifting clocks and
 //! leaders that continue after they were replaced. `STANDBY_SEEDS` sets the number of seeds.
 
-use crate::decide::{Action, Observed, View, assess, decide};
+use crate::decide::{self, Action, Observed, View, assess, decide};
 use crate::replica::{FENCE_TIMEOUT, PROMOTION_TIMEOUT, Replica};
 use jiff::Timestamp;
 use rand::rngs::SmallRng;
@@ -73,6 +73,8 @@ struct World {
     messages: Vec<(u64, Message)>,
     primaries: BTreeMap<u64, String>,
     promotions: usize,
+    /// Whether a leader has decided to replace a primary whose machine it could reach.
+    has_abandoned_machine: bool,
 }
 
 fn index(node: &str) -> usize {
@@ -101,6 +103,7 @@ impl World {
             messages: Vec::new(),
             primaries: BTreeMap::new(),
             promotions: 0,
+            has_abandoned_machine: false,
         }
     }
 
@@ -114,6 +117,12 @@ impl World {
 
     fn reaches(&self, from: usize, to: usize) -> bool {
         self.is_up(from) && self.is_up(to) && !self.cut[from][to]
+    }
+
+    /// Whether the kernel of the primary's machine responds to the leader, which needs no agent.
+    fn does_primary_respond(&self) -> bool {
+        let node = index(&self.roles.primary);
+        !self.machines[node].is_off && !self.cut[API][node] && !self.cut[node][API]
     }
 
     fn send(&mut self, message: Message) {
@@ -215,8 +224,14 @@ impl World {
         view.desired_standby = (other != self.roles.primary
             && (is_replaced || self.roles.standby.is_none()))
         .then(|| other.into());
-        view.is_machine_down = self.rng.random_ratio(9, 10);
+        view.fails_probes = self.rng.random_ratio(9, 10);
+        let does_respond = self.does_primary_respond();
+        if view.is_primary_silent() {
+            view.machine =
+                if does_respond { decide::Machine::Up } else { decide::Machine::Unreachable };
+        }
         for action in decide(&view) {
+            self.has_abandoned_machine |= does_respond && matches!(action, Action::Promote(..));
             self.send(match action {
                 Action::Update(_, next) => Message::Update(self.roles.clone(), next),
                 Action::Promote(node, silence) => {
@@ -316,6 +331,9 @@ impl World {
         }
         self.now += 1;
 
+        if self.has_abandoned_machine {
+            return Some("a machine that responds was replaced");
+        }
         let current = &self.machines[index(&self.roles.primary)];
         if self.promotions > promotions {
             let copy = current.replica.as_ref().and_then(|replica| replica.copy.as_ref());
@@ -380,16 +398,50 @@ fn simulation_detects_clocks_that_drift_beyond_the_margin() {
     assert_eq!(violation, Some("a pod runs on a former primary"));
 }
 
-#[test]
-fn failed_standby_does_not_stop_the_primary() {
+/// A volume that is protected, in a world without random faults.
+fn protected_world() -> World {
     let mut world = World::new(0, 0.0);
     world.now = FAULTY_SECONDS;
     while !world.is_protected() {
         assert_eq!(world.step(), None);
     }
-    world.machines[index(world.roles.standby.as_ref().unwrap())].is_off = true;
-    for _ in 0..RECOVERY_SECONDS {
+    world
+}
+
+fn assert_pod_stays(world: &mut World, seconds: u64) {
+    for _ in 0..seconds {
         assert_eq!(world.step(), None);
         assert!(world.machines[0].runs_pod);
+        assert_eq!(world.promotions, 0);
     }
+}
+
+#[test]
+fn failed_standby_does_not_stop_the_primary() {
+    let mut world = protected_world();
+    world.machines[index(world.roles.standby.as_ref().unwrap())].is_off = true;
+    assert_pod_stays(&mut world, RECOVERY_SECONDS);
+}
+
+#[test]
+fn stopped_agent_causes_no_failover_even_if_a_partition_follows() {
+    let mut world = protected_world();
+    world.machines[0].is_agent_down = true;
+    assert_pod_stays(&mut world, PROMOTION_TIMEOUT.as_secs() + 5);
+    world.cut[API][0] = true;
+    assert_pod_stays(&mut world, RECOVERY_SECONDS);
+    world.cut = Default::default();
+    world.start(0);
+    assert_pod_stays(&mut world, RECOVERY_SECONDS);
+    assert!(world.is_protected());
+}
+
+#[test]
+fn machine_without_power_fails_over() {
+    let mut world = protected_world();
+    world.machines[0].is_off = true;
+    for _ in 0..POLICY.max_data_loss_seconds {
+        assert_eq!(world.step(), None);
+    }
+    assert_eq!(world.promotions, 1);
 }

@@ -225,6 +225,14 @@ maintenance() {
     has_lost_nothing
 }
 
+# The agent resolves the link, so its mount points have a space.
+use_path_with_space() {
+    agent=$RKUBE_DATA_DIR/agent
+    [ ! -L "$agent" ] || return 0
+    mv "$agent" "$agent data"
+    ln -s 'agent data' "$agent"
+}
+
 # Gives the agent a file system that a test can fill.
 use_own_disk() {
     agent=$RKUBE_DATA_DIR/agent
@@ -301,6 +309,15 @@ make_manual() {
     class 'interval: 1h, failover: manual'
     retry "k get pv -o yaml | grep -c '\"armed\":false' | grep 2"
     is_writing left
+}
+
+reports_running_machine() { retry 'k why pvc/left | grep "its machine is up, so its pods may still be running"'; }
+
+# stays_on PRIMARY: whose agent is down.
+stays_on() {
+    reports_running_machine
+    retry "[ \$(tail -n 1 shared/left) -gt $(ms '70 seconds') ]"
+    is "$1" "$(node left)"
 }
 
 # After a shutdown, whose last copy has everything.

@@ -6,7 +6,7 @@ use crate::storage::volume_backups::{on_a, rounds, start_with, step};
 use rkube_testing::machines::Machines;
 
 pub const DATABASES: MachinesTests = MachinesTests {
-    start: || start("start_databases"),
+    start: || start_in("use_path_with_space", "start_databases"),
     tests: &[
         ("protected_claims_need_no_pause_and_keep_their_class", |machines| {
             on_a(machines, "protected_claims")
@@ -48,8 +48,12 @@ pub const TREE: MachinesTests = MachinesTests {
 
 /// Starts the machines, and the workloads of the step `workloads`.
 fn start(workloads: &str) -> Machines {
-    let machines =
-        start_with("standby_volumes.sh", 3, "export RKUBE_SHUTDOWN_CHECK='test -e shutdown'");
+    start_in("export RKUBE_SHUTDOWN_CHECK='test -e shutdown'", workloads)
+}
+
+/// Like [`start`], with a command that prepares each script's environment.
+fn start_in(profile: &str, workloads: &str) -> Machines {
+    let machines = start_with("standby_volumes.sh", 3, profile);
     on_a(&machines, "create_classes");
     on_a(&machines, workloads);
     machines
@@ -102,7 +106,18 @@ fn killed_primary(machines: &mut Machines) {
     if rounds() > 1 {
         let [primary, _, _] = roles(machines, "left");
         kill(machines, primary, "kill_during_move");
+        stopped_agent(machines);
     }
+}
+
+/// The containers write on without their agent, for longer than any failover takes.
+fn stopped_agent(machines: &Machines) {
+    let [primary, standby, _] = roles(machines, "left");
+    step(machines, primary, "pkill -KILL -x rkube");
+    step(machines, standby, &format!("stays_on {primary}"));
+    machines.start_rkube(primary);
+    machines.await_health();
+    on_a(machines, "has_lost_nothing");
 }
 
 fn killed_standby(machines: &mut Machines) {
@@ -154,14 +169,13 @@ fn lost_standby(machines: &mut Machines) {
     step(machines, other, &format!("retry '[ ! -e {leader}/agent/volumes/$(pv left) ]'"));
 }
 
-/// Leaves a machine without power, so it is the last test of its group.
+/// Leaves a machine without its agent, so it is the last test of its group.
 fn manual_promotion(machines: &mut Machines) {
     let [primary, standby, _] = roles(machines, "left");
     on_a(machines, "make_manual");
     step(machines, primary, "touch shutdown; pkill -x rkube");
     machines.until(primary, "! pgrep -x -r DRS rkube");
-    machines.power_off(primary);
-    step(machines, standby, "promote_by_hand");
+    step(machines, standby, "reports_running_machine; promote_by_hand");
 }
 
 fn start_with_own_disks() -> Machines {

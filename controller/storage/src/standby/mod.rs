@@ -24,6 +24,7 @@
 mod choice;
 pub mod diverged;
 pub mod group;
+mod machine;
 pub mod opening;
 pub mod poll;
 pub mod promote;

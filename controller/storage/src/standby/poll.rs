@@ -3,7 +3,7 @@
 //! A watch would not do: what matters is the time for which two nodes have had no contact.
 
 use super::group::{Group, assign, update_roles};
-use super::{choice, promote, status};
+use super::{choice, machine, promote, status};
 use crate::cluster::{ClaimId, Cluster, describe};
 use crate::inventory::{Inventory, node_of};
 use crate::operation::{holder, is_held_by, is_switching};
@@ -21,7 +21,7 @@ use rkube_api::claims::{class_of_claim, volume_name};
 use rkube_api::extensions::reachability::reported_by;
 use rkube_api::extensions::standby::{Policy, ROLES};
 use rkube_runtime::{Caches, Change, EventType};
-use rkube_standby::decide::{Action, Observed, View, decide};
+use rkube_standby::decide::{Action, Machine, Observed, View, decide};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -181,7 +181,10 @@ impl Poller<'_> {
             return promote::follow(cluster, inventory, group).await;
         }
         self.remember_confirmed_copies(group, &volumes);
-        let view = self.view_of(inventory, group, volumes);
+        let mut view = self.view_of(inventory, group, volumes);
+        if view.is_primary_silent() {
+            view.machine = machine::examine(cluster, &group.first().roles.primary).await;
+        }
         let actions = decide(&view);
         for action in &actions {
             match action {
@@ -267,7 +270,8 @@ impl Poller<'_> {
         View {
             volumes,
             desired_standby,
-            is_machine_down: is_machine_down(inventory, group),
+            fails_probes: fails_probes(inventory, group),
+            machine: Machine::Unknown,
             shared_volume: choice::shared_volume(inventory, &tied),
             is_pinned: pinned.is_some(),
             obstacle: pinned.or(obstacle),
@@ -307,12 +311,12 @@ fn groups(inventory: &Inventory) -> Vec<Group<'_>> {
     groups.into_values().collect()
 }
 
-fn is_machine_down(inventory: &Inventory, group: &Group) -> bool {
+fn fails_probes(inventory: &Inventory, group: &Group) -> bool {
     let primary = &group.first().roles.primary;
     let standby = group.standby().and_then(|node| inventory.nodes.get(node));
-    let fails_probes =
+    let is_reported =
         standby.is_some_and(|node| reported_by(node).any(|reported| reported == primary));
-    inventory.is_silent(primary) && fails_probes
+    inventory.is_silent(primary) && is_reported
 }
 
 /// Whether a client that only evicts pods, such as kubectl, has drained the primary, and the standby can take over.

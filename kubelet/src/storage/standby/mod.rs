@@ -15,7 +15,7 @@
 //!
 //! # Assumptions
 //!
-//! - The agent runs. Containers outlive it, and nothing kills them while it is down.
+//! - The agent runs. Containers outlive it, and nothing kills them while it is down, so the leader then promotes no copy.
 //! - A node's certificate proves its name.
 //! - A btrfs snapshot is atomic, and `btrfs receive` makes a snapshot read-only only when that is complete.
 

@@ -96,11 +96,11 @@ fn copy_text(cluster: &Cluster<'_>, status: &Status) -> String {
 pub fn stranded(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let status = Status::of(claim).filter(|status| status.state == State::Stranded)?;
     let lost = status.copied_at.map_or("the last copy".into(), |time| format!("{time:.0}"));
-    let promote = Remedy::new(format!("continue with the copy; writes after {lost} are lost")).run(
-        namespace(claim),
-        "volume promote {}",
-        &[name(claim)],
+    let primary = &status.primary;
+    let promote = format!(
+        "continue with the copy, once no container runs on node {primary}; writes after {lost} are lost"
     );
+    let promote = Remedy::new(promote).run(namespace(claim), "volume promote {}", &[name(claim)]);
     Some(
         Finding::error(
             "VolumeNeedsPromotion",
@@ -110,8 +110,7 @@ pub fn stranded(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
         .quoting_causes_in(&status.message)
         .evidence(copy_text(cluster, &status))
         .remedy(Remedy::new(format!(
-            "bring node {} back with its data, which loses nothing",
-            status.primary
+            "start rkube on node {primary} with its data, which loses nothing"
         )))
         .remedy(promote),
     )
