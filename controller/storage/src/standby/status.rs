@@ -5,11 +5,10 @@ use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, standby_status};
 use crate::operation::is_switching;
 use anyhow::Result;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use rkube_runtime::EventType;
 use rkube_standby::decide::{Observed, View, assess};
-use rkube_wire::volumes::standby::{DIVERGED_TTL, Diverged, Report, STATUS, State, Status};
+use rkube_wire::volumes::standby::{Diverged, Report, STATUS, State, Status};
 use serde_json::json;
 
 /// The status that a claim has, or with which it starts.
@@ -64,8 +63,7 @@ fn apply_reports(status: &mut Status, inventory: &Inventory, volume: &Observed) 
     status.primary = roles.primary.clone();
     status.node = roles.standby.clone();
 
-    let expired = Timestamp::now() - DIVERGED_TTL;
-    status.diverged.retain(|old| is_unreachable(&old.node) && old.time > expired);
+    status.diverged.retain(|old| is_unreachable(&old.node));
     for (node, report) in reports {
         for time in &report.diverged {
             status.diverged.push(Diverged { time: *time, node: node.clone() });
@@ -118,7 +116,7 @@ pub async fn record(
         }
         let node = &diverged.node;
         let message = format!(
-            "Node {node} keeps its former data, with writes that were not copied, for 7 days"
+            "Node {node} keeps its former data, with writes that were not copied, until you discard it"
         );
         warn("Diverged", &message);
     }

@@ -220,7 +220,7 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
                 let age = tables::age(ctx, *copied_at);
                 ctx.io.line(format!(
                     "This continues {claims} on node {to}, and replaces the pods. Writes after {copied_at:.0} ({age} ago) \
-                     are lost; if node {from} returns, it keeps them for 7 days."
+                     are lost; if node {from} returns, it keeps them for an export."
                 ));
                 confirm(ctx)?;
             }

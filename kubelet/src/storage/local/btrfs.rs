@@ -324,8 +324,8 @@ impl Subvolumes {
         self.0.join(DIVERGED).join(time.as_nanosecond().to_string())
     }
 
-    pub fn discard_diverged(&self, before: Timestamp) -> Result<()> {
-        self.clear(DIVERGED, |name| time_of(name).is_some_and(|time| time < before))
+    pub fn discard_diverged(&self) -> Result<()> {
+        self.clear(DIVERGED, |name| time_of(name).is_some())
     }
 }
 

@@ -10,7 +10,7 @@
 //!   one write, and only then deletes the earlier ones. An interrupted transfer leaves the earlier copy usable.
 //! - A primary persists its roles before it sends their epoch, and a standby persists a seal before it reports that.
 //! - A node that loses the role of the primary deletes its data only if that equals the snapshot which it has sent to the
-//!   new primary. Otherwise it sets the data aside for [`rkube_wire::volumes::standby::DIVERGED_TTL`].
+//!   new primary. Otherwise it sets the data aside until the user discards it.
 //! - Data is created from a snapshot only for a promotion, so an old snapshot never hides the loss of a primary's data.
 //!
 //! # Assumptions

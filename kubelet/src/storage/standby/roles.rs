@@ -5,9 +5,7 @@ use super::state::{Entry, VolumeLock};
 use crate::context::Context;
 use crate::storage::local::Subvolumes;
 use anyhow::{Context as _, Result, ensure};
-use jiff::Timestamp;
 use rkube_standby::replica::Replica;
-use rkube_wire::volumes::standby::DIVERGED_TTL;
 
 pub fn settle(context: &Context, lock: &VolumeLock) -> Result<()> {
     let replicas = &context.replicas;
@@ -148,12 +146,9 @@ fn delete_copy(
     Ok(())
 }
 
-/// Deletes what has expired, and notes which data remains set aside. A failure must not stop the volume's pods.
+/// Deletes obsolete snapshots of backups, and notes which data is set aside. A failure must not stop the volume's pods.
 pub fn expire(context: &Context, volume: &str, subvolumes: &Subvolumes) {
-    let deleted = subvolumes
-        .discard_diverged(Timestamp::now() - DIVERGED_TTL)
-        .and_then(|()| subvolumes.sweep(context.replicas.started));
-    if let Err(error) = deleted {
+    if let Err(error) = subvolumes.sweep(context.replicas.started) {
         tracing::warn!(error = format!("{error:#}"), volume, "failed to delete obsolete snapshots");
     }
     match subvolumes.diverged() {

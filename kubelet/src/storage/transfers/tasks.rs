@@ -255,7 +255,7 @@ impl<'a> Tasks<'a> {
     fn discard_diverged(&self, volume: &str) -> Result<()> {
         let context = &self.session.context;
         let subvolumes = self.subvolumes(volume)?;
-        subvolumes.discard_diverged(Timestamp::MAX)?;
+        subvolumes.discard_diverged()?;
         roles::expire(context, volume, &subvolumes);
         // A former holder can now delete its whole volume.
         context.replicas.with(volume, |entry| entry.due = Duration::ZERO);

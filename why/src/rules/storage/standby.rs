@@ -44,7 +44,7 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
                 "volume export {} --diverged={}",
                 &[claim_name, &format!("{:.0}", newest.time)],
             );
-        let discard = Remedy::new("delete it; otherwise that happens after 7 days").run(
+        let discard = Remedy::new("delete it, which frees its space for the standby copy").run(
             within,
             "volume discard-diverged {}",
             &[claim_name],
