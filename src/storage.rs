@@ -15,6 +15,8 @@ use std::sync::Arc;
 
 /// An upgrade completes when its response has been sent.
 const MAX_PENDING_UPGRADES: usize = 64;
+/// Fewer members have no quorum without any one of them.
+const MIN_REDUNDANT_MEMBERS: usize = 3;
 
 struct ThisMember(Arc<ApiServer>);
 
@@ -39,6 +41,17 @@ impl Member for ThisMember {
 
     fn kubelet_address(&self, node: &str) -> Option<SocketAddr> {
         Some(self.0.kubelets().find(node).ok()?.address)
+    }
+
+    fn is_needed_for_quorum(&self, node: &str) -> bool {
+        let members = self.0.store().members();
+        let node_ip = self.kubelet_address(node).map(|address| address.ip());
+        let runs_member = members.iter().any(|member| {
+            let peer_address = member.info.peer_address.parse::<SocketAddr>();
+            member.info.name.eq_ignore_ascii_case(node)
+                || peer_address.is_ok_and(|address| Some(address.ip()) == node_ip)
+        });
+        runs_member && members.len() < MIN_REDUNDANT_MEMBERS
     }
 
     async fn list(

@@ -18,6 +18,11 @@ pub trait Member: Send + Sync {
     /// `None` if the node does not exist, or has no address.
     fn kubelet_address(&self, node: &str) -> Option<SocketAddr>;
 
+    /// Whether the control plane would lose its quorum with the machine of this node.
+    fn is_needed_for_quorum(&self, _node: &str) -> bool {
+        false
+    }
+
     /// The sorted names in a directory or under a prefix of a bucket. A missing directory is empty.
     async fn list(
         &self,
