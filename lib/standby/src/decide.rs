@@ -31,6 +31,8 @@ use std::time::Duration;
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces [`PROMOTION_TIMEOUT`] if the standby's probes do not confirm that the primary's machine is down.
 const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(90);
+const MANUAL_FAILOVER: &str =
+    "a failover is manual, because the standby runs one of fewer than three members";
 
 /// A volume's roles, and the reports of the nodes that responded.
 #[derive(Clone, Debug)]
@@ -66,6 +68,9 @@ pub struct View {
     pub obstacle: Option<String>,
     /// Whether the pods could not run on any other node, so that stopping them in a partition would gain nothing.
     pub is_pinned: bool,
+    /// Whether the control plane fails with the standby's machine. No leader could then disarm the primary, which would
+    /// stop its pods.
+    pub is_standby_needed_for_quorum: bool,
     /// A further volume of the pods, such as an NFS export, to which they could also write from the standby.
     pub shared_volume: Option<String>,
 }
@@ -138,7 +143,7 @@ impl Observed {
         let keeps_standby = desired_standby == roles.standby.as_deref();
         // Only a new epoch opens a standby that an aborted promotion has sealed.
         let is_sealed = self.standby().is_some_and(|standby| standby.sealed);
-        let can_fail_over = self.policy.automatic && !view.is_pinned;
+        let can_fail_over = view.is_automatic(self) && !view.is_pinned;
         let reaches_standby = primary.silence < DISARM_TIMEOUT;
         let has_copy = roles.armed || self.is_confirmed();
         let armed = can_fail_over && reaches_standby && has_copy;
@@ -202,6 +207,10 @@ impl Observed {
 }
 
 impl View {
+    fn is_automatic(&self, volume: &Observed) -> bool {
+        volume.policy.automatic && !self.is_standby_needed_for_quorum
+    }
+
     /// Whether the primary has been silent for so long that the state of its machine matters.
     pub fn is_primary_silent(&self) -> bool {
         self.volumes.iter().any(|volume| volume.is_primary_silent_for(PROMOTION_TIMEOUT))
@@ -216,6 +225,10 @@ impl View {
     fn blocker(&self) -> Option<String> {
         if self.machine == Machine::Up {
             return Some("its machine is up, so its pods may still be running".into());
+        }
+        let is_disarmed = self.volumes.iter().any(|volume| !volume.roles.armed);
+        if self.is_standby_needed_for_quorum && is_disarmed {
+            return Some(MANUAL_FAILOVER.into());
         }
         for volume in &self.volumes {
             if let Some(blocker) = volume.blocker(self.standby()) {
@@ -306,9 +319,12 @@ fn assess_copy(view: &View, volume: &Observed) -> (State, String) {
     if standby.is_none_or(|standby| standby.copy.is_none()) {
         return (State::Starting, "the first copy is not complete".into());
     }
-    let follows_policy = volume.roles.armed == volume.policy.automatic;
+    let follows_policy = volume.roles.armed == view.is_automatic(volume);
     if !volume.is_confirmed() || !follows_policy {
         return (State::Starting, "the copy is being updated".into());
+    }
+    if volume.policy.automatic && view.is_standby_needed_for_quorum {
+        return (State::Protected, MANUAL_FAILOVER.into());
     }
     (State::Protected, String::new())
 }
@@ -425,6 +441,19 @@ mod tests {
         let old = &view.volumes[0].roles;
         let disarmed = Roles { armed: false, epoch: old.epoch + 1, ..old.clone() };
         assert_eq!(decide(&view), [Action::Update(0, disarmed)]);
+    }
+
+    #[test]
+    fn primary_is_disarmed_if_the_control_plane_would_fail_with_the_standby() {
+        let mut view = View { is_standby_needed_for_quorum: true, ..failed() };
+        view.volumes.truncate(1);
+        let volume = &mut view.volumes[0];
+        volume.reports.insert("a".into(), Report::default());
+        let disarmed = volume.roles.with_roles("a", Some("b"));
+        assert_eq!(decide(&view), [Action::Update(0, disarmed)]);
+        view.volumes[0].roles.armed = false;
+        assert_eq!(decide(&view), []);
+        assert_eq!(assess(&view, &view.volumes[0]), (State::Protected, MANUAL_FAILOVER.into()));
     }
 
     #[test]

@@ -274,6 +274,8 @@ impl Poller<'_> {
             machine: Machine::Unknown,
             shared_volume: choice::shared_volume(inventory, &tied),
             is_pinned: pinned.is_some(),
+            is_standby_needed_for_quorum: standby
+                .is_some_and(|node| self.cluster.member.is_needed_for_quorum(node)),
             obstacle: pinned.or(obstacle),
         }
     }

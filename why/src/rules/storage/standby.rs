@@ -12,8 +12,10 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
     let Some(status) = Status::of(claim) else { return };
     let copy = copy_text(cluster, &status);
     match status.state {
-        State::Protected => diagnosis.details.push(copy),
-        State::Starting => diagnosis.details.push(format!("{copy}: {}", status.message)),
+        State::Protected if status.message.is_empty() => diagnosis.details.push(copy),
+        State::Protected | State::Starting => {
+            diagnosis.details.push(format!("{copy}: {}", status.message))
+        }
         State::Stranded => diagnosis.findings.extend(stranded(cluster, claim)),
         State::Unprotected => diagnosis.findings.push(
             Finding::warning(
