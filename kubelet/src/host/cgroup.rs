@@ -60,7 +60,7 @@ impl Cgroups {
 
     /// Each line has a mount point, a type and options.
     #[cfg(test)]
-    fn parse(mounts: &str) -> Self {
+    pub(crate) fn parse(mounts: &str) -> Self {
         let line = |mount: &str| {
             let [target, kind, options] = Vec::from_iter(mount.split(' '))[..] else { return None };
             Some(format!("1 1 0:1 / {target} rw - {kind} none {options}\n"))

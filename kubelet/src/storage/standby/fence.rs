@@ -122,3 +122,91 @@ fn may_start(context: &Context, uid: &str) -> io::Result<bool> {
     let is_fenced = |entry: &Entry| !entry.replica.may_start(&context.replicas.node, now());
     Ok(!volumes_where(context, is_fenced).iter().any(|volume| mounted.contains(volume)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::KubeletConfig;
+    use crate::host::cgroup::Cgroups;
+    use crate::host::mounts::{while_proc_is_unreadable, with_own_mounts};
+    use crate::pods::objects::Objects;
+    use nix::mount::{MsFlags, mount};
+    use rkube_api::extensions::standby::{Policy, Roles};
+    use rkube_process::Tasks;
+    use rkube_wire::volumes::standby::Assignment;
+    use std::fs;
+    use std::os::unix::process::ExitStatusExt;
+    use std::path::Path;
+    use std::process::{Child, Command, Stdio};
+
+    /// A node without a control plane, which has volume `v`, and plain directories as its cgroups.
+    fn isolated_node(dir: &Path) -> Context {
+        let config = KubeletConfig {
+            node_name: "a".into(),
+            data_dir: dir.join("a b"),
+            cgroup_root: "/pods".into(),
+            ..KubeletConfig::default()
+        };
+        let api = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            std::future::pending::<io::Result<http::Response<kube::client::Body>>>()
+        });
+        let client = kube::Client::new(api, "");
+        let (changed, _) = tokio::sync::mpsc::channel(1);
+        let objects = Objects::start(client.clone(), changed, Tasks::default());
+        let runtime = Arc::new(rkube_cri::FakeRuntime::default());
+        let network = Arc::new(crate::NoPodNetwork);
+        let mut context = Context::new(
+            config,
+            client,
+            runtime,
+            objects,
+            network,
+            Default::default(),
+            Tasks::default(),
+        )
+        .unwrap();
+        context.cgroups = Cgroups::parse(&format!("{} cgroup2 rw", dir.display()));
+        let policy = Policy { interval_seconds: 60, automatic: true, max_data_loss_seconds: 300 };
+        context.replicas.assign(Assignment {
+            volume: "v".into(),
+            roles: Roles::new("a", policy),
+            bytes: 0,
+            address: None,
+            group: "v".into(),
+            release: false,
+        });
+        context
+    }
+
+    /// The process exits when its input is closed.
+    fn start_pod(cgroups: &Path, uid: &str) -> Child {
+        let process = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+        let cgroup = cgroups.join(format!("pods/pod{uid}"));
+        fs::create_dir_all(&cgroup).unwrap();
+        fs::write(cgroup.join("cgroup.procs"), process.id().to_string()).unwrap();
+        process
+    }
+
+    #[test]
+    fn only_the_users_are_killed_while_mounts_are_unreadable() {
+        with_own_mounts(|dir| {
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            let _entered = runtime.enter();
+            let context = isolated_node(dir);
+            let data = context.volumes.put_unlimited("v").unwrap().path;
+            let target = context.config.pod_dir("user").join("volumes/data");
+            fs::create_dir_all(&target).unwrap();
+            mount(Some(&data), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+            assert!(may_start(&context, "user").unwrap());
+            let processes = ["user", "other"].map(|uid| start_pod(dir, uid));
+
+            while_proc_is_unreadable(|| {
+                assert!(may_start(&context, "user").is_err());
+                assert!(kill_users(&context, "v").is_err());
+            });
+            let signals = processes.map(|mut process| process.wait().unwrap().signal());
+            assert_eq!(signals, [Some(Signal::SIGKILL as i32), None]);
+        });
+    }
+}
