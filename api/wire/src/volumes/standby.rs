@@ -1,6 +1,6 @@
 //! Standby copies: what the leader assigns to nodes, what they report, and what a claim records.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use rkube_api::extensions::standby::Roles;
 use rkube_api::object::{text, uid};
 use serde::{Deserialize, Serialize};
@@ -10,8 +10,6 @@ use std::time::Duration;
 
 /// On a claim: its [`Status`].
 pub const STATUS: &str = "rkube.dev/standby-status.v1";
-/// How long a former primary keeps the writes that were not copied.
-pub const DIVERGED_TTL: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// All that a node needs to replicate a volume without the control plane.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -77,7 +75,7 @@ pub struct Status {
     pub node: Option<String>,
     pub copied_at: Option<Timestamp>,
     pub state: State,
-    /// The reason for any other state than [`State::Protected`].
+    /// The reason for the state. For [`State::Protected`], it is empty unless the protection has a limit.
     pub message: String,
     /// The oldest first.
     pub diverged: Vec<Diverged>,
