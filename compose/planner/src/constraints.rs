@@ -49,6 +49,15 @@ pub(crate) fn expressions(members: &[Member]) -> Vec<Value> {
     expressions
 }
 
+/// Whether two results of [`expressions`] require different values of one label.
+pub(crate) fn exclude_each_other(first: &[Value], second: &[Value]) -> bool {
+    let contradict = |a: &Value, b: &Value| {
+        let are_equalities = a["operator"] == "In" && b["operator"] == "In";
+        are_equalities && a["key"] == b["key"] && a["values"] != b["values"]
+    };
+    first.iter().any(|a| second.iter().any(|b| contradict(a, b)))
+}
+
 /// The `podAntiAffinity` for `max_replicas_per_node`.
 pub(crate) fn anti_affinity(owner: &Member) -> Option<Value> {
     let limit = owner.service.deploy.placement.max_replicas_per_node?.0;

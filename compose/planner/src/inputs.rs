@@ -1,7 +1,7 @@
 //! The facts that a plan depends on besides the project. The client gathers them.
 
-use crate::PublishedPort;
 use crate::model::Protocol;
+use crate::{PathGroup, PublishedPort};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +41,10 @@ pub struct Inputs {
     pub claims: BTreeMap<String, Option<String>>,
     /// The hash and the `nodeAffinity` of each workload that need not move to the current [`Binds::Nodes`], by name.
     pub pinned: BTreeMap<String, (String, Value)>,
+    /// The node that has the paths of each group.
+    pub path_nodes: BTreeMap<PathGroup, String>,
+    /// By the name of a volume, the existing claim that holds it under another name than the plan would choose.
+    pub claims_by_volume: BTreeMap<String, String>,
 }
 
 /// A resolved image.

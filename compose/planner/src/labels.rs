@@ -20,6 +20,9 @@ pub const NETWORK: &str = "network.compose.rkube.dev/";
 /// The same for networks that other projects can join.
 pub(crate) const SHARED_NETWORK: &str = "shared-network.compose.rkube.dev/";
 
+/// On a pod that the paths of its node do not tie to that node, because of `x-rkube.any_node`.
+pub const ANY_NODE: &str = "compose.rkube.dev/any-node";
+
 /// On a pod whose egress is restricted.
 pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 

@@ -157,8 +157,10 @@ impl Planner<'_> {
         };
         let definition = self.root.at("volumes").at(name);
         self.check_extension(volume, &definition.at("x-rkube"));
+        let existing = self.inputs.claims_by_volume.get(&volume.name).cloned();
         if volume.external {
-            return claim(names::external(&volume.name), Purpose::External);
+            let claim_name = existing.unwrap_or_else(|| names::external(&volume.name));
+            return claim(claim_name, Purpose::External);
         }
         if volume.driver.as_deref().is_some_and(|driver| driver != "local") {
             definition.at("driver").reject(
@@ -172,6 +174,12 @@ impl Planner<'_> {
             definition.at("driver_opts").reject(
                 "only bind mounts and NFS exports are supported; create a claim, and set `external: true`",
             );
+        }
+        if let Some(claim_name) = existing {
+            let is_of_project = self.inputs.claims.contains_key(&claim_name);
+            let purpose =
+                if is_of_project { Purpose::Named(name.into()) } else { Purpose::External };
+            return claim(claim_name, purpose);
         }
         let short_name = self.model.short_name(name, &volume.name);
         let claim_name = self.claim_names.get(short_name).cloned();

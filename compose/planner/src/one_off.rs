@@ -6,7 +6,9 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Report;
 use crate::storage::Needs;
-use crate::{External, Inputs, PublishedPort, Rejections, Upload, check, names, validate};
+use crate::{
+    External, Inputs, PathGroup, PublishedPort, Rejections, Upload, check, names, validate,
+};
 use rkube_compose_loader::Project;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +52,8 @@ pub struct OneOffPlan {
     pub ports: Vec<PublishedPort>,
     pub uploads: Vec<Upload>,
     pub external: Vec<External>,
+    pub volumes: BTreeMap<String, String>,
+    pub path_groups: BTreeSet<PathGroup>,
 }
 
 /// Plans a one-off pod. It is on the service's networks, but lacks the label [`labels::SERVICE`], so it receives none
@@ -149,6 +153,8 @@ impl Planner<'_> {
             container: container.into(),
             ports: bindings.iter().map(|binding| binding.port).collect(),
             uploads: needs.uploads(),
+            volumes: needs.volumes(),
+            path_groups: needs.path_groups,
             external: needs.external.into_iter().collect(),
         })
     }

@@ -4,6 +4,9 @@
 //! and `b` must start on the same node, although they share nothing and may never run at the same time. So every pod of
 //! such a group lists all of the group's claims, mounted or not: the first pod binds them on its node, and the volumes
 //! then hold the others there.
+//!
+//! Nothing in the cluster holds a pod at a path of a node. So the client chooses a node for each [`PathGroup`] of a
+//! draft, and the pods of the final plan require that node.
 
 use crate::mounts::Source;
 use crate::object::compact;
@@ -11,7 +14,7 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Report;
 use crate::storage::{Claim, Needs, Purpose};
-use crate::{Binds, constraints, labels, names};
+use crate::{Binds, NodePaths, PathGroup, constraints, labels, names};
 use rkube_api::extensions::docker::DIRECTORY_CLASS;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +29,23 @@ struct Ties {
     claims: BTreeMap<String, Claim>,
     /// Whether it uses files, devices or addresses of the machine.
     uses_machine: bool,
+    services: BTreeSet<String>,
+    /// Empty if the pod may run on any node despite its paths.
+    paths: NodePaths,
+    /// The `matchExpressions` of its constraints.
+    constraints: Vec<Value>,
+}
+
+impl Ties {
+    fn shares_claim(&self, other: &Ties) -> bool {
+        self.claims.keys().any(|name| other.claims.contains_key(name))
+    }
+
+    /// Services that the file puts on different nodes mean different directories by one path.
+    fn shares_path(&self, other: &Ties) -> bool {
+        self.paths.shares_with(&other.paths)
+            && !constraints::exclude_each_other(&self.constraints, &other.constraints)
+    }
 }
 
 /// The ties of a project's pods.
@@ -44,8 +64,7 @@ impl Sharing {
     /// result does not depend on which profiles are active.
     fn group(&self, mut ties: Ties, has_profile: bool) -> Ties {
         let mut others = Vec::from_iter(&self.pods);
-        let share = |a: &Ties, b: &Ties| a.claims.keys().any(|name| b.claims.contains_key(name));
-        while let Some(next) = others.iter().position(|other| share(other, &ties)) {
+        while let Some(next) = others.iter().position(|other| other.shares_claim(&ties)) {
             let other = others.swap_remove(next);
             ties.claims.extend(other.claims.clone());
             ties.uses_machine |= other.uses_machine;
@@ -53,6 +72,23 @@ impl Sharing {
         let listed = if has_profile { &self.active } else { &self.permanent };
         ties.claims.retain(|name, _| listed.contains(name));
         ties
+    }
+
+    /// A pod's services and paths, and those of all pods that claims or paths connect it with.
+    fn path_group(&self, ties: &Ties) -> PathGroup {
+        let mut group = PathGroup::default();
+        let mut others = Vec::from_iter(&self.pods);
+        let mut pending = vec![ties];
+        while let Some(member) = pending.pop() {
+            group.services.extend(member.services.iter().cloned());
+            group.paths.extend(&member.paths);
+            let is_connected =
+                |other: &&Ties| other.shares_claim(member) || other.shares_path(member);
+            let (connected, rest): (Vec<_>, Vec<_>) = others.into_iter().partition(is_connected);
+            pending.extend(connected);
+            others = rest;
+        }
+        group
     }
 }
 
@@ -86,12 +122,18 @@ impl Planner<'_> {
     }
 
     fn ties(&self, members: &[Member]) -> Ties {
-        let mut ties = Ties::default();
+        let mut ties = Ties { constraints: constraints::expressions(members), ..Ties::default() };
         for member in members {
+            ties.services.insert(member.name.to_owned());
             ties.uses_machine |= member.service.uses_machine();
             for mount in self.mounts(member).into_values() {
                 match mount.source {
-                    Source::Host(_) => ties.uses_machine = true,
+                    Source::Host(path) => {
+                        ties.uses_machine = true;
+                        if !member.service.extension.any_node {
+                            ties.paths.insert(&path, mount.read_only);
+                        }
+                    }
                     Source::Claim(claim)
                         if claim.purpose != (Purpose::Anonymous { is_lent: false }) =>
                     {
@@ -100,6 +142,10 @@ impl Planner<'_> {
                     _ => {}
                 }
             }
+        }
+        let runs_on_each_node = members[0].service.is_global() && ties.claims.is_empty();
+        if runs_on_each_node {
+            ties.paths = NodePaths::default();
         }
         ties
     }
@@ -112,7 +158,16 @@ impl Planner<'_> {
         sharing: &Sharing,
         needs: &mut Needs,
     ) -> Value {
-        let group = sharing.group(self.ties(members), !members[0].service.profiles.is_empty());
+        let ties = self.ties(members);
+        let path_group = sharing.path_group(&ties);
+        let node_of_paths = self.inputs.path_nodes.get(&path_group);
+        if !path_group.paths.is_empty() {
+            needs.path_groups.insert(path_group);
+        }
+        if members.iter().any(|member| member.service.extension.any_node) {
+            pod.metadata.labels.insert(labels::ANY_NODE.into(), "true".into());
+        }
+        let group = sharing.group(ties, !members[0].service.profiles.is_empty());
         for claim in group.claims.values() {
             needs.add_claim(claim, None);
             pod.add_volume(&claim.name, claim.volume_source());
@@ -132,12 +187,12 @@ impl Planner<'_> {
         let term = |fields: Value| {
             compact(json!({"matchFields": fields, "matchExpressions": expressions}))
         };
-        let terms = match &self.inputs.binds {
-            Binds::Nodes(nodes) if group.uses_machine => {
-                let field =
-                    |node| json!([{"key": "metadata.name", "operator": "In", "values": [node]}]);
+        let field = |node| json!([{"key": "metadata.name", "operator": "In", "values": [node]}]);
+        let terms = match (&self.inputs.binds, node_of_paths) {
+            (Binds::Nodes(nodes), _) if group.uses_machine => {
                 nodes.iter().map(field).map(term).collect()
             }
+            (_, Some(node)) => vec![term(field(node))],
             _ if expressions.is_empty() => Vec::new(),
             _ => vec![term(Value::Null)],
         };

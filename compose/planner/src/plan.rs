@@ -4,7 +4,7 @@ use crate::labels::{self, ServiceRecord};
 use crate::planner::Planner;
 use crate::report::Report;
 use crate::storage::Needs;
-use crate::{Diagnostic, Inputs, Rejections, check, dependency_order, validate};
+use crate::{Diagnostic, Inputs, PathGroup, Rejections, check, dependency_order, validate};
 use rkube_compose_loader::Project;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +22,10 @@ pub struct Plan {
     pub uploads: Vec<Upload>,
     /// Objects that the user must have created in the namespace.
     pub external: Vec<External>,
+    /// The name that Docker gives each named or external volume, by the name of its claim.
+    pub volumes: BTreeMap<String, String>,
+    /// The groups of the planned pods that mount paths of a node, or share volumes with pods that do.
+    pub path_groups: BTreeSet<PathGroup>,
     /// The projects whose default networks are named as `external` networks.
     pub joined_projects: Vec<String>,
     /// The host and the path of each route for an exact path, also of services that are not planned.
@@ -145,6 +149,8 @@ impl Planner<'_> {
             objects: self.project_objects(&needs),
             services: in_dependency_order(services),
             uploads: needs.uploads(),
+            volumes: needs.volumes(),
+            path_groups: needs.path_groups,
             external: needs.external.into_iter().collect(),
             joined_projects: self.joined_projects(),
             exact_paths: self.exact_paths(),

@@ -4,7 +4,7 @@ use crate::mounts::{Source, memory};
 use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
-use crate::{Binds, External, Upload, labels, names};
+use crate::{Binds, External, PathGroup, Upload, labels, names};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE};
 use rkube_api::extensions::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
 use serde_json::{Value, json};
@@ -51,6 +51,7 @@ pub(crate) struct Needs {
     /// Each claim by name, with the services that mount it.
     pub claims: BTreeMap<String, (Claim, BTreeSet<String>)>,
     pub external: BTreeSet<External>,
+    pub path_groups: BTreeSet<PathGroup>,
 }
 
 impl Needs {
@@ -63,6 +64,14 @@ impl Needs {
         let entry = self.claims.entry(claim.name.clone());
         let (_, services) = entry.or_insert_with(|| (claim.clone(), BTreeSet::new()));
         services.extend(service.map(str::to_owned));
+    }
+
+    /// The name of each named or external volume, by the name of its claim.
+    pub fn volumes(&self) -> BTreeMap<String, String> {
+        let claims = self.claims.values().map(|(claim, _)| claim);
+        let named =
+            claims.filter(|claim| matches!(claim.purpose, Purpose::Named(_) | Purpose::External));
+        named.map(|claim| (claim.name.clone(), claim.origin.clone())).collect()
     }
 
     /// The uploads for the claims that a service mounts.
@@ -191,7 +200,7 @@ pub fn external_claim(project: &str, volume: &str) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
-        "metadata": {"name": names::external(volume), "labels": labels},
+        "metadata": {"name": names::external(volume), "labels": labels, "annotations": {labels::NAME: volume}},
         "spec": claim_spec(DIRECTORY_CLASS),
     })
 }

@@ -11,12 +11,15 @@ mod conditions;
 pub mod docker;
 mod file_sync;
 mod lifecycle;
+mod mounted_volumes;
 mod names;
+mod node_paths;
 mod objects;
 mod order;
 mod own_settings;
 mod ports;
 mod project;
+mod readable;
 mod reread;
 mod rollout;
 mod route_tests;
@@ -30,9 +33,11 @@ mod table;
 mod tests;
 mod tracker;
 mod urls;
+mod volume_names;
 mod wait;
 
 pub use args::{ComposeArgs, PlanArgs};
+pub use node_paths::{Tie, tie_of};
 pub use project::service_names;
 pub use shadow::shadow_global_flags;
 

@@ -20,6 +20,7 @@
 
 use super::args::WaitFlags;
 use super::conditions::{Goal, PORT_TIMEOUT, UNSUPPORTED};
+use super::node_paths;
 use super::order::{Direction, dependencies, in_order};
 use super::ports;
 use super::rollout::decide::{Action, Step};
@@ -658,6 +659,7 @@ impl<'a> Lifecycle<'a> {
     /// Removes workloads and one-off pods, dependents first.
     pub async fn remove_all(&self, workloads: &[OwnedWorkload]) -> Result<()> {
         self.check_removal(workloads)?;
+        node_paths::record_before_removal(self.session, self.tracker, workloads).await?;
         in_order(workloads, Direction::DependentsFirst, async |index| {
             let workload = &workloads[index];
             if !self.tracker.read(|snapshot| is_idle(snapshot, workload, None))? {

@@ -2,12 +2,14 @@
 
 use super::args::ProjectFlags;
 use super::binds;
+use super::mounted_volumes;
 use super::own_settings;
 use super::project::Deployed;
 use super::rollout::decide::{counterpart, reference, unused};
 use super::session::{Session, kind_named, kind_of};
 use super::state::pod_of;
 use super::tracker::Tracker;
+use super::volume_names;
 use futures::future::try_join_all;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{find_annotation, is_terminating, list, name, uid};
@@ -143,6 +145,13 @@ pub async fn check_joined(session: &Session<'_>, projects: &[String]) -> Result<
 /// `compose volume create`
 pub async fn create_volume(ctx: &Context, flags: &ProjectFlags, volume: &str) -> Result<()> {
     let session = Deployed::find(ctx, flags, &[]).await?.session;
+    if let Some(claim) = volume_names::find_everywhere(&session, volume).await?.first() {
+        return Err(Error::msg(format!(
+            "the volume {volume} already exists: it is {}",
+            volume_names::describe(claim)
+        )));
+    }
+    mounted_volumes::check_unused(&session, &[volume]).await?;
     ensure_namespace(&session).await?;
     binds::ensure_directory_class(ctx, &session.namespace).await?;
     let claim = session.create(&external_claim(&session.project, volume)).await?;

@@ -251,6 +251,11 @@ impl Forwarded {
         }
     }
 
+    /// Whether the cluster is known to be one of `rkube up`.
+    pub fn is_of_trial(&self) -> bool {
+        !self.0.is_null()
+    }
+
     /// Like [`Forwarded::read`], but waits briefly for the given ports.
     pub async fn read_with(session: &Session<'_>, ports: &[&PublishedPort]) -> Result<Self> {
         let is_complete =

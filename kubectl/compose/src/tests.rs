@@ -26,7 +26,7 @@ fn project(file: &str) -> Project {
     Project::from_texts("/shop", &[("compose.yaml", file)]).unwrap()
 }
 
-fn model(file: &str) -> Model {
+pub fn model(file: &str) -> Model {
     check(&mut project(file), &Memory::default()).unwrap().model
 }
 
@@ -39,7 +39,7 @@ fn objects(file: &str) -> Vec<Value> {
         .collect()
 }
 
-fn workloads(file: &str) -> Vec<OwnedWorkload> {
+pub fn workloads(file: &str) -> Vec<OwnedWorkload> {
     objects(file).into_iter().filter_map(|object| Workload::new(object).ok()).collect()
 }
 
@@ -63,7 +63,7 @@ fn pod(phase: &str, container: Value) -> Value {
     })
 }
 
-fn running(ready: bool) -> Value {
+pub fn running(ready: bool) -> Value {
     pod(
         "Running",
         json!({"ready": ready, "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}}}),

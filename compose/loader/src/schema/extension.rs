@@ -46,6 +46,7 @@ macro_rules! route {
 const ROUTE: Type = route![Field("public", Bool, Optional)];
 
 pub const SERVICE: Type = route![
+    Field("any_node", Bool, Optional),
     Field("routes", List(&ROUTE, Replace), Optional),
     Field("schedule", String, Explicit),
     Field("timezone", String, Optional)

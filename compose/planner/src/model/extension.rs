@@ -15,6 +15,8 @@ pub struct Extension {
     pub routes: Vec<RouteKeys>,
     pub schedule: Option<String>,
     pub timezone: Option<String>,
+    /// Whether the service may move, although it mounts paths of its node.
+    pub any_node: bool,
 }
 
 /// The keys of a route.

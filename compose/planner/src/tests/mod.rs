@@ -2,6 +2,7 @@
 
 mod keys;
 mod networks;
+mod node_paths;
 mod routes;
 mod schedules;
 mod services;

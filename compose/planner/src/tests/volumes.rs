@@ -97,6 +97,17 @@ fn volumes_are_claims_that_the_image_fills() {
 }
 
 #[test]
+fn volume_is_mounted_from_the_claim_that_has_its_name() {
+    let text = web("volumes: ['one:/a', 'two:/b']")
+        + "volumes: {one: {name: app}, two: {name: old_b, external: true}}";
+    let claims_by_volume =
+        [("app".into(), "first".into()), ("old_b".into(), "second".into())].into();
+    let plan = planned_with(&text, &Inputs { claims_by_volume, ..Inputs::default() });
+    assert_eq!(claims(&plan, "web"), ["first", "second"]);
+    assert!(plan.all_objects().iter().all(|object| object["kind"] != "PersistentVolumeClaim"));
+}
+
+#[test]
 fn replicas_do_not_share_anonymous_volumes() {
     let plan = planned(&web("volumes: [/a, /b], scale: 2"));
     let volumes = |object: &Value| object["spec"]["template"]["spec"]["volumes"].clone();

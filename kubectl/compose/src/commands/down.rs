@@ -10,22 +10,24 @@
 //! # Assumptions
 //!
 //! - No other command starts to use a claim between the check and the request. Nothing locks the project.
-//! - Pods outside the project are not checked. The claim's protection finalizer delays a deletion until they are gone.
+//! - The pods of manifests are not checked. The claim's protection finalizer delays a deletion until they are gone.
 //! - The data of an ephemeral volume is not protected: the garbage collector deletes its claim with the pod.
 
 use crate::args::{DownArgs, ProjectFlags, RemoveImages, RmArgs};
 use crate::lifecycle::Lifecycle;
+use crate::mounted_volumes;
 use crate::objects::{SUPPORTING_KINDS, await_removal, prune, report_volume};
 use crate::order::{closure, depends_on};
 use crate::own_settings;
 use crate::project::{Deployed, active_services};
 use crate::rollout::decide::{is_deletable_volume, reference, references, references_in};
-use crate::session::Session;
+use crate::session::{Session, label};
 use crate::state::{OwnedWorkload, Workload, is_at_rest};
 use crate::tracker::Tracker;
 use rkube_api::kinds;
-use rkube_api::object::name;
+use rkube_api::object::{claims_of, name};
 use rkube_compose_planner::labels;
+use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
 use serde_json::{Value, json};
@@ -61,6 +63,9 @@ pub async fn down(ctx: &Context, flags: &ProjectFlags, args: &DownArgs) -> Resul
         delete_volumes(session, tracker, discarded).await?;
     } else {
         retire_volumes(session, tracker, discarded).await?;
+    }
+    if args.volumes && names.is_empty() {
+        mounted_volumes::release(session).await?;
     }
     match args.rmi {
         Some(which) => remove_images(&deployed, &removed, names, which).await,
@@ -207,6 +212,25 @@ fn unused<'a>(
     Ok(unused)
 }
 
+/// Like [`unused`], for the containers of `docker run` and of other projects in the namespace.
+async fn unused_by_other_projects<'a>(
+    session: &Session<'_>,
+    mut claims: Vec<&'a Value>,
+) -> Result<Vec<&'a Value>> {
+    let path = kinds::POD.collection(&session.namespace)
+        + &query(&[("labelSelector", labels::PROJECT.to_owned())]);
+    let pods = kinds::POD.items(session.http.get(&path).await?);
+    claims.retain(|claim| {
+        let uses_claim = |pod: &&Value| claims_of(pod).iter().any(|used| used == name(claim));
+        let Some(user) = pods.iter().filter(|pod| !session.owns(pod)).find(uses_claim) else {
+            return true;
+        };
+        report_volume(session, claim, &format!("Kept: the pod {} uses it", name(user)));
+        false
+    });
+    Ok(claims)
+}
+
 /// Marks unused anonymous volumes as dangling. As in Docker, a later container gets new ones.
 pub async fn retire_volumes(
     session: &Session<'_>,
@@ -232,7 +256,10 @@ pub async fn delete_volumes<'a>(
     tracker: &Tracker,
     claims: Vec<&'a Value>,
 ) -> Result<Vec<&'a Value>> {
-    let claims = unused(session, tracker, claims)?;
+    let mut claims = unused(session, tracker, claims)?;
+    if claims.iter().any(|claim| label(claim, labels::VOLUME) == Some(labels::NAMED)) {
+        claims = unused_by_other_projects(session, claims).await?;
+    }
     delete_claims(session, &claims).await?;
     Ok(claims)
 }

@@ -12,7 +12,7 @@
 
 use super::args::Selection;
 use super::definition::Definition;
-use super::host::Host;
+use super::host::{HOME, Host};
 use super::translate::{NETWORK_KEY_PREFIX, pair};
 use crate::commands::down::{anonymous_volumes, delete_volumes, retire_volumes};
 use crate::lifecycle::Lifecycle;
@@ -42,6 +42,10 @@ pub struct Known {
 impl Known {
     pub fn name(&self) -> &str {
         &self.workload.owner().name
+    }
+
+    pub fn has_id_prefix(&self, typed: &str) -> bool {
+        !typed.is_empty() && self.definition.id.starts_with(typed)
     }
 
     pub fn labels(&self) -> BTreeMap<String, String> {
@@ -85,7 +89,9 @@ impl<'a> Containers<'a> {
         let deployed = Deployed::find(&host.ctx, &host.flags, &[]).await?;
         let mut known = Vec::new();
         for workload in &deployed.workloads {
-            if let Some(definition) = Definition::of(workload)? {
+            let is_visible =
+                host.home.is_none() || label(workload.value(), HOME) == host.home.as_deref();
+            if is_visible && let Some(definition) = Definition::of(workload)? {
                 known.push(Known { workload: workload.clone(), definition });
             }
         }
@@ -104,10 +110,7 @@ impl<'a> Containers<'a> {
                 "a Compose file has taken over {name}; use `rkubectl compose`"
             )));
         }
-        let mut by_id = self
-            .known
-            .iter()
-            .filter(|known| !typed.is_empty() && known.definition.id.starts_with(typed));
+        let mut by_id = self.known.iter().filter(|known| known.has_id_prefix(typed));
         match (by_id.next(), by_id.next()) {
             (Some(_), Some(_)) => {
                 Err(Error::msg(format!("the IDs of several containers start with {typed}")))

@@ -2,6 +2,7 @@
 
 use super::args::{CpArgs, ExecArgs, KillArgs, LogsArgs, RmArgs, Selection, StopArgs};
 use super::containers::{Containers, Known, names_of, no_such_container, workloads_of};
+use super::guests::host_of;
 use super::host::Host;
 use super::output::exit_with;
 use super::start;
@@ -32,6 +33,7 @@ pub async fn exec(host: &Host, args: &ExecArgs) -> Result<()> {
     let stdin = args.interactive && !args.detach;
     let tty = args.tty && !args.detach;
     start::check_terminal(&host.ctx, stdin, tty)?;
+    let host = &host_of(host, &args.words[0]).await?;
     let containers = Containers::current(host).await?;
     let known = containers.get(&args.words[0])?;
     require_running(&containers, known)?;
@@ -65,6 +67,8 @@ fn require_running(containers: &Containers<'_>, known: &Known) -> Result<()> {
 }
 
 pub async fn cp(host: &Host, args: &CpArgs) -> Result<()> {
+    let remote = commands::cp::remote(&args.source).or(commands::cp::remote(&args.destination));
+    let host = &host_of(host, remote.map_or("", |(typed, _)| typed)).await?;
     let containers = Containers::current(host).await?;
     let with_name = |text: &str| match commands::cp::remote(text) {
         Some((typed, path)) => {
@@ -101,7 +105,7 @@ async fn stop_all(
     if temporary.is_empty() { Ok(()) } else { containers.remove(&temporary, true).await }
 }
 
-pub async fn kill(host: &Host, args: &KillArgs) -> Result<()> {
+pub async fn kill(host: &Host, selection: &Selection, args: &KillArgs) -> Result<()> {
     let signal = commands::control::parse_signal(&args.signal)?;
     let containers = Containers::current(host).await?;
     let check = |known: &Known| {
@@ -116,10 +120,10 @@ pub async fn kill(host: &Host, args: &KillArgs) -> Result<()> {
         }
         commands::control::send_signal(&containers.deployed, &names_of(selected), signal).await
     };
-    containers.for_each(&args.containers, check, kill).await
+    containers.for_each(selection, check, kill).await
 }
 
-pub async fn restart(host: &Host, args: &StopArgs) -> Result<()> {
+pub async fn restart(host: &Host, selection: &Selection, args: &StopArgs) -> Result<()> {
     let containers = Containers::current(host).await?;
     let restart = async |selected: &[Known]| {
         start::obtain_ports(&containers, selected).await?;
@@ -134,13 +138,13 @@ pub async fn restart(host: &Host, args: &StopArgs) -> Result<()> {
         };
         commands::control::restart_deployed(&containers.deployed, &args).await
     };
-    containers.for_each(&args.containers, |_| Ok(()), restart).await
+    containers.for_each(selection, |_| Ok(()), restart).await
 }
 
-pub async fn rm(host: &Host, args: &RmArgs) -> Result<()> {
+pub async fn rm(host: &Host, selection: &Selection, args: &RmArgs) -> Result<()> {
     let containers = Containers::current(host).await?;
     let mut typed = Vec::new();
-    for name in &args.containers.typed {
+    for name in &selection.typed {
         if args.force && matches!(containers.lookup(name), Ok(None)) {
             host.ctx.io.note(no_such_container(name).unprefixed());
         } else {

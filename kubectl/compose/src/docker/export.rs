@@ -3,12 +3,13 @@
 
 use super::containers::{Containers, Known};
 use super::definition::empty_document;
+use super::guests::Guests;
 use super::host::{Host, PROJECT};
 use super::translate::Directories;
-use super::volumes;
 use crate::commands::config::project_yaml;
-use crate::session::label;
+use crate::session::{label, printable};
 use crate::state::pod_of;
+use crate::volume_names;
 use rkube_api::object::{claims_of, name};
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::{Error, Result};
@@ -30,6 +31,12 @@ pub async fn export(host: &Host) -> Result<()> {
     for known in temporary {
         io.warn(&format!("{} is omitted, because it runs with --rm", known.name()));
     }
+    for name in Guests::read(host).await?.names() {
+        io.warn(&format!(
+            "{} is omitted, because it runs in the namespace of its volume",
+            printable(name)
+        ));
+    }
     let mut document = empty_document();
     for known in &lasting {
         let fragment =
@@ -41,7 +48,7 @@ pub async fn export(host: &Host) -> Result<()> {
     // The project's own namespace needs no flag.
     let namespace = if session.namespace == PROJECT { "" } else { &session.namespace };
     let mut advice = Vec::new();
-    if has_uploads(&lasting, &volumes::claims(session).await?) {
+    if has_uploads(&lasting, &volume_names::claims_of(session).await?) {
         let home = Directories::current()?.home.to_string_lossy().into_owned();
         let up =
             command(namespace, "compose -f compose.yaml --project-directory {} up -d", &[&home]);

@@ -2,11 +2,13 @@
 
 use super::args::InspectArgs;
 use super::containers::{Containers, Known, address};
+use super::guests::Guests;
 use super::host::Host;
 use super::output::print_documents;
 use super::{images, networks, volumes};
 use crate::ports::Forwarded;
 use crate::state::{Container, Snapshot, State};
+use crate::volume_names;
 use jiff::Timestamp;
 use rkube_api::object::{find_annotation, list, name, text};
 use rkube_compose_planner::labels;
@@ -20,16 +22,21 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// Tries each name as a container, a network, a volume and an image.
 pub async fn any(host: &Host, args: &InspectArgs) -> Result<()> {
-    let containers = Containers::current(host).await?;
+    let (containers, guests) = tokio::try_join!(Containers::current(host), Guests::read(host))?;
     let listed_images = OnceCell::new();
     let describe = async |typed: &str| {
+        let located = guests.host_of(typed).await?;
+        if located.home.is_some() {
+            let containers = Containers::read(&located).await?;
+            return container(&containers, containers.get(typed)?).await;
+        }
         if let Some(known) = containers.lookup(typed)? {
             return container(&containers, known).await;
         }
         if let Some(network) = networks::describe(&containers, typed).await? {
             return Ok(network);
         }
-        if let Some(volume) = volumes::describe(&containers.deployed.session, typed).await? {
+        if let Some(volume) = volumes::describe(host, typed).await? {
             return Ok(volume);
         }
         let listed =
@@ -44,7 +51,7 @@ async fn container(containers: &Containers<'_>, known: &Known) -> Result<Value> 
     let session = &containers.deployed.session;
     let (fragment, claims, forwarded) = tokio::try_join!(
         known.definition.compose.clone().with_environment(session, &known.workload),
-        volumes::claims(session),
+        volume_names::claims_of(session),
         Forwarded::read(session),
     )?;
     let service = &fragment.service;
@@ -119,7 +126,7 @@ fn mounts(spec: &Value, claims: &[Value]) -> Vec<Value> {
             list(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
         let claim =
             claims.iter().find(|claim| volume["persistentVolumeClaim"]["claimName"] == name(claim));
-        let mut document = match claim.map(|claim| (claim, volumes::name_of(claim))) {
+        let mut document = match claim.map(|claim| (claim, volume_names::name_of(claim))) {
             Some((_, Some(name))) => json!({"Type": "volume", "Name": name, "Driver": "local"}),
             Some((upload, None)) => {
                 json!({"Type": "bind", "Source": find_annotation(upload, labels::NAME), "Claim": name(upload)})

@@ -2,7 +2,8 @@
 //!
 //! Each container is a service of the project [`host::PROJECT`]. `run` turns its flags into Compose keys ([`flags`],
 //! [`translate`]), and adds that one service with an ordinary rollout. The project has no file, so each workload carries
-//! the [`definition`] of its service. [`volumes`] and [`networks`] exist apart from the containers that use them.
+//! the [`definition`] of its service. [`volumes`] and [`networks`] exist apart from the containers that use them. A
+//! container whose volumes are in another namespace runs there, as one of the [`guests`].
 
 mod args;
 mod containers;
@@ -11,6 +12,7 @@ mod definition;
 mod export;
 mod filters;
 mod flags;
+mod guests;
 mod host;
 mod images;
 mod inspect;
@@ -27,9 +29,11 @@ mod translate;
 mod volumes;
 
 pub use args::DockerVerb;
+pub(crate) use host::{PROJECT, home_namespace};
 pub use start::DOCKER_FAILED;
 
-use args::{ImageVerb, NetworkVerb, VolumeVerb};
+use args::{ImageVerb, NetworkVerb, Selection, VolumeVerb};
+use guests::{for_each_host, host_of};
 use host::Host;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::Result;
@@ -39,16 +43,30 @@ pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
     match verb {
         DockerVerb::Run(args) => run::run(ctx, args).await,
         DockerVerb::Ps(args) => ps::ps(&host().await?, args).await,
-        DockerVerb::Logs(args) => control::logs(&host().await?, args).await,
+        DockerVerb::Logs(args) => {
+            control::logs(&host_of(&host().await?, &args.container).await?, args).await
+        }
         DockerVerb::Exec(args) => control::exec(&host().await?, args).await,
         DockerVerb::Cp(args) => control::cp(&host().await?, args).await,
         DockerVerb::Start(args) => start::start(&host().await?, args).await,
         DockerVerb::Stop(args) => {
-            control::stop(&host().await?, &args.containers, args.timeout).await
+            let stop =
+                async |host: &Host, part: &Selection| control::stop(host, part, args.timeout).await;
+            for_each_host(&host().await?, &args.containers, stop).await
         }
-        DockerVerb::Restart(args) => control::restart(&host().await?, args).await,
-        DockerVerb::Kill(args) => control::kill(&host().await?, args).await,
-        DockerVerb::Rm(args) => control::rm(&host().await?, args).await,
+        DockerVerb::Restart(args) => {
+            let restart =
+                async |host: &Host, part: &Selection| control::restart(host, part, args).await;
+            for_each_host(&host().await?, &args.containers, restart).await
+        }
+        DockerVerb::Kill(args) => {
+            let kill = async |host: &Host, part: &Selection| control::kill(host, part, args).await;
+            for_each_host(&host().await?, &args.containers, kill).await
+        }
+        DockerVerb::Rm(args) => {
+            let rm = async |host: &Host, part: &Selection| control::rm(host, part, args).await;
+            for_each_host(&host().await?, &args.containers, rm).await
+        }
         DockerVerb::Inspect(args) => inspect::any(&host().await?, args).await,
         DockerVerb::ToCompose => export::export(&host().await?).await,
         DockerVerb::Images(args) => images::list(ctx, args).await,

@@ -3,9 +3,9 @@
 use super::args::PsArgs;
 use super::containers::{Containers, Known};
 use super::filters::{Filter, joined};
-use super::output::docker_time;
-
+use super::guests::Guests;
 use super::host::{Host, PROJECT};
+use super::output::docker_time;
 use crate::commands::ps::{age, quoted_command, status};
 use crate::ports::Forwarded;
 use crate::session::printable;
@@ -47,24 +47,33 @@ struct Row {
 
 pub async fn ps(host: &Host, args: &PsArgs) -> Result<()> {
     args.list.check_filters(&FILTERS)?;
-    let containers = Containers::current(host).await?;
-    let forwarded = Forwarded::read(&containers.deployed.session).await?;
+    let hosts = Guests::read(host).await?.hosts();
+    let forwarded = Forwarded::read(&host.session().await?).await?;
     let now = host.ctx.now();
     let limit = if args.latest { Some(1) } else { args.last };
     let filters_by_state =
         args.list.filter.iter().any(|filter| matches!(&*filter.key, "status" | "exited"));
     let includes_idle = args.all || limit.is_some() || filters_by_state;
     let mut rows = Vec::new();
-    containers.deployed.tracker.read(|snapshot| {
-        for known in &containers.known {
-            let Some(container) = known.find_in(snapshot) else { continue };
-            let is_selected = args.list.selects(|filter| matches(filter, known, &container, now));
-            if is_selected && (includes_idle || !container.is_idle()) {
-                rows.push(row(args, known, snapshot, &container, &forwarded, now));
+    for host in &hosts {
+        let containers = Containers::current(host).await?;
+        containers.deployed.tracker.read(|snapshot| {
+            for known in &containers.known {
+                let Some(container) = known.find_in(snapshot) else { continue };
+                let is_selected =
+                    args.list.selects(|filter| matches(filter, known, &container, now));
+                if is_selected && (includes_idle || !container.is_idle()) {
+                    rows.push((
+                        known.definition.created,
+                        row(args, known, snapshot, &container, &forwarded, now),
+                    ));
+                }
             }
-        }
-    })?;
-    rows.truncate(limit.unwrap_or(usize::MAX));
+        })?;
+    }
+    rows.sort_by_key(|(created, _)| std::cmp::Reverse(*created));
+    let rows =
+        Vec::from_iter(rows.into_iter().take(limit.unwrap_or(usize::MAX)).map(|(_, row)| row));
     args.list.print(&host.ctx, &COLUMNS, &rows, |row| &row.id)?;
     let is_for_a_person =
         !args.list.quiet && args.list.format == "table" && args.list.filter.is_empty();

@@ -1,9 +1,10 @@
 //! `docker run`. As in Docker, the container is first created, and then started.
 
 use super::args::RunArgs;
-use super::containers::{Containers, Known};
+use super::containers::{Containers, Known, names_of};
 use super::definition::{self, Definition, Fragment};
-use super::host::Host;
+use super::guests::Guests;
+use super::host::{HOME, Host};
 use super::loader::Loader;
 use super::output::exit_with;
 use super::start::{self, DOCKER_FAILED};
@@ -33,9 +34,11 @@ pub async fn run(ctx: &Context, args: &RunArgs) -> Result<()> {
     result.await.map_err(|error| exit_with(ctx, DOCKER_FAILED, error))
 }
 
-async fn create_and_start(host: &Host, args: &RunArgs) -> Result<()> {
-    check_flags(&host.ctx, args)?;
-    let planned = plan(host, args).await?;
+async fn create_and_start(home: &Host, args: &RunArgs) -> Result<()> {
+    check_flags(&home.ctx, args)?;
+    let declared = translate(args, &Directories::current()?)?.volumes;
+    let host = &volumes::host_with(home, &declared).await?;
+    let planned = plan(home, host, args).await?;
     if let Some(path) = &args.cidfile {
         write_id(path, &planned.definition.id)?;
     }
@@ -94,11 +97,12 @@ struct Planned {
     checked: Checked,
 }
 
-/// Checks the flags, and then pulls the image and creates the volumes.
-async fn plan(host: &Host, args: &RunArgs) -> Result<Planned> {
-    let containers = Containers::current(host).await?;
+/// Checks the flags, and then pulls the image and creates the volumes. The container will run on `host`.
+async fn plan(home: &Host, host: &Host, args: &RunArgs) -> Result<Planned> {
+    let (containers, names_elsewhere) =
+        tokio::try_join!(Containers::current(host), names_elsewhere(home, host))?;
     let session = &containers.deployed.session;
-    let name = choose_name(&containers, args.flags.last("name"))?;
+    let name = choose_name(&containers, &names_elsewhere, args.flags.last("name"))?;
     for link in args.flags.values("link") {
         containers.get(link.split(':').next().unwrap_or(link))?;
     }
@@ -127,7 +131,7 @@ async fn plan(host: &Host, args: &RunArgs) -> Result<Planned> {
         fragment
             .set_environment(variables.filter_map(|(name, value)| Some((name, value.as_ref()?))));
     }
-    networks::complete(session, &mut fragment.networks).await?;
+    networks::complete(&home.session().await?, &mut fragment.networks).await?;
     let image = images::obtain(&host.ctx, &mut fragment.service, args.quiet).await?;
     if args.publish_all {
         publish_exposed_ports(
@@ -152,9 +156,27 @@ async fn plan(host: &Host, args: &RunArgs) -> Result<Planned> {
     Ok(Planned { name, definition, checked })
 }
 
-fn choose_name(containers: &Containers<'_>, requested: Option<&str>) -> Result<String> {
+/// The names of the user's containers outside the namespace of `host`.
+async fn names_elsewhere(home: &Host, host: &Host) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for other in Guests::read(home).await?.hosts() {
+        if other.namespace() != host.namespace() {
+            names.extend(names_of(&Containers::current(&other).await?.known));
+        }
+    }
+    Ok(names)
+}
+
+fn choose_name(
+    containers: &Containers<'_>,
+    names_elsewhere: &[String],
+    requested: Option<&str>,
+) -> Result<String> {
     let workloads = &containers.deployed.workloads;
-    let is_taken = |name: &str| workloads.iter().any(|workload| workload.service(name).is_some());
+    let is_taken = |name: &str| {
+        names_elsewhere.iter().any(|other| other == name)
+            || workloads.iter().any(|workload| workload.service(name).is_some())
+    };
     let Some(name) = requested.map(|name| name.strip_prefix('/').unwrap_or(name)) else {
         let mut candidates = std::iter::repeat_with(random_name);
         return Ok(candidates.find(|name| !is_taken(name)).expect("endless names"));
@@ -222,6 +244,9 @@ async fn create(host: &Host, planned: &Planned, tries_gate: bool) -> Result<bool
         _ => return Err(name_conflict(name)),
     };
     definition.clone().write_to(&mut step.workload);
+    if let Some(home) = &host.home {
+        step.workload.object["metadata"]["labels"][HOME] = json!(home);
+    }
     let image =
         rollout.images.by_service.get(name).map_or(&Value::Null, |image| &image.config["config"]);
     let variables = checked.model.services[name].environment.keys().map(String::as_str);

@@ -1,7 +1,8 @@
 //! Starts containers for `docker start` and `run`, and connects the terminal to one.
 
-use super::args::StartArgs;
+use super::args::{Selection, StartArgs};
 use super::containers::{Containers, Known, names_of, workloads_of};
+use super::guests::{for_each_host, host_of};
 use super::host::Host;
 use super::output::exit_with;
 use crate::args::WaitFlags;
@@ -27,19 +28,25 @@ const NOT_FOUND: u8 = 127;
 
 /// `docker start`
 pub async fn start(host: &Host, args: &StartArgs) -> Result<()> {
-    let containers = Containers::current(host).await?;
     if !args.attach && !args.interactive {
-        let start = async |selected: &[Known]| detached(&containers, selected).await;
-        return containers.for_each(&args.containers, |_| Ok(()), start).await;
+        return for_each_host(host, &args.containers, start_detached).await;
     }
     let [typed] = &args.containers.typed[..] else {
         return Err(Error::msg("only one container can be attached"));
     };
+    let host = &host_of(host, typed).await?;
+    let containers = Containers::current(host).await?;
     let known = containers.get(typed)?;
     let stdin = args.interactive && known.definition.compose.service["stdin_open"] == true;
     check_terminal(&host.ctx, stdin, has_terminal(known))?;
     let outcome = attached(&containers, known, stdin).await;
     finish(&containers, known, outcome).await
+}
+
+async fn start_detached(host: &Host, selection: &Selection) -> Result<()> {
+    let containers = Containers::current(host).await?;
+    let start = async |selected: &[Known]| detached(&containers, selected).await;
+    containers.for_each(selection, |_| Ok(()), start).await
 }
 
 fn has_terminal(known: &Known) -> bool {

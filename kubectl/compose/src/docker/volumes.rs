@@ -1,5 +1,12 @@
 //! `docker volume`. A named volume is a claim that containers mount as an external volume of the project, so no command
-//! of Compose deletes it. The commands also see the volumes of Compose projects in the same namespace.
+//! of Compose deletes it. Without `--namespace`, the commands see the volumes of all namespaces that the user may read.
+//!
+//! # Guarantees
+//!
+//! - A volume is created only if no such namespace has one of that name.
+//! - A name that several claims have is an error, unless `--namespace` chooses one.
+//! - Except under `rkube up`, `rm` deletes the volume of a project or of another namespace only with `--namespace` or a
+//!   confirmation.
 
 use super::args::{CreateVolumeArgs, InspectArgs, RemoveArgs};
 use super::containers::Containers;
@@ -9,21 +16,27 @@ use super::output::{print_documents, remove_each};
 use super::translate::pair;
 use crate::binds;
 use crate::commands::down::delete_claims;
+use crate::mounted_volumes;
 use crate::names::check_name;
 use crate::names::random_id;
 use crate::objects::ensure_namespace;
-use crate::session::{Session, label};
-use crate::state::pod_of;
+use crate::ports::Forwarded;
+use crate::readable::{Search, unless_denied};
+use crate::session::{Session, label, printable};
+use crate::state::{Workload, pod_of};
 use crate::table::{Columns, DOCKER_LAYOUT};
+use crate::volume_names::{self, holds, name_of};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE, SELECTED_NODE};
-use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
-use rkube_api::object::{claims_of, fields, find_annotation, is_terminating, name, text};
+use rkube_api::object::{
+    claims_of, fields, find_annotation, is_terminating, name, namespace, text,
+};
 use rkube_compose_planner::{external_claim, labels, names};
 use rkube_kubectl_core::error::{Error, Result, found};
+use rkube_why::remedy::command;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const COLUMNS: Columns = Columns {
     default_format: "table {{.Driver}}\t{{.Name}}",
@@ -42,24 +55,70 @@ struct Row {
     labels: String,
 }
 
-/// All claims of the namespace.
-pub async fn claims(session: &Session<'_>) -> Result<Vec<Value>> {
-    Ok(kinds::CLAIM.items(session.http.get(&kinds::CLAIM.collection(&session.namespace)).await?))
-}
-
-/// The name of the volume that a claim stands for. `None` for an upload, and for a claim of a manifest.
-pub fn name_of(claim: &Value) -> Option<&str> {
-    let given = find_annotation(claim, labels::NAME).unwrap_or(name(claim));
-    match label(claim, labels::VOLUME) {
-        Some(labels::NAMED) => Some(given),
-        Some(labels::ANONYMOUS | labels::DANGLING) => Some(name(claim)),
-        Some(_) => None,
-        None => label(claim, VOLUME_GROUP).and(Some(given)),
+/// The claims among which a command finds `volumes`.
+async fn visible_claims(host: &Host, volumes: &[&str]) -> Result<Vec<Value>> {
+    let session = host.session().await?;
+    if host.is_chosen {
+        return volume_names::claims_of(&session).await;
     }
+    // A tenant whose context names no namespace may still read that of a project.
+    let own = async { unless_denied(volume_names::claims_of(&session).await) };
+    let (own, mut claims) =
+        tokio::try_join!(own, volume_names::claims_elsewhere(&session, volumes))?;
+    match own {
+        Some(own) => claims.extend(own),
+        None if claims.is_empty() => return volume_names::claims_of(&session).await,
+        None => {}
+    }
+    Ok(claims)
 }
 
-fn find<'a>(claims: &'a [Value], volume: &str) -> Option<&'a Value> {
-    claims.iter().find(|claim| name_of(claim) == Some(volume))
+fn find<'a>(claims: &'a [Value], volume: &str) -> Result<Option<&'a Value>> {
+    let holders = Vec::from_iter(claims.iter().filter(|claim| holds(claim, volume)));
+    if holders.len() > 1 {
+        let candidates = Vec::from_iter(holders.into_iter().map(volume_names::describe));
+        return Err(Error::msg(format!(
+            "several volumes have the name {volume}; choose one with --namespace, and remove those that you do not need:\n  {}",
+            candidates.join("\n  ")
+        )));
+    }
+    Ok(holders.first().copied())
+}
+
+/// The named volumes of a container that are claims.
+fn external(volumes: &Map<String, Value>) -> Vec<&str> {
+    let entries = volumes.iter().filter(|(_, entry)| entry["external"] == true);
+    entries.map(|(volume, _)| volume.as_str()).collect()
+}
+
+/// The host on which a container can mount the existing ones among its volumes.
+pub async fn host_with(home: &Host, volumes: &Map<String, Value>) -> Result<Host> {
+    let volumes = external(volumes);
+    let claims =
+        if volumes.is_empty() { Vec::new() } else { visible_claims(home, &volumes).await? };
+    let mut first: Option<(&str, &Value)> = None;
+    for volume in volumes {
+        let Some(claim) = find(&claims, volume)? else { continue };
+        let (other_volume, other) = *first.get_or_insert((volume, claim));
+        if namespace(claim) != namespace(other) {
+            return Err(Error::msg(format!(
+                "a container can mount only the volumes of one namespace, but {other_volume} is {}, and {volume} is {}; \
+                 copy files between them with `rkubectl volume export` and `import`",
+                volume_names::describe(other),
+                volume_names::describe(claim)
+            )));
+        }
+    }
+    let host = home.visit(first.map_or(home.namespace(), |(_, claim)| namespace(claim)));
+    if let Some((volume, _)) = first
+        && host.home.is_some()
+    {
+        home.ctx.io.note(format!(
+            "The container runs in the namespace {}, which has the volume {volume}.",
+            host.namespace()
+        ));
+    }
+    Ok(host)
 }
 
 fn no_such_volume(volume: &str) -> Error {
@@ -75,8 +134,15 @@ fn user_labels(claim: &Value) -> BTreeMap<String, String> {
 
 /// Creates the missing ones among a container's external volumes, and sets the names of their claims.
 pub async fn complete(session: &Session<'_>, volumes: &mut Map<String, Value>) -> Result<()> {
+    if external(volumes).is_empty() {
+        return Ok(());
+    }
+    let claims = volume_names::claims_of(session).await?;
     for (volume, entry) in volumes.iter_mut().filter(|(_, entry)| entry["external"] == true) {
-        entry["name"] = ensure(session, volume, &[]).await?.into();
+        entry["name"] = match find(&claims, volume)? {
+            Some(claim) if !is_terminating(claim) => name(claim).into(),
+            _ => ensure(session, volume, &[]).await?.into(),
+        };
     }
     Ok(())
 }
@@ -86,14 +152,21 @@ async fn ensure(session: &Session<'_>, volume: &str, user_labels: &[String]) -> 
     // Names such as `a_b` and `a-b` have the same plain form, and must not share a claim.
     let mut candidates = [names::external(volume), names::hashed(volume)].into_iter();
     loop {
-        match find(&claims(session).await?, volume) {
+        let claims = volume_names::find_everywhere(session, volume).await?;
+        match claims.first() {
+            Some(claim) if namespace(claim) != session.namespace => {
+                return Err(Error::msg(format!(
+                    "the volume {volume} is {}; omit --namespace, or choose another name",
+                    volume_names::describe(claim)
+                )));
+            }
             Some(claim) if is_terminating(claim) => {
                 return Err(Error::msg(format!(
                     "the volume {volume} is being deleted; try again when it is gone"
                 )));
             }
             Some(claim) => return Ok(name(claim).to_owned()),
-            None => {}
+            None => mounted_volumes::check_unused(session, &[volume]).await?,
         }
         let taken = || {
             Error::msg(format!("failed to create the volume {volume}: other claims have its names"))
@@ -128,36 +201,54 @@ pub async fn create(host: &Host, args: &CreateVolumeArgs) -> Result<()> {
     let random = || random_id()[..RANDOM_NAME_DIGITS].to_owned();
     let volume = args.name.clone().or(args.name_flag.clone()).unwrap_or_else(random);
     check_name("volume", &volume)?;
-    ensure(&host.session().await?, &volume, &args.label).await?;
+    let claims = visible_claims(host, &[&volume]).await?;
+    if find(&claims, &volume)?.is_none_or(is_terminating) {
+        ensure(&host.session().await?, &volume, &args.label).await?;
+    }
     host.ctx.io.line(volume);
     Ok(())
 }
 
-/// For each claim that is in use, a container or a pod of the namespace that uses it. Stopped containers count.
-async fn users(containers: &Containers<'_>) -> Result<BTreeMap<String, String>> {
-    let session = &containers.deployed.session;
-    let pods =
-        kinds::POD.items(session.http.get(&kinds::POD.collection(&session.namespace)).await?);
+/// For each claim of a namespace that is in use, a container or a pod that uses it. Stopped containers count.
+async fn users(host: &Host, namespace: &str) -> Result<BTreeMap<String, String>> {
+    let host = host.visit(namespace);
+    // This removes the containers of `run --rm` that have exited.
+    Containers::current(&host).await?;
     let mut users = BTreeMap::new();
-    for pod in &pods {
-        users.extend(
-            claims_of(pod).into_iter().map(|claim| (claim, format!("the pod {}", name(pod)))),
-        );
+    for pod in Search::new(kinds::POD, "").within(&host.ctx, namespace).await? {
+        let user = format!("the pod {}", name(&pod));
+        users.extend(claims_of(&pod).into_iter().map(|claim| (claim, user.clone())));
     }
-    for workload in &containers.deployed.workloads {
-        let user = format!("the container {}", workload.owner().name);
-        users.extend(
-            claims_of(pod_of(workload.value())).into_iter().map(|claim| (claim, user.clone())),
-        );
+    for kind in [kinds::DEPLOYMENT, kinds::JOB, kinds::CRON_JOB] {
+        let objects = match Search::new(kind, labels::PROJECT).within(&host.ctx, namespace).await {
+            // Such a user cannot have created a scheduled service.
+            Err(error) if error.is_forbidden() && kind == kinds::CRON_JOB => continue,
+            objects => objects?,
+        };
+        // The Job of a scheduled run has no record.
+        for workload in objects.iter().filter_map(|object| Workload::new(object).ok()) {
+            let project = label(workload.value(), labels::PROJECT).unwrap_or_default();
+            let container =
+                workload.container_name(project, workload.owner(), *workload.numbers().start());
+            let user = format!("the container {}", printable(&container));
+            users.extend(
+                claims_of(pod_of(workload.value())).into_iter().map(|claim| (claim, user.clone())),
+            );
+        }
     }
     Ok(users)
 }
 
 pub async fn ls(host: &Host, args: &ListFlags) -> Result<()> {
     args.check_filters(&["name", "label", "dangling"])?;
-    let containers = Containers::current(host).await?;
-    let (claims, users) =
-        tokio::try_join!(claims(&containers.deployed.session), users(&containers))?;
+    let mut claims = visible_claims(host, &[]).await?;
+    claims.retain(|claim| name_of(claim).is_some());
+    let mut users_by_namespace = BTreeMap::new();
+    if args.filter.iter().any(|filter| filter.key == "dangling") {
+        for namespace in BTreeSet::from_iter(claims.iter().map(namespace)) {
+            users_by_namespace.insert(namespace, users(host, namespace).await?);
+        }
+    }
     let mut rows = Vec::new();
     for claim in &claims {
         let Some(volume) = name_of(claim) else { continue };
@@ -165,10 +256,11 @@ pub async fn ls(host: &Host, args: &ListFlags) -> Result<()> {
         let matches = |filter: &Filter| match filter.key.as_str() {
             "name" => filter.matches_name(volume),
             "label" => filter.matches_labels(&labels),
-            _ => filter.matches_boolean(!users.contains_key(name(claim))),
+            _ => filter
+                .matches_boolean(!users_by_namespace[namespace(claim)].contains_key(name(claim))),
         };
         if args.selects(matches) {
-            rows.push(Row { name: volume.to_owned(), driver: "local", labels: joined(&labels) });
+            rows.push(Row { name: printable(volume), driver: "local", labels: joined(&labels) });
         }
     }
     rows.sort_by(|a, b| a.name.cmp(&b.name));
@@ -176,16 +268,15 @@ pub async fn ls(host: &Host, args: &ListFlags) -> Result<()> {
 }
 
 pub async fn inspect(host: &Host, args: &InspectArgs) -> Result<()> {
-    let session = host.session().await?;
-    let describe = async |volume: &str| {
-        describe(&session, volume).await?.ok_or_else(|| no_such_volume(volume))
-    };
+    let describe =
+        async |volume: &str| describe(host, volume).await?.ok_or_else(|| no_such_volume(volume));
     print_documents(&host.ctx, args, describe).await
 }
 
-pub async fn describe(session: &Session<'_>, volume: &str) -> Result<Option<Value>> {
-    let claims = claims(session).await?;
-    let Some(claim) = find(&claims, volume) else { return Ok(None) };
+pub async fn describe(host: &Host, volume: &str) -> Result<Option<Value>> {
+    let session = host.session().await?;
+    let claims = visible_claims(host, &[volume]).await?;
+    let Some(claim) = find(&claims, volume)? else { return Ok(None) };
     let bound = match claim["spec"]["volumeName"].as_str() {
         Some(bound) => match found(session.http.get(&kinds::VOLUME.path("", bound)).await) {
             Err(error) if error.is_forbidden() => None,
@@ -201,22 +292,42 @@ pub async fn describe(session: &Session<'_>, volume: &str) -> Result<Option<Valu
         "Name": volume,
         "Options": null,
         "Scope": "local",
-        "Status": {"Namespace": session.namespace, "Claim": name(claim), "Node": find_annotation(claim, SELECTED_NODE)},
+        "Status": {"Namespace": namespace(claim), "Claim": name(claim), "Node": find_annotation(claim, SELECTED_NODE)},
     })))
 }
 
 pub async fn rm(host: &Host, args: &RemoveArgs) -> Result<()> {
-    let containers = Containers::current(host).await?;
-    let session = &containers.deployed.session;
-    let (claims, users) = tokio::try_join!(claims(session), users(&containers))?;
+    let volumes = Vec::from_iter(args.names.iter().map(String::as_str));
+    let claims = visible_claims(host, &volumes).await?;
     let remove = async |volume: &str| {
-        let Some(claim) = find(&claims, volume) else {
+        let Some(claim) = find(&claims, volume)? else {
             return if args.force { Ok(()) } else { Err(no_such_volume(volume)) };
         };
-        if let Some(user) = users.get(name(claim)) {
+        if let Some(user) = users(host, namespace(claim)).await?.get(name(claim)) {
             return Err(Error::msg(format!("cannot remove {volume}: volume is in use by {user}")));
         }
-        delete_claims(session, &[claim]).await
+        confirm_removal(host, volume, claim).await?;
+        delete_claims(&host.visit(namespace(claim)).session().await?, &[claim]).await
     };
     remove_each(&host.ctx, &args.names, remove).await
+}
+
+/// Keeps `docker volume rm $(docker volume ls -q)` from deleting the data of a site's projects and of other users.
+async fn confirm_removal(host: &Host, volume: &str, claim: &Value) -> Result<()> {
+    let is_own = namespace(claim) == host.namespace() && volume_names::project_of(claim).is_none();
+    if host.is_chosen || is_own || Forwarded::read(&host.session().await?).await?.is_of_trial() {
+        return Ok(());
+    }
+    let described = volume_names::describe(claim);
+    let io = &host.ctx.io;
+    if io.stdin_is_terminal {
+        io.print_err(format!("The volume {volume} is {described}. Delete it? [y/N] "));
+        if matches!(io.read_line()?.trim(), "y" | "Y" | "yes") {
+            return Ok(());
+        }
+    }
+    let confirmed = command(namespace(claim), "docker volume rm {}", &[volume]);
+    Err(Error::msg(format!(
+        "{volume} was not removed, because it is {described}; confirm with `{confirmed}`"
+    )))
 }

@@ -17,23 +17,29 @@ pub fn node_affinity(workload: &OwnedWorkload) -> &Value {
     &workload.pod_spec()["affinity"]["nodeAffinity"]
 }
 
-/// The nodes that had the client's files when the workload was planned.
+/// The nodes that had the client's files, or the workload's paths, when it was planned.
 pub fn pinned_nodes(workload: &OwnedWorkload) -> BTreeSet<&str> {
-    let required = &node_affinity(workload)["requiredDuringSchedulingIgnoredDuringExecution"];
+    required_nodes(workload.pod_spec())
+}
+
+/// The nodes that the affinity of a pod's spec names.
+pub fn required_nodes(spec: &Value) -> BTreeSet<&str> {
+    let required =
+        &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     let terms = list(&required["nodeSelectorTerms"]).iter();
     terms.filter_map(|term| term["matchFields"][0]["values"][0].as_str()).collect()
 }
 
 /// A writable mount of a pod's container.
-struct WritableMount<'a> {
+pub struct WritableMount<'a> {
     container: &'a str,
-    path: &'a str,
+    pub path: &'a str,
+    pub sub_path: &'a str,
     /// The entry in the pod's `volumes`.
-    volume: &'a Value,
+    pub volume: &'a Value,
 }
 
-fn writable_mounts(workload: &OwnedWorkload) -> Vec<WritableMount<'_>> {
-    let spec = workload.pod_spec();
+pub fn writable_mounts(spec: &Value) -> Vec<WritableMount<'_>> {
     let volumes = list(&spec["volumes"]);
     let mut mounts = Vec::new();
     for container in list(&spec["containers"]) {
@@ -42,8 +48,12 @@ fn writable_mounts(workload: &OwnedWorkload) -> Vec<WritableMount<'_>> {
                 continue;
             }
             if let Some(volume) = volumes.iter().find(|volume| volume["name"] == mount["name"]) {
-                let container = text(&container["name"]);
-                mounts.push(WritableMount { container, path: text(&mount["mountPath"]), volume });
+                mounts.push(WritableMount {
+                    container: text(&container["name"]),
+                    path: text(&mount["mountPath"]),
+                    sub_path: text(&mount["subPath"]),
+                    volume,
+                });
             }
         }
     }
@@ -64,10 +74,10 @@ pub fn left_behind(
     let was_pinned = !old_nodes.is_empty();
     let changes_nodes = !new_nodes.is_empty() && new_nodes.is_disjoint(&old_nodes);
     let service = &live.owner().name;
-    let new_mounts = writable_mounts(planned);
+    let new_mounts = writable_mounts(planned.pod_spec());
 
     let mut problems = Vec::new();
-    for old in writable_mounts(live) {
+    for old in writable_mounts(live.pod_spec()) {
         let path = old.path;
         let successor =
             new_mounts.iter().find(|new| new.container == old.container && new.path == path);
@@ -80,7 +90,7 @@ pub fn left_behind(
             if was_pinned && (becomes_upload || moves_to_other_node) {
                 let nodes = Vec::from_iter(old_nodes.iter().copied()).join(", ");
                 problems.push(format!(
-                    "service {service:?}: {path} would get the files of this machine instead of {source} on {nodes}"
+                    "service {service:?}: {path} would no longer show {source} on {nodes}"
                 ));
             }
         } else if old.volume["ephemeral"].is_object() {

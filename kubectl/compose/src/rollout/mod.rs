@@ -9,13 +9,15 @@
 //! # Guarantees
 //!
 //! - A rollout requests the deletion of a claim in two cases only: the claim has no volume and needs another class
-//!   ([`classes`]), or it is an anonymous volume and the request has `renew_anonymous_volumes`.
+//!   ([`classes`]) or namespace ([`volumes`]), or it is an anonymous volume and the request has `renew_anonymous_volumes`.
 //! - If [`data`] finds that a service would start on other data, `prepare` fails unless the request is confirmed.
+//! - `prepare` fails if a service would become a second writer beside a running orphan ([`orphans`]), or if it would
+//!   get a new volume under a name that another namespace has ([`volumes`]).
 //! - `prepare` fails if a planned supporting object or workload has the name of an object outside the project.
 //!
 //! # Assumptions
 //!
-//! Nothing locks the project, and `execute` does not repeat the last two checks. They hold only if no other client
+//! Nothing locks the project, and `execute` does not repeat these checks. They hold only if no other client
 //! changes the same objects between `prepare` and `execute`.
 
 pub(crate) mod backups;
@@ -23,9 +25,16 @@ pub(crate) mod classes;
 pub(crate) mod conflicts;
 pub(crate) mod data;
 pub(crate) mod decide;
+pub(crate) mod orphans;
+mod planned;
 pub(crate) mod pull_secrets;
 pub(crate) mod rehearsal;
+#[cfg(test)]
+mod tests;
 pub(crate) mod update;
+pub(crate) mod volumes;
+
+pub use planned::Planned;
 
 use super::args::{ImageFlags, WaitFlags};
 use super::commands::down::{
@@ -33,23 +42,21 @@ use super::commands::down::{
 };
 use super::commands::images::{self, Obtained};
 use super::lifecycle::Lifecycle;
+use super::node_paths::{self, Placement};
 use super::objects::{self, Namespace, SUPPORTING_KINDS};
-use super::project::{Checked, invalid};
-use super::session::{Session, kind_of, label, printable};
+use super::project::Checked;
+use super::session::{Session, label, printable};
 use super::state::{OwnedWorkload, Workload};
 use super::tracker::Tracker;
-use super::{binds, own_settings, ports};
+use super::{binds, mounted_volumes, own_settings, ports, volume_names};
 use data::SUPERSEDED;
-use decide::{Action, Recreate, Step, config_hash, counterpart, reference};
+use decide::{Action, Recreate, Step, config_hash, counterpart};
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
-use rkube_compose_planner::{
-    Binds, External, Inputs, OneOff, Plan, Upload, labels, plan, plan_one_off,
-};
+use rkube_compose_planner::{Binds, Inputs, OneOff, Upload, labels};
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_wire::plan::Topic;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -86,95 +93,6 @@ impl Request {
     }
 }
 
-/// The plan of a project, in the session's namespace and sorted by how its objects are applied.
-#[derive(Clone)]
-pub struct Planned {
-    pub plan: Plan,
-    pub namespace: Value,
-    pub supporting: Vec<Value>,
-    /// In dependency order.
-    pub workloads: Vec<OwnedWorkload>,
-    /// The one-off pod, and the objects to delete with it.
-    pub one_off: Option<(OwnedWorkload, Vec<Value>)>,
-    pub uploads: Vec<Upload>,
-    external: Vec<External>,
-}
-
-impl Planned {
-    pub fn new(
-        session: &Session<'_>,
-        checked: &Checked,
-        inputs: &Inputs,
-        run: Option<&OneOff>,
-    ) -> Result<Self> {
-        let inputs = &Inputs { namespace: Some(session.namespace.clone()), ..inputs.clone() };
-        let plan = plan(&checked.project, inputs).map_err(invalid)?;
-        let mut objects = Vec::from_iter(plan.all_objects().into_iter().cloned());
-        let mut uploads = plan.uploads.clone();
-        let mut external = plan.external.clone();
-        let mut one_off = None;
-
-        if let Some(run) = run {
-            let plan = plan_one_off(&checked.project, inputs, run).map_err(invalid)?;
-            let known = BTreeSet::from_iter(objects.iter().map(reference));
-            objects.extend(
-                plan.objects.into_iter().filter(|object| !known.contains(&reference(object))),
-            );
-            for upload in &plan.uploads {
-                // An upload that only `--volume` requests holds no service's data.
-                let is_used_by_service = checked
-                    .model
-                    .all_bind_sources()
-                    .any(|source| upload.source == Path::new(source.path));
-                if is_used_by_service {
-                    continue;
-                }
-                if let Some(claim) = objects.iter_mut().find(|object| name(object) == upload.claim)
-                {
-                    claim["metadata"]["annotations"][SUPERSEDED] = "true".into();
-                }
-            }
-            let known = BTreeSet::from_iter(uploads.iter().map(|upload| upload.claim.clone()));
-            uploads
-                .extend(plan.uploads.into_iter().filter(|upload| !known.contains(&upload.claim)));
-            external.extend(plan.external);
-            let pod = Workload::new(plan.pod).map_err(Error::msg)?;
-            one_off = Some((pod, plan.owned));
-        }
-        let mut namespace = Value::Null;
-        let mut supporting = Vec::new();
-        let mut workloads = Vec::new();
-        for object in objects {
-            match kind_of(&object)? {
-                kinds::NAMESPACE => namespace = object,
-                kinds::DEPLOYMENT | kinds::DAEMON_SET | kinds::JOB | kinds::CRON_JOB => {
-                    workloads.push(Workload::new(object).map_err(Error::msg)?)
-                }
-                _ => supporting.push(object),
-            }
-        }
-        Ok(Planned { plan, namespace, supporting, workloads, one_off, uploads, external })
-    }
-
-    pub async fn upload(&self, session: &Session<'_>) -> Result<()> {
-        if self.uploads.is_empty() {
-            return Ok(());
-        }
-        if let Some(simulation) = session.simulation {
-            simulation.skip(Topic::Node, "The files of bind mounts would be uploaded.".into());
-            return Ok(());
-        }
-        let runnables = self.runnables();
-        let specs = Vec::from_iter(runnables.iter().map(Workload::pod_spec));
-        binds::upload(session.ctx, &session.namespace, &self.uploads, &specs).await
-    }
-
-    /// The workloads and the one-off pod.
-    fn runnables(&self) -> Vec<OwnedWorkload> {
-        self.workloads.iter().chain(self.one_off.iter().map(|(pod, _)| pod)).cloned().collect()
-    }
-}
-
 /// A rollout that has passed its checks.
 pub struct Rollout<'a> {
     session: &'a Session<'a>,
@@ -188,6 +106,9 @@ pub struct Rollout<'a> {
     switched: Vec<Value>,
     /// The claims that have never had a volume, and get another class.
     unbound: Vec<Value>,
+    /// The unused claims of `docker volume create` that move into the project's namespace.
+    adopted: Vec<Value>,
+    placement: Placement,
     pub images: Obtained,
     pub planned: Planned,
     pub steps: Vec<Step>,
@@ -218,7 +139,7 @@ impl<'a> Rollout<'a> {
             is_started_soon && needed.iter().any(|name| !model.services[name].ports.is_empty());
         let one_off_has_ports = run.is_some_and(|run| !run.ports.is_empty());
         let has_ports = starts_service_with_ports || one_off_has_ports || model.has_routes();
-        let (tracker, existing, namespace, holders, binds) = tokio::try_join!(
+        let (tracker, existing, namespace, holders, binds, claims) = tokio::try_join!(
             Tracker::start(session),
             session.list_metadata(&SUPPORTING_KINDS),
             Namespace::read(session),
@@ -226,6 +147,13 @@ impl<'a> Rollout<'a> {
                 if has_ports { ports::holders(session).await } else { Ok(ports::Holders::new()) }
             },
             locate_binds(session, checked, !sources.is_empty()),
+            async {
+                if model.volumes.is_empty() {
+                    Ok(Vec::new())
+                } else {
+                    volume_names::claims_of(session).await
+                }
+            },
         )?;
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         let has_objects = !live.is_empty() || !existing.is_empty();
@@ -246,7 +174,26 @@ impl<'a> Rollout<'a> {
         add_existing(&mut inputs, &existing, may_stay);
 
         // Builds can take long, so whatever does not depend on images is checked first.
-        let draft = Planned::new(session, checked, &inputs, run)?;
+        let mut draft = Planned::new(session, checked, &inputs, run)?;
+        let found = volumes::find(session, &draft, &claims).await?;
+        if !found.claims_by_volume.is_empty() {
+            inputs.claims_by_volume = found.claims_by_volume;
+            draft = Planned::new(session, checked, &inputs, run)?;
+        }
+        let adopted = found.adopted;
+        draft.external.retain(|external| !volumes::is_adopted(external, &adopted));
+        let project = node_paths::Project {
+            session,
+            tracker: &tracker,
+            model,
+            request,
+            binds: &inputs.binds,
+            claims: &claims,
+            existing: &existing,
+        };
+        let placement = project.place(&draft).await?;
+        confirm(session, request, &placement.problems)?;
+        inputs.path_nodes = placement.nodes.clone();
         ports::check(&draft.runnables(), &holders)?;
 
         let started = if request.no_start { Vec::new() } else { draft.runnables() };
@@ -298,10 +245,13 @@ impl<'a> Rollout<'a> {
             existing,
             switched,
             unbound,
+            adopted,
+            placement,
             images,
             planned,
             steps,
         };
+        rollout.check_orphans()?;
         rollout.check_removals()?;
         rollout.plan_pull_secrets(&live).await?;
         Ok(rollout)
@@ -318,6 +268,8 @@ impl<'a> Rollout<'a> {
             existing: self.existing.clone(),
             switched: self.switched.clone(),
             unbound: self.unbound.clone(),
+            adopted: self.adopted.clone(),
+            placement: self.placement.clone(),
             images: self.images.clone(),
             planned: self.planned.clone(),
             steps: self.steps.clone(),
@@ -327,6 +279,15 @@ impl<'a> Rollout<'a> {
     /// Whether the plan has a supporting object of the same kind and name.
     fn is_planned(&self, object: &Value) -> bool {
         counterpart(&self.planned.supporting, object).is_some()
+    }
+
+    /// Rejects the rollout if a service would begin to write where an orphan does that keeps running.
+    fn check_orphans(&self) -> Result<()> {
+        if self.request.is_addition {
+            return Ok(());
+        }
+        let (_, staying) = self.obsolete_and_orphans()?;
+        self.tracker.read(|snapshot| orphans::check(snapshot, &staying, &self.steps))?
     }
 
     /// Rejects the rollout if an unreachable node keeps it from removing a workload.
@@ -400,6 +361,9 @@ impl<'a> Rollout<'a> {
             objects::create_namespace(session, &planned.namespace).await?;
         }
         self.remove_obsolete().await?;
+        self.placement.record(session).await?;
+        volumes::adopt(session, &self.adopted).await?;
+        mounted_volumes::reserve(session, &self.checked.model).await?;
         let mut existing = self.existing.clone();
         classes::delete_unbound(session, &self.unbound).await?;
         existing.retain(|object| self.unbound.iter().all(|claim| uid(claim) != uid(object)));
