@@ -2,7 +2,8 @@
 
 use super::volume;
 use jiff::Timestamp;
-use rkube_api::object::{controller, is_finished, list, text};
+use rkube_api::extensions::kept;
+use rkube_api::object::{controller, fields, is_finished, list, text};
 use rkube_kubectl_core::change::{ChangeFlags, DryRun};
 use rkube_kubectl_core::client::PatchType;
 use rkube_kubectl_core::context::Context;
@@ -30,13 +31,13 @@ pub struct DrainArgs {
     nodes: Vec<String>,
     #[command(flatten)]
     select: SelectFlags,
-    /// Also remove pods that no controller would recreate
+    /// Also remove pods that no controller would recreate, or that would start elsewhere without the paths of this node
     #[arg(long)]
     force: bool,
     /// Skip pods that belong to daemon sets
     #[arg(long)]
     ignore_daemonsets: bool,
-    /// Also remove pods with emptyDir volumes, whose data is lost
+    /// Also remove pods with emptyDir volumes, and Compose containers with files of their own; that data is lost
     #[arg(long)]
     delete_emptydir_data: bool,
     /// First move all built-in volumes of the pods to other nodes, not only those with a standby copy; --timeout starts afterwards
@@ -122,11 +123,36 @@ fn is_skipped(args: &DrainArgs, pod: &Value, now: Timestamp) -> bool {
     skips > 0 && ending.is_ok_and(|since| now.as_second() - since.as_second() > skips)
 }
 
+/// Whether a pod has a [kept] container whose own files may differ from its image's.
+///
+/// The node's statistics cannot rule that out. They omit stopped containers, are some seconds old, and count the mount
+/// points that the runtime creates like a small file.
+fn may_have_kept_files(pod: &Value) -> bool {
+    let is_kept =
+        fields(&pod["metadata"]["annotations"]).any(|(key, _)| key.starts_with(kept::PREFIX));
+    let may_have_written = |container: &Value| {
+        let mut statuses = list(&pod["status"]["containerStatuses"]).iter();
+        let status = statuses.find(|status| status["name"] == container["name"]);
+        let is_stopped =
+            kept::Control::of(pod, text(&container["name"])).is_some_and(|control| control.stopped);
+        let has_no_run = status.is_some_and(|status| {
+            status["containerID"].is_null() && status["lastState"]["terminated"].is_null()
+        });
+        let is_only_created = is_stopped && has_no_run;
+        let is_read_only = container["securityContext"]["readOnlyRootFilesystem"] == true;
+        !is_only_created && !is_read_only
+    };
+    is_kept && list(&pod["spec"]["containers"]).iter().any(may_have_written)
+}
+
 fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let mut daemons = Vec::new();
     let mut bare = Vec::new();
     let mut local = Vec::new();
+    let mut with_files = Vec::new();
+    let mut waiting = Vec::new();
+    let mut unpinned = Vec::new();
     for pod in pods {
         let o = &pod.object;
         let ended = is_finished(o);
@@ -145,7 +171,18 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
             bare.push(name.clone());
         }
         if !ended && list(&o["spec"]["volumes"]).iter().any(|v| v["emptyDir"].is_object()) {
-            local.push(name);
+            local.push(name.clone());
+        }
+        if !ended && may_have_kept_files(o) {
+            with_files.push(name.clone());
+        }
+        // A finished pod of a schedule has a successor too, but a one-off pod has none.
+        if owner.is_some()
+            && let Some(tie) = rkube_compose_cli::tie_of(o)
+        {
+            let paths = Vec::from_iter(tie.written.iter().map(|path| format!("{path:?}")));
+            let described = format!("{name} ({})", paths.join(", "));
+            if tie.is_pinned { waiting.push(described) } else { unpinned.push(described) }
         }
         plan.evict.push(pod);
     }
@@ -180,6 +217,30 @@ fn plan(args: &DrainArgs, pods: Vec<Info>, now: Timestamp) -> Plan {
         "deleting Pods that declare no controller",
     );
     sort(local, args.delete_emptydir_data, "Pods with local storage", "delete-emptydir-data", "");
+    sort(
+        with_files,
+        args.delete_emptydir_data,
+        "Pods whose containers would lose the files that they have written outside their volumes",
+        "delete-emptydir-data",
+        "",
+    );
+    if !unpinned.is_empty() {
+        let what = "Pods that may start elsewhere without their paths of this node";
+        let names = unpinned.join(", ");
+        if args.force {
+            plan.warnings.push(format!("deleting {what}: {names}"));
+        } else {
+            plan.errors.push(format!(
+                "cannot delete {what} (run `compose up` to keep them here, or use --force to override): {names}"
+            ));
+        }
+    }
+    if !waiting.is_empty() {
+        let names = waiting.join(", ");
+        plan.warnings.push(format!(
+            "these Pods write to paths of this node, and wait until it returns: {names}"
+        ));
+    }
     plan
 }
 
@@ -338,5 +399,61 @@ async fn try_evict(ctx: &Context, args: &DrainArgs, pod: &Info) -> Result<Option
             e.unprefixed()
         ))),
         _ => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Args, FromArgMatches};
+    use rkube_api::extensions::compose::PROJECT;
+
+    /// The errors and the warnings for the pod of a Compose service, with a merge patch.
+    fn messages(flags: &[&str], patch: Value) -> [String; 2] {
+        let mut pod = json!({
+            "metadata": {"name": "db", "namespace": "shop", "labels": {PROJECT: "shop"},
+                "annotations": {kept::key("c"): r#"{"stopped": true}"#},
+                "ownerReferences": [{"kind": "Job", "controller": true}]},
+            "spec": {"containers": [{"name": "c"}]},
+            "status": {"containerStatuses": [{"name": "c", "containerID": "1"}]},
+        });
+        json_patch::merge(&mut pod, &patch);
+        let command = DrainArgs::augment_args(clap::Command::new("drain").no_binary_name(true));
+        let args = DrainArgs::from_arg_matches(&command.get_matches_from(flags)).unwrap();
+        let pods =
+            rkube_kubectl_core::discovery::well_known().find(|resource| resource.kind == "Pod");
+        let plan =
+            plan(&args, vec![resource::from_item(&pods.unwrap(), pod)], Timestamp::UNIX_EPOCH);
+        [plan.errors.concat(), plan.warnings.concat()]
+    }
+
+    #[test]
+    fn kept_container_needs_the_flag_unless_it_cannot_have_written() {
+        let read_only = json!({"name": "c", "securityContext": {"readOnlyRootFilesystem": true}});
+        for (patch, needs_flag) in [
+            (json!({}), true),
+            (json!({"status": null}), true),
+            (json!({"status": {"containerStatuses": [{"name": "c"}]}}), false),
+            (json!({"spec": {"containers": [read_only]}}), false),
+            (json!({"metadata": {"annotations": null}}), false),
+        ] {
+            let [errors, _] = messages(&[], patch.clone());
+            assert_eq!(errors.contains("--delete-emptydir-data"), needs_flag, "{patch}");
+            assert_eq!(messages(&["--delete-emptydir-data"], patch), ["", ""]);
+        }
+    }
+
+    #[test]
+    fn pod_that_would_leave_its_path_behind_needs_force() {
+        let patch = json!({"metadata": {"annotations": null}, "spec": {
+            "containers": [{"name": "c", "volumeMounts": [{"name": "v"}]}],
+            "volumes": [{"name": "v", "hostPath": {"path": "/srv/pg"}}]}});
+        let [errors, _] = messages(&[], patch.clone());
+        assert!(
+            errors.contains("compose up") && errors.ends_with("shop/db (\"/srv/pg\")"),
+            "{errors}"
+        );
+        let [errors, warnings] = messages(&["--force"], patch);
+        assert!(errors.is_empty() && warnings.contains("shop/db"), "{errors}");
     }
 }

@@ -111,7 +111,7 @@ protected_claims() {
 }
 
 switch_over() {
-    k drain a >drained 2>&1 || { cat drained; exit 1; } >&2
+    k drain a --delete-emptydir-data >drained 2>&1 || { cat drained; exit 1; } >&2
     is 4 "$(grep -c 'moved to node b$' drained)"
     k uncordon a
     for one in pg left; do find_lost $one; is '' "$(cat $one.lost)"; done
