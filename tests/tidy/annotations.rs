@@ -10,8 +10,12 @@ const TABLE: &str = "api/src/extensions/annotations.rs";
 const OTHER_NAMES: &[&str] = &[
     // Labels
     "compose.rkube.dev/",
+    "compose.rkube.dev/any-node",
+    "compose.rkube.dev/home",
     "compose.rkube.dev/isolation",
+    "compose.rkube.dev/mounted-volume",
     "compose.rkube.dev/network",
+    "compose.rkube.dev/node-paths",
     "compose.rkube.dev/one-off",
     "compose.rkube.dev/project",
     "compose.rkube.dev/replica",
