@@ -59,6 +59,7 @@ const SHARDS: &[Shard] = &[
             ("compose_domains", OnCluster(compose_domains::TESTS)),
             ("compose_schedules", OnCluster(compose_schedules::TESTS)),
             ("first_mistakes", OnCluster(docker::first_mistakes::TESTS)),
+            ("names", OnCluster(docker::names::TESTS)),
             ("shared_images", OnCluster(shared_images::TESTS)),
             ("tenants", OnCluster(tenants::TESTS)),
         ],
