@@ -173,7 +173,9 @@ async fn end_schedule(cluster: &Cluster, member: &str) -> Result<()> {
     if !has_published_schedule {
         return Ok(());
     }
-    tracing::warn!("volumes are no longer backed up, because --backup-volumes is not set");
+    tracing::warn!(
+        "volumes are no longer backed up, because --backup-volumes is not set or the location is rejected"
+    );
     write(cluster, &Settings { schedule: None, ..old }).await
 }
 
