@@ -8,6 +8,7 @@ pub mod machine;
 pub mod node_conditions;
 pub mod notifications;
 pub mod plan;
+pub mod rehearsal;
 pub mod routes;
 pub mod status;
 pub mod usage;

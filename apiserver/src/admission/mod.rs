@@ -25,6 +25,7 @@ mod priority;
 pub mod protection;
 pub mod quota;
 mod redacted_secrets;
+mod rehearsal;
 mod resize;
 mod service_families;
 pub mod services;
@@ -151,6 +152,7 @@ pub fn plugins() -> Vec<Box<dyn Plugin>> {
         Box::new(shared_images::SharedImages),
         Box::new(volume_backup::VolumeBackup),
         Box::new(redacted_secrets::RedactedSecrets),
+        Box::new(rehearsal::RehearsalIsolation),
         Box::new(pod_resize::PodResizeValidator),
         Box::new(Policies::new(true)),
         Box::new(Webhooks::new(true, Arc::clone(&conditions))),

@@ -3,18 +3,23 @@
 //!
 //! Rules are written only from complete lists, so after a restart the kernel keeps the old rules until the lists
 //! arrive.
+//!
+//! The policy [`ISOLATION`] of a rehearsal applies to all pods, and no other policy makes an exception to it.
 
+use crate::files::Membership;
 use crate::network::NodeNetwork;
 use crate::pod_network::Pods;
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::{Api, Client, Resource};
+use rkube_api::family::nth;
 use rkube_net::notices::Guard;
-use rkube_net::policy::kernel::{LocalNode, TABLE};
+use rkube_net::policy::kernel::{Isolation, LocalNode, TABLE};
 use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
 use rkube_runtime::decode::Undecodable;
 use rkube_runtime::list_watch::{Event, ListWatch};
+use rkube_wire::rehearsal::ISOLATION;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,18 +28,23 @@ use tokio::sync::watch;
 /// The delay before a failed sync is retried, unless an update arrives first.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Keeps the rules for this node's pods in sync. `dns` is the address on which the node serves cluster DNS.
-pub async fn follow(client: Client, network: &NodeNetwork, dns: IpAddr) -> Infallible {
+/// Keeps the rules for this node's pods in sync.
+pub async fn follow(client: Client, network: &NodeNetwork, membership: &Membership) -> Infallible {
+    let isolation = Isolation {
+        pods: network.cluster_cidr.iter().collect(),
+        api: nth(membership.service_cidr.primary(), 1),
+    };
     let mut range = network.own_range.subscribe();
     loop {
         let known = range.wait_for(Option::is_some).await.map(|range| *range);
         let Ok(Some(own)) = known else { std::future::pending().await };
         let place = LocalNode {
             pods: own.iter().collect(),
-            dns: vec![dns],
+            dns: vec![membership.cluster_dns],
             node: network.ips.iter().collect(),
+            isolation: None,
         };
-        let mut node = Node::new(client.clone(), place, network);
+        let mut node = Node::new(client.clone(), place, isolation.clone(), network);
         tokio::select! {
             never = node.follow() => match never {},
             // The node's pod CIDR has changed: start over.
@@ -76,6 +86,8 @@ enum Update {
 struct Node<'a> {
     client: Client,
     place: LocalNode,
+    /// It applies only in a rehearsal.
+    isolation: Isolation,
     started: &'a Pods,
     proxies: watch::Receiver<Vec<IpAddr>>,
     watched: ListWatch<NetworkPolicy>,
@@ -89,12 +101,18 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    fn new(client: Client, place: LocalNode, network: &'a NodeNetwork) -> Self {
+    fn new(
+        client: Client,
+        place: LocalNode,
+        isolation: Isolation,
+        network: &'a NodeNetwork,
+    ) -> Self {
         Node {
             watched: ListWatch::new(Api::all(client.clone())),
             known: Policies::new(place.clone()),
             client,
             place,
+            isolation,
             started: &network.pods,
             proxies: network.proxies.subscribe(),
             is_listed: false,
@@ -250,7 +268,9 @@ impl<'a> Node<'a> {
         if others.has_namespaces && others.has_pods {
             self.known.set_proxies(&self.proxies.borrow_and_update());
             self.known.set_started(&started);
-            self.kernel.sync(&self.place, self.known.table()).await?;
+            let isolation = self.known.has_policy(ISOLATION).then(|| self.isolation.clone());
+            let place = LocalNode { isolation, ..self.place.clone() };
+            self.kernel.sync(&place, self.known.table()).await?;
             self.started.set_enforced(at);
         }
         Ok(())

@@ -26,6 +26,38 @@ pub struct LocalNode {
     pub dns: Vec<IpAddr>,
     /// The node IPs.
     pub node: Vec<IpAddr>,
+    /// Set in a rehearsal.
+    pub isolation: Option<Isolation>,
+}
+
+/// All that pods may connect to through this node, whatever their policies allow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Isolation {
+    /// The pod CIDRs of the whole cluster.
+    pub pods: Vec<IpNet>,
+    /// The address of the Service `kubernetes`.
+    pub api: IpAddr,
+}
+
+impl Isolation {
+    /// A base chain of its own, so that no policy's `accept` skips it. It sees the destination after the translation of
+    /// Services, whose endpoints may be anywhere. Clients outside the cluster still get their replies.
+    fn chain(&self, place: &LocalNode) -> String {
+        let mut rules = vec![
+            "chain isolation { type filter hook forward priority 0;".to_owned(),
+            "ct direction reply accept".to_owned(),
+            format!("ct original {} daddr {} accept", Family::of(self.api).word(), self.api),
+        ];
+        for range in &self.pods {
+            rules.push(format!("{} daddr {range} accept", Family::of(range.addr()).word()));
+        }
+        for range in &place.pods {
+            let ip = Family::of(range.addr()).word();
+            rules.push(format!("{ip} saddr {} accept", probe_address(*range)));
+            rules.push(format!("{ip} saddr {range} counter drop"));
+        }
+        rules.join("\n") + "\n}"
+    }
 }
 
 impl LocalNode {
@@ -141,6 +173,9 @@ fn base(place: &LocalNode) -> String {
     line(format_args!(
         "chain proxy {{ type filter hook output priority 1; meta mark {PROXY_MARK} jump ingress; }}"
     ));
+    if let Some(isolation) = &place.isolation {
+        line(format_args!("{}", isolation.chain(place)));
+    }
     line(format_args!("chain dns {{ type filter hook input priority 1;"));
     for ip in &place.dns {
         line(format_args!("ct reply {} saddr {ip} jump egress", Family::of(*ip).word()));

@@ -49,6 +49,10 @@ impl Policies {
         self.known.policies.is_empty()
     }
 
+    pub fn has_policy(&self, (namespace, name): (&str, &str)) -> bool {
+        self.known.policies.contains_key(&(namespace.to_owned(), name.to_owned()))
+    }
+
     /// Replaces the known policies with a list, except those that `keep` selects.
     pub fn set_policies(&mut self, all: BTreeMap<Name, Policy>, keep: impl Fn(&Name) -> bool) {
         self.known.policies.retain(|name, _| keep(name));

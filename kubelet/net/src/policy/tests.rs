@@ -314,7 +314,7 @@ fn place() -> LocalNode {
     LocalNode {
         pods: vec!["10.42.0.0/24".parse().unwrap()],
         dns: vec!["10.43.0.10".parse().unwrap()],
-        node: Vec::new(),
+        ..LocalNode::default()
     }
 }
 
