@@ -89,9 +89,16 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     let statuses =
         backup::Statuses { client: local_client(&server, "rkube-status"), member: member.clone() };
     let client = local_client(&server, "rkube-backup");
-    let publish =
-        rkube_storage::publish(storage::cluster(&server, client.clone()), member, volume_backups);
-    let published = tasks.spawn(components.clone().run_until_cancelled_owned(publish));
+    let published = CancellationToken::new();
+    tasks.spawn(components.clone().run_until_cancelled_owned(storage::publish_settings(
+        storage::cluster(&server, client.clone()),
+        client.clone(),
+        member,
+        volume_backups,
+        backups.as_ref().map(backup::Scheduled::ownership),
+        published.clone(),
+    )));
+    let published = published.cancelled_owned();
     let published = tokio::time::timeout(PUBLICATION_TIMEOUT, published).map(drop).shared();
     let source = Arc::clone(&server);
     let before_backups = published.clone();

@@ -4,14 +4,17 @@ use async_trait::async_trait;
 use futures::{Stream, StreamExt};
 use http::StatusCode;
 use hyper_util::rt::TokioIo;
+use rkube_admin::backup::Ownership;
 use rkube_apiserver::{ApiServer, HexId, VolumeSession};
 use rkube_storage::{Cluster, ConnectError, Member, Session};
 use rkube_streaming::link::{self, Receiver, Sender};
 use rkube_transport::http::Declined;
+use rkube_wire::volumes::settings::Settings;
 use rkube_wire::volumes::{PROTOCOL, tasks};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 
 /// An upgrade completes when its response has been sent.
 const MAX_PENDING_UPGRADES: usize = 64;
@@ -65,6 +68,32 @@ impl Member for ThisMember {
 
 pub fn cluster(server: &Arc<ApiServer>, client: kube::Client) -> Cluster {
     Cluster::new(client, Arc::new(ThisMember(server.clone())))
+}
+
+/// Publishes a member's settings of volume backups, but only while the cluster may write to their location. Cancels
+/// `published` once the first decision is stored.
+pub async fn publish_settings(
+    cluster: Cluster,
+    client: kube::Client,
+    member: String,
+    settings: Option<Settings>,
+    ownership: Option<Arc<Ownership>>,
+    published: CancellationToken,
+) {
+    let Some(ownership) = ownership else {
+        rkube_storage::publish(cluster, member, None).await;
+        return published.cancel();
+    };
+    let mut verdicts = ownership.follow(&client).await;
+    loop {
+        let may_write = *verdicts.borrow_and_update();
+        let permitted = if may_write { settings.clone() } else { None };
+        rkube_storage::publish(cluster.clone(), member.clone(), permitted).await;
+        published.cancel();
+        if verdicts.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// The requests that the server has authorized, except those whose client has already disconnected.

@@ -1,9 +1,11 @@
 //! `rkube snapshot`: saves the cluster state to a file, and restores a new cluster from one.
 
 use crate::args::{SnapshotCommand, SnapshotRestoreArgs, SnapshotSaveArgs};
+use crate::backup::jobs;
 use crate::client;
 use anyhow::{Context, Result, bail, ensure};
 use http_body_util::BodyExt;
+use jiff::Timestamp;
 use kube::client::Body;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use rkube_apiserver::membership::restoration::Restoration;
@@ -13,7 +15,8 @@ use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_apiserver::{ApiServerConfig, HexId};
 use rkube_process::file::{PRIVATE, Replacement, sync_parent};
 use rkube_process::{dir, host};
-use rkube_wire::backups::{FORMER_MEMBER_PREFIX, RESTORE_RECORD};
+use rkube_wire::backups::{Changes, FORMER_MEMBER_PREFIX, Omission, RESTORE_RECORD};
+use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -81,26 +84,45 @@ pub struct Source<'a> {
     pub extract: Extract<'a>,
     /// The lost cluster's keys, if they were saved.
     pub keys: Option<&'a SharedKeys>,
-    /// Changes the objects before the cluster is created.
-    pub edit: &'a mut dyn FnMut(&mut Restoration) -> Result<()>,
+    /// Changes the objects before the cluster is created, and after its unfinished work is held.
+    pub edit: &'a mut dyn FnMut(&mut Restoration, &mut Changes) -> Result<()>,
+}
+
+/// The report for the user.
+pub struct Restored {
+    summary: String,
+    pub changes: Changes,
+}
+
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary)?;
+        let Changes { omissions, held } = &self.changes;
+        for (heading, entries) in [("Not restored", omissions), ("Waiting for you", held)] {
+            for Omission { what, why } in entries {
+                writeln!(f, "{heading}: {what}; {why}.")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn restore(args: &SnapshotRestoreArgs) -> Result<()> {
     let source = Source {
         extract: &|out| Ok(snapshot_file::extract(&args.file, out)?),
         keys: None,
-        edit: &mut |_| Ok(()),
+        edit: &mut |_, _| Ok(()),
     };
     print!("{}", restore_from(source, &args.data.data_dir, args.encryption_key_file.clone())?);
     Ok(())
 }
 
-/// Creates a single-member cluster in a data directory. Returns the report for the user.
+/// Creates a single-member cluster in a data directory.
 pub fn restore_from(
     source: Source<'_>,
     data_dir: &Path,
     encryption_key: Option<PathBuf>,
-) -> Result<String> {
+) -> Result<Restored> {
     let mut config = ApiServerConfig::new(data_dir);
     config.member_name = host::name("");
     config.advertise_address = host::address();
@@ -119,7 +141,7 @@ pub fn restore_from(
     }
     let has_keys = present.is_some() || saved_keys.is_some();
     let staged = Staged::new(&config)?;
-    let identity = staged.fill(source, &config, has_keys)?;
+    let (identity, changes) = staged.fill(source, &config, has_keys)?;
     if let Some(saved) = saved_keys {
         saved.save(&staged.0.join("pki"))?;
     }
@@ -136,11 +158,12 @@ pub fn restore_from(
     let dir = config.data_dir.display();
     let cluster = HexId(identity.cluster_id);
     let revision = summary.revision + REVISIONS_SKIPPED;
-    Ok(format!(
+    let summary = format!(
         "{}restored  into {dir} as cluster {cluster}, from revision {revision} on\n{about_keys}\n\
          Start it: rkube server --data-dir {dir}. Other members join it with empty data directories.\n",
         format_summary(&summary)
-    ))
+    );
+    Ok(Restored { summary, changes })
 }
 
 /// Fails if the data directory holds anything but keys, former members and the files of this machine's node.
@@ -200,7 +223,7 @@ impl Staged {
         source: Source<'_>,
         config: &ApiServerConfig,
         nodes_stay: bool,
-    ) -> Result<store_setup::Identity> {
+    ) -> Result<(store_setup::Identity, Changes)> {
         let state = self.0.join("state");
         let mut out = create_private(&state)?;
         (source.extract)(&mut out)?;
@@ -209,12 +232,14 @@ impl Staged {
         if !nodes_stay {
             restoration.release_node_names();
         }
-        (source.edit)(&mut restoration)?;
+        let held = jobs::hold(&mut restoration, Timestamp::now())?;
+        let mut changes = Changes { held, omissions: Vec::new() };
+        (source.edit)(&mut restoration, &mut changes)?;
         let identity =
             restoration.create(&self.0, config).context("failed to restore the snapshot")?;
         std::fs::remove_file(&state)?;
         copy_keys(&config.pki_dir(), &self.0.join("pki"))?;
-        Ok(identity)
+        Ok((identity, changes))
     }
 
     /// Atomically replaces the store's directory. The old directory, whose keys were copied, is removed on drop.

@@ -94,6 +94,9 @@ pub const BACKUP: &str = "Examples:
   # List the backups in an S3 bucket
   rkube backup list https://s3.example.com/my-bucket/rkube
 
+  # List only those of one cluster
+  rkube backup list /srv/backups --cluster 3f9c01ab
+
   # Restore one of the listed backups
   rkube backup restore BACKUP --passphrase-file /root/passphrase
 

@@ -40,34 +40,42 @@ pub fn in_a_bucket() {
     store.wait().unwrap();
 }
 
-fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     eventually(what, TIMEOUT.as_secs(), || condition().then_some(()));
 }
 
-fn backup(dir: &Path, args: &str) -> Command {
+pub fn backup(dir: &Path, args: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rkube"));
     command.arg("backup").args(args.split(' ')).current_dir(dir).envs(CREDENTIALS);
     command
 }
 
 #[track_caller]
-fn printed(output: Output) -> String {
+pub fn printed(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-fn failure(command: &mut Command) -> String {
+pub fn failure(command: &mut Command) -> String {
     let output = within(TIMEOUT, command);
     assert!(!output.status.success(), "{command:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
+/// Runs a subcommand of `rkube backup` that must succeed.
+#[track_caller]
+pub fn run(dir: &Path, args: &str) -> String {
+    printed(within(TIMEOUT, &mut backup(dir, args)))
+}
+
+/// Writes the passphrase to the file `pass`.
+pub fn pass_file(dir: &Path) {
+    std::fs::write(dir.join("pass"), "twelve letters\n").unwrap();
+}
+
 fn lose_and_restore(dir: &Path, place: &str) {
-    for (file, text) in [
-        ("pass", "twelve letters\n"),
-        ("notepad", "\u{feff}twelve letters\r\n"),
-        ("wrong", "twelve others"),
-    ] {
+    pass_file(dir);
+    for (file, text) in [("notepad", "\u{feff}twelve letters\r\n"), ("wrong", "twelve others")] {
         std::fs::write(dir.join(file), text).unwrap();
     }
     let lost = Server::start_with(|data, port| {
@@ -79,7 +87,7 @@ fn lose_and_restore(dir: &Path, place: &str) {
     printed(lost.rkubectl(&["create", "secret", "generic", "kept", "--from-literal=a=b"]));
     let token = printed(lost.rkubectl(&["create", "token", "default"]));
     std::fs::copy(lost.kubeconfig(), dir.join("kubeconfig")).unwrap();
-    let run = |args: String| printed(within(TIMEOUT, &mut backup(dir, &args)));
+    let run = |args: String| run(dir, &args);
     let manual =
         run(format!("create {place} --passphrase-file=pass --data-dir={}", lost.data().display()));
     let made = || lost.log().matches("backed up to").count();

@@ -6,6 +6,8 @@
 //! runs them with that kubectl.
 
 mod backup;
+mod backup_jobs;
+mod backup_owners;
 mod bad_input;
 mod clients;
 mod completion;
@@ -30,6 +32,8 @@ fn main() -> ExitCode {
     let mut trials: Vec<Trial> = scripts(&dir).into_iter().map(script_test).collect();
     let groups = [
         ("backup", backup::TESTS),
+        ("backup", backup_jobs::TESTS),
+        ("backup", backup_owners::TESTS),
         ("bad_input", bad_input::TESTS),
         ("clients", clients::TESTS),
         ("completion", completion::TESTS),

@@ -104,13 +104,9 @@ pub enum BackupCommand {
         #[arg(value_name = "LOCATION")]
         place: String,
     },
-    /// List the backups in a location, newest last
-    List {
-        /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
-        #[arg(value_name = "LOCATION")]
-        place: String,
-    },
-    /// Verify a backup's objects, and print its time, CA and settings as JSON
+    /// List the backups in a location with their clusters, newest last
+    List(BackupListArgs),
+    /// Verify a backup's objects, and print its time, cluster, nodes, CA and settings as JSON
     Describe(BackupFile),
     /// Restore a backup as a single-member cluster; node credentials and kubeconfigs remain valid
     Restore(BackupRestoreArgs),
@@ -138,6 +134,23 @@ pub enum BackupCommand {
     },
 }
 
+/// `rkube backup list`
+#[derive(Debug, Args)]
+pub struct BackupListArgs {
+    /// Backup location: a directory, or https://HOST/BUCKET/PREFIX for S3-compatible storage
+    #[arg(value_name = "LOCATION")]
+    pub place: String,
+    /// Cluster whose backups are listed, as their names have it
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<String>,
+    /// File with the passphrase, to find the cluster of backups whose names have none
+    #[arg(long, env = "RKUBE_BACKUP_PASSPHRASE_FILE", value_name = "FILE")]
+    pub passphrase_file: Option<PathBuf>,
+    /// Print the list as JSON
+    #[arg(long, hide = true)]
+    pub json: bool,
+}
+
 /// A backup and its passphrase.
 #[derive(Debug, Args)]
 pub struct BackupFile {
@@ -159,14 +172,26 @@ pub struct BackupRestoreArgs {
     /// directory
     #[arg(long, env = "RKUBE_ENCRYPTION_KEY_FILE", value_name = "FILE")]
     pub encryption_key_file: Option<PathBuf>,
-    /// Restore a copy that can run beside the original: without its nodes, notifications, ACME settings, virtual IPs and
-    /// network storage
+    /// Cluster that the backup must belong to; required for the last backup in a location with several clusters
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<String>,
+    /// Accept a backup that is dated in the future
+    #[arg(long)]
+    pub allow_future_date: bool,
+    /// Restore a copy that can run beside the original: its pods reach nothing outside the cluster, its CronJobs are
+    /// suspended, and it lacks the original's nodes, backups, notifications, ACME settings, virtual IPs and network storage
     #[arg(long)]
     pub rehearse: bool,
+    /// Let the pods of a rehearsal connect to addresses outside the cluster
+    #[arg(long, requires = "rehearse")]
+    pub allow_egress: bool,
+    /// Let the CronJobs of a rehearsal run at their next times
+    #[arg(long, requires = "rehearse")]
+    pub allow_schedules: bool,
     /// Nodes that replace all former ones, and get no new pods until their taint rkube.dev/restoring is removed
     #[arg(long, hide = true, value_delimiter = ',', value_name = "NAMES")]
     pub machines: Option<Vec<String>>,
-    /// Print only what was left out, as JSON
+    /// Print only what was left out or held, as JSON
     #[arg(long, hide = true)]
     pub json: bool,
 }

@@ -9,7 +9,7 @@ mod rotate;
 mod snapshot;
 mod token;
 
-pub use backup::{BackupCommand, BackupFile, BackupRestoreArgs, BackupSchedule};
+pub use backup::{BackupCommand, BackupFile, BackupListArgs, BackupRestoreArgs, BackupSchedule};
 pub use history::HistoryLimits;
 pub use image::ImageCommand;
 pub use member::{MemberCommand, MemberRecoverArgs, Removal};

@@ -1,4 +1,4 @@
-//! Creates, names and verifies a single backup.
+//! Creates and verifies a single backup.
 
 use super::archive::{self, DecryptedBackup, Head, Passphrase};
 use super::location::Location;
@@ -6,26 +6,10 @@ use crate::snapshot;
 use anyhow::{Context, Result, ensure};
 use futures::TryStreamExt;
 use http_body_util::BodyExt;
-use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::Offset;
 use rkube_apiserver::membership::snapshot_file::Summary;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio_util::io::{StreamReader, SyncIoBridge};
-
-const TIMESTAMP_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-
-/// Returns a backup's file name. Names sort by creation time.
-pub fn name(created: Timestamp, creator: &str) -> String {
-    format!("rkube-{}-{creator}.backup", created.strftime(TIMESTAMP_FORMAT))
-}
-
-/// Returns a backup's creation time and creator, or `None` if the name is not a backup's.
-pub fn parse_name(name: &str) -> Option<(Timestamp, &str)> {
-    let (time, maker) = name.strip_prefix("rkube-")?.strip_suffix(".backup")?.split_once('-')?;
-    Some((Offset::UTC.to_timestamp(DateTime::strptime(TIMESTAMP_FORMAT, time).ok()?).ok()?, maker))
-}
 
 /// Writes a backup, then reads it back and verifies all of it. A backup that fails verification is deleted.
 pub async fn backup(

@@ -1,5 +1,6 @@
 //! Backup locations: a local directory or an S3 bucket.
 
+use super::name::Name;
 use super::s3::Bucket;
 use anyhow::{Context, Result, ensure};
 use http::Method;
@@ -76,6 +77,11 @@ impl Location {
             }
         };
         done.with_context(|| format!("failed to remove {self}/{name}"))
+    }
+
+    /// The backups of objects, by their dates.
+    pub async fn backups(&self) -> Result<Vec<Name>> {
+        Ok(self.list().await?.iter().filter_map(|name| Name::parse(name)).collect())
     }
 
     /// Returns the sorted names of files and directories.

@@ -3,15 +3,22 @@
 
 mod archive;
 mod create;
+mod identity;
 mod images;
+pub(crate) mod jobs;
+mod listing;
 mod location;
+mod name;
 mod new_machines;
+mod ownership;
+mod rehearsal;
 mod restore;
 mod s3;
 mod schedule;
 mod status;
 pub mod volumes;
 
+pub use ownership::Ownership;
 pub use schedule::Scheduled;
 pub use status::Statuses;
 
@@ -22,6 +29,7 @@ use archive::{Head, Passphrase};
 use images::{ImageStore, Saving};
 use jiff::Timestamp;
 use location::Location;
+use name::{MANUAL, Name};
 use rkube_apiserver::ApiServerConfig;
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use std::sync::Arc;
@@ -32,15 +40,9 @@ pub async fn run(command: BackupCommand) -> Result<()> {
         BackupCommand::Create { admin, passphrase_file, place } => {
             let location = Location::parse(&place)?;
             let passphrase = Arc::new(Passphrase::read_for_new_backups(&passphrase_file)?);
-            create_now(&admin, &location, &passphrase).await?;
+            create_now(&admin, location, &passphrase).await?;
         }
-        BackupCommand::List { place } => {
-            let place = Location::parse(&place)?;
-            let mut names = place.list().await?;
-            names.retain(|name| create::parse_name(name).is_some());
-            ensure!(!names.is_empty(), "there are no backups in {place}");
-            names.iter().for_each(|name| println!("{place}/{name}"));
-        }
+        BackupCommand::List(args) => listing::print(&args).await?,
         BackupCommand::VolumePassword { passphrase_file, repository } => {
             let uid = repository.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
             ensure!(uid.len() == 36, "{repository:?} does not end in the UID of a claim");
@@ -58,7 +60,7 @@ pub async fn run(command: BackupCommand) -> Result<()> {
 
 async fn create_now(
     admin: &AdminArgs,
-    location: &Location,
+    location: Location,
     passphrase: &Arc<Passphrase>,
 ) -> Result<()> {
     let data_dir = &admin.data.data_dir;
@@ -70,7 +72,10 @@ async fn create_now(
         ca == keys.ca_certificate,
         "the kubeconfig and the data directory belong to different clusters"
     );
-    let name = create::name(Timestamp::now(), "manual");
+    let ownership = Ownership::new(location, Arc::clone(passphrase));
+    let (cluster, _) = ownership.check(&client).await?;
+    let location = &ownership.location;
+    let name = Name::new(Timestamp::now(), &cluster, MANUAL).to_string();
     let head = Head::new(keys, data_dir);
     let summary = create::backup(&client, head, passphrase.clone(), location, &name).await?;
     println!("{location}/{name}");

@@ -8,20 +8,18 @@ use super::volumes;
 use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use rkube_api::extensions::{acme, balancer, standby};
+use rkube_api::extensions::standby;
 use rkube_api::object::{controller, is_finished, list, name, namespace, text};
 use rkube_apiserver::membership::restoration::Restoration;
-use rkube_wire::backups::{self, MACHINES, Omission, RESTORING_TAINT};
-use rkube_wire::notifications;
-use rkube_wire::volumes::SECRET;
+use rkube_wire::backups::{MACHINES, Omission, RESTORING_TAINT};
 use rkube_wire::volumes::settings::{FIELD, Key, Settings};
+use rkube_wire::volumes::{SECRET, STATUS, Status};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 pub struct NewMachines {
     /// The nodes that will join. They get the labels and taints of their namesakes, and [`RESTORING_TAINT`].
     pub names: Vec<String>,
-    pub is_rehearsal: bool,
     /// `None` if the backup's location has no volumes with its passphrase.
     pub repositories: Option<Repositories>,
 }
@@ -69,9 +67,7 @@ impl NewMachines {
                 .write_to(state)
                 .context("failed to update the settings of volume backups")?;
         }
-        if self.is_rehearsal {
-            omissions.extend(disconnect(state)?);
-        }
+        forget_restores(state)?;
         Ok(omissions)
     }
 
@@ -143,36 +139,14 @@ fn custom_taints(node: &Value) -> Vec<Value> {
     list(&node["spec"]["taints"]).iter().filter(is_custom).cloned().collect()
 }
 
-/// Removes the objects through which the cluster itself would act on what the original uses.
-fn disconnect(state: &mut Restoration) -> Result<Vec<Omission>> {
-    let mut omissions = Vec::new();
-    state.remove("configmaps", backups::CONFIG_MAP)?;
-    state.remove("configmaps", notifications::OBJECTS)?;
-    if state.remove("secrets", notifications::OBJECTS)?.is_some() {
-        omissions.push(Omission::new("the targets of notifications", "a rehearsal sends none"));
-    }
-    if state.remove("configmaps", acme::SETTINGS)?.is_some() {
-        omissions.push(Omission::new("the settings of ACME", "a rehearsal orders no certificates"));
-    }
-    if state.remove("configmaps", balancer::SETTINGS)?.is_some() {
-        omissions
-            .push(Omission::new("the address pool", "the original cluster uses those addresses"));
-    }
-    // Nodes announce the virtual IPs that a Service's status has.
-    for mut service in state.list("services")? {
-        if service["spec"]["type"] == "LoadBalancer" {
-            service["status"] = json!({"loadBalancer": {}});
-            state.put("services", service)?;
+/// Drops the records of the original's restores, so that each record in a claim's status stems from the new cluster.
+fn forget_restores(state: &mut Restoration) -> Result<()> {
+    for mut claim in state.list("persistentvolumeclaims")? {
+        let mut status = Status::of(&claim);
+        if status.restored.take().is_some() {
+            claim["metadata"]["annotations"][STATUS] = json!(status).to_string().into();
+            state.put("persistentvolumeclaims", claim)?;
         }
     }
-    for volume in state.list("persistentvolumes")? {
-        let is_on_a_node =
-            ["local", "hostPath"].iter().any(|source| volume["spec"][source].is_object());
-        if !is_on_a_node {
-            state.remove("persistentvolumes", ("", name(&volume)))?;
-            let what = format!("the PersistentVolume {}", name(&volume));
-            omissions.push(Omission::new(what, "the original cluster uses that storage"));
-        }
-    }
-    Ok(omissions)
+    Ok(())
 }

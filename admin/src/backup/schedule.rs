@@ -5,6 +5,8 @@ use super::archive::{Head, Passphrase};
 use super::create;
 use super::images::{self, ImageStore, Saving, Verification};
 use super::location::Location;
+use super::name::Name;
+use super::ownership::Ownership;
 use super::status::Statuses;
 use crate::args::BackupSchedule;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -23,7 +25,7 @@ pub const MINUTE: Duration = Duration::from_secs(60);
 
 /// The backup schedule and location.
 pub struct Scheduled {
-    location: Location,
+    ownership: Arc<Ownership>,
     passphrase: Arc<Passphrase>,
     schedule: Schedule,
     keep: usize,
@@ -39,14 +41,24 @@ impl Scheduled {
             return Ok(None);
         };
         let schedule = Self::schedule(args)?;
+        let location = Location::parse(place).context("invalid --backup-to")?;
+        let passphrase = Arc::new(Passphrase::read_for_new_backups(file)?);
         Ok(Some(Scheduled {
-            location: Location::parse(place).context("invalid --backup-to")?,
-            passphrase: Arc::new(Passphrase::read_for_new_backups(file)?),
+            ownership: Arc::new(Ownership::new(location, Arc::clone(&passphrase))),
+            passphrase,
             schedule,
             keep: args.backup_keep.get(),
             verify_interval: args.backup_verify_interval,
             newest: Gauge::default(),
         }))
+    }
+
+    pub fn ownership(&self) -> Arc<Ownership> {
+        Arc::clone(&self.ownership)
+    }
+
+    fn location(&self) -> &Location {
+        &self.ownership.location
     }
 
     /// Parses `--backup-schedule`.
@@ -79,14 +91,14 @@ impl Scheduled {
     }
 
     fn directory(&self) -> Option<String> {
-        let Location::Dir(dir) = &self.location else { return None };
+        let Location::Dir(dir) = self.location() else { return None };
         Some(dir.display().to_string())
     }
 
     /// A directory that had backups and is now without any is not mounted. A backup would go to this machine's disk.
-    async fn check_mounted(&self, names: &[String], statuses: &Statuses) -> Result<()> {
+    async fn check_mounted(&self, names: &[Name], statuses: &Statuses) -> Result<()> {
         let Some(directory) = self.directory() else { return Ok(()) };
-        if names.iter().any(|name| create::parse_name(name).is_some()) {
+        if !names.is_empty() {
             return Ok(());
         }
         let last_directory = statuses.read().await?.and_then(|status| status.directory);
@@ -108,17 +120,17 @@ impl Scheduled {
         verification: &mut Verification,
     ) -> Result<()> {
         let creator = HexId(server.store().identity().member_id).to_string();
-        let names = self.location.list().await?;
+        let (cluster, names) = self.ownership.check(client).await?;
         self.check_mounted(&names, statuses).await?;
-        let last = creation_times(&names, &creator, Timestamp::now()).pop();
-        if let Some(last) = last {
+        let newest = newest(&names, &creator, Timestamp::now());
+        if let Some(newest) = newest {
+            let last = newest.created;
             self.newest.set(last.as_second());
             let due = self.schedule.next(last).context("the backup schedule has no next run")?;
             // The verification is first, so that the files that it deletes are written again.
             let verified = self.verify_images(server, statuses, verification).await;
             let verified = verified.context("failed to verify the images");
-            let saved =
-                self.save_images(server, client, statuses, &create::name(last, &creator)).await;
+            let saved = self.save_images(server, client, statuses, &newest.to_string()).await;
             let failure = saved.and(verified).err().map(|error| rkube_client::chain(&*error));
             let mut wake = due;
             if let Some(failure) = &failure {
@@ -135,30 +147,30 @@ impl Scheduled {
             if wake < due {
                 return Ok(());
             }
-            // The directory may have been unmounted during the wait.
-            self.check_mounted(&self.location.list().await?, statuses).await?;
+            // During the wait, the location may have been unmounted, or emptied and taken by another cluster.
+            let (_, names) = self.ownership.check(client).await?;
+            self.check_mounted(&names, statuses).await?;
         }
         let now = Timestamp::now();
-        let name = create::name(now, &creator);
+        let name = Name::new(now, &cluster, &creator).to_string();
         let head = Head::new(server.pki().shared_keys(), &server.config().data_dir);
-        create::backup(client, head, Arc::clone(&self.passphrase), &self.location, &name).await?;
-        tracing::info!("backed up to {}/{name}", self.location);
-        verification.add(last.unwrap_or(now)..now);
-        let all = creation_times(&self.location.list().await?, &creator, now);
-        for made in all.iter().rev().skip(self.keep) {
-            self.location.delete(&create::name(*made, &creator)).await?;
+        create::backup(client, head, Arc::clone(&self.passphrase), self.location(), &name).await?;
+        tracing::info!("backed up to {}/{name}", self.location());
+        verification.add(newest.map_or(now, |newest| newest.created)..now);
+        for name in surplus(self.location().backups().await?, &creator, now, self.keep) {
+            self.location().delete(&name.to_string()).await?;
         }
         Ok(())
     }
 
     async fn has_images(&self) -> Result<bool> {
-        Ok(self.location.list().await?.iter().any(|name| name == images::DIRECTORY))
+        Ok(self.location().list().await?.iter().any(|name| name == images::DIRECTORY))
     }
 
     async fn image_store(&self, server: &ApiServer) -> Result<ImageStore> {
         let passphrase = Arc::clone(&self.passphrase);
         let key = tokio::task::spawn_blocking(move || passphrase.volume_key()).await?;
-        ImageStore::new(&self.location, key, HexId(server.store().identity().cluster_id))
+        ImageStore::new(self.location(), key, HexId(server.store().identity().cluster_id))
     }
 
     /// Saves the images of a backup, and deletes those that no backup needs.
@@ -184,7 +196,7 @@ impl Scheduled {
             }
         }
         saving.complete().await?;
-        images::prune(&store, &self.location).await.context("failed to delete old images")
+        images::prune(&store, self.location()).await.context("failed to delete old images")
     }
 
     async fn verify_images(
@@ -216,26 +228,49 @@ async fn defers_to_leader(server: &ApiServer, statuses: &Statuses) -> Result<boo
     }
 }
 
-/// Returns the creation times of one creator's backups. Times in the future are ignored, so that a clock that was ahead
-/// does not delay further backups.
-fn creation_times(names: &[String], creator: &str, now: Timestamp) -> Vec<Timestamp> {
-    let all = names.iter().filter_map(|name| create::parse_name(name));
-    all.filter(|(made, by)| *by == creator && *made <= now).map(|(made, _)| made).collect()
+/// The newest backup of a creator. Dates in the future are ignored, so that a clock that was ahead does not delay further
+/// backups.
+fn newest<'a>(names: &'a [Name], creator: &str, now: Timestamp) -> Option<&'a Name> {
+    names.iter().filter(|name| name.creator == creator && name.created <= now).max()
+}
+
+/// The backups of a creator beyond the `keep` newest, once it has created one at `now`.
+///
+/// Those with a later date were written earlier, so they count as the oldest. They are not all deleted at once, because it
+/// may be the present time that is wrong.
+fn surplus(mut names: Vec<Name>, creator: &str, now: Timestamp, keep: usize) -> Vec<Name> {
+    names.retain(|name| name.creator == creator);
+    names.sort_by_key(|name| (name.created <= now, name.created));
+    names.truncate(names.len().saturating_sub(keep));
+    names
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    fn names() -> Vec<Name> {
+        let without_cluster = Name { created: at(1), cluster: None, creator: "a".into() };
+        let others = [(2, "a"), (3, "b"), (8, "a"), (9, "a")];
+        let others = others.map(|(second, creator)| Name::new(at(second), "c", creator));
+        [&[without_cluster], &others[..]].concat()
+    }
+
     #[test]
-    fn creation_times_ignores_foreign_and_future_backups() {
-        let at = |second| Timestamp::from_second(second).unwrap();
-        let names = [
-            create::name(at(1), "a"),
-            create::name(at(2), "b"),
-            "notes.txt".into(),
-            create::name(at(9), "a"),
-        ];
-        assert_eq!(creation_times(&names, "a", at(5)), [at(1)]);
+    fn newest_ignores_foreign_and_future_backups() {
+        assert_eq!(newest(&names(), "a", at(5)).unwrap().created, at(2));
+    }
+
+    #[test]
+    fn future_backups_are_deleted_first_and_only_beyond_the_limit() {
+        for (keep, expected) in [(4, &[][..]), (3, &[8]), (1, &[8, 9, 1])] {
+            let deleted = surplus(names(), "a", at(2), keep);
+            let seconds = Vec::from_iter(deleted.iter().map(|name| name.created.as_second()));
+            assert_eq!(seconds, expected);
+        }
     }
 }

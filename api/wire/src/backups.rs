@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use ring::pbkdf2;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 const KDF_ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
@@ -56,10 +57,37 @@ pub const RESTORE_RECORD: &str = "restore-1.json";
 /// In a data directory: the start of the name of a former member's state.
 pub const FORMER_MEMBER_PREFIX: &str = "server.removed-";
 
+/// An entry in the output of `rkube backup list`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ListedBackup {
+    /// Its path or URL.
+    pub path: String,
+    /// `None` if its name has no cluster, and it was not opened.
+    pub cluster: Option<String>,
+    pub is_in_future: bool,
+}
+
+/// The last entry of each cluster, by the cluster's name.
+pub fn newest_of_each_cluster(backups: &[ListedBackup]) -> BTreeMap<&str, &ListedBackup> {
+    let mut newest = BTreeMap::new();
+    for backup in backups {
+        if let Some(cluster) = &backup.cluster {
+            newest.insert(cluster.as_str(), backup);
+        }
+    }
+    newest
+}
+
 /// The output of `rkube backup describe`.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Description {
     pub created: Timestamp,
+    /// The name that a cluster shares with those that are restored from it. The record of an earlier version lacks it.
+    #[serde(default)]
+    pub cluster: String,
+    #[serde(default)]
+    pub nodes: Vec<String>,
     /// The version of rkube that created it.
     pub version: String,
     pub objects: u64,
@@ -69,7 +97,25 @@ pub struct Description {
     pub settings: serde_json::Value,
 }
 
-/// What a restore on new machines has left out of a backup.
+/// Describes a cluster for the user, who knows it by its nodes.
+pub fn cluster_with_nodes(cluster: &str, nodes: &[String]) -> String {
+    match nodes {
+        [] => format!("cluster {cluster}, which had no nodes"),
+        [node] => format!("cluster {cluster}, which had the node {node}"),
+        _ => format!("cluster {cluster}, which had the nodes {}", nodes.join(", ")),
+    }
+}
+
+/// How the objects of a restored cluster differ from its backup. It is the output of `rkube backup restore`.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub struct Changes {
+    pub omissions: Vec<Omission>,
+    /// What waits until the user releases it.
+    #[serde(default)]
+    pub held: Vec<Omission>,
+}
+
+/// What a restore has left out of a backup, or has not started.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub struct Omission {
     pub what: String,

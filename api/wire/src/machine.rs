@@ -2,7 +2,8 @@
 //!
 //! The two programs may have different versions. Keep the existing fields, and give each new field a default.
 
-use crate::backups::{Description, Omission};
+use crate::backups::{Changes, Description};
+use crate::rehearsal::Permits;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,8 +94,11 @@ pub struct RestoreRecord {
     /// The path or URL of the backup of the objects.
     pub backup: String,
     pub is_rehearsal: bool,
+    #[serde(default)]
+    pub permits: Permits,
     pub description: Description,
-    pub omissions: Vec<Omission>,
+    #[serde(flatten)]
+    pub changes: Changes,
 }
 
 #[cfg(test)]

@@ -14,11 +14,12 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// Its methods take the plural of a kind in the core group, such as `nodes`.
+/// Its methods take the plural of a kind of version `v1` with its group, such as `nodes` or `jobs.batch`.
 pub struct Restoration(rkube_store::Restoration);
 
 fn kind(plural: &str) -> Result<&'static Kind, ApiError> {
-    let kind = registry::builtin().resource("", "v1", plural);
+    let (resource, group) = plural.split_once('.').unwrap_or((plural, ""));
+    let kind = registry::builtin().resource(group, "v1", resource);
     kind.map(AsRef::as_ref).ok_or_else(|| ApiError::internal(format!("there are no {plural}")))
 }
 
@@ -38,7 +39,7 @@ impl Restoration {
     pub fn list(&self, plural: &str) -> Result<Vec<Value>, ApiError> {
         let kind = kind(plural)?;
         let view = self.0.view();
-        view.range(&Scope::all(plural), None)
+        view.range(&Scope::all(kind.store_resource().as_str()), None)
             .map(|stored| object::value_of(kind, &stored))
             .collect()
     }

@@ -20,6 +20,8 @@ fn site() {
     restart_with_disk(&mut machines, 'b', "blank");
     restart_with_disk(&mut machines, 'c', "c");
     on_a(&machines, "serve; recovers");
+    restart_with_disk(&mut machines, 'x', "added");
+    on_a(&machines, "adds_member");
 }
 
 /// Boots a machine on which rkube is not installed, with `disk` as its data directory.

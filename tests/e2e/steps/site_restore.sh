@@ -50,6 +50,11 @@ await_bucket() { retry 'curl "$RKUBE_BACKUP_TO"'; }
 has_scheduled_backup() {
     k -n kube-system get configmap rkube-backup-status.v1 -o jsonpath='{.data.a}' | jq '.failure == null' | grep true
 }
+serve_hook() {
+    setsid -f python3 "$ROOT/tests/common/hook.py" 10.8.0.97 8090 requests >hook.log 2>&1
+    retry 'curl -f http://10.8.0.97:8090'
+}
+in_tasks() { k compose -p tasks exec -T worker sh -c "$1"; }
 parts() { ls store/bucket/site/images/*/part-*; }
 # The time of a directory also shows a file that was written and deleted again, such as a lock.
 files_in_location() { find store -printf '%p %s %T@\n' | sort; }
@@ -91,19 +96,52 @@ END
     volume backup kept
     put 'newer than its backup' kept
     k cordon c
+    start_tasks
     k uncordon a
     k run bare --image=registry.rkube.local/web:1 --overrides='{"spec": {"nodeName": "a"}}'
     k label node b disk=ssd
     k label node a zone=home
     k -n kube-system create configmap acme --from-literal=accept-terms=true --from-literal=directory=https://127.0.0.1:1/
-    setsid -f python3 "$ROOT/tests/common/hook.py" 10.8.0.97 8090 requests >hook.log 2>&1
-    retry 'curl -f http://10.8.0.97:8090'
     k notify add alive http://10.8.0.97:8090/alive --format heartbeat
     retry has_scheduled_backup
     rkube backup create "$RKUBE_BACKUP_TO"
     claim later local 20Mi
     put 'newer than the objects' later
     volume backup later
+}
+
+# Two services without a restart policy, on b. One runs, and the other has exited.
+start_tasks() {
+    serve_hook
+    cat >tasks.yaml <<'END'
+services:
+  worker: {image: shop-db, stop_grace_period: 1s}
+  migrate: {image: shop-db, entrypoint: [wget, -qO-, "http://10.8.0.97:8090/migrate"]}
+END
+    k uncordon b
+    k compose -p tasks -f tasks.yaml up -d
+    retry 'k get job -n tasks migrate -o jsonpath={..reason} | grep Completed'
+    k cordon b
+    k create job mailing --image=registry.rkube.local/web:1 -- sleep 1000
+    k create cronjob billing --image=registry.rkube.local/web:1 --schedule='0 0 29 2 *'
+}
+
+# The hook is outside the rehearsal. The namespace's own policy allows everything, and its Service points to the hook.
+is_isolated() {
+    k create -n shop -f - <<'END'
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: all}, spec: {podSelector: {}, egress: [{}]}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: hook}, spec: {ports: [{port: 80}]}}
+---
+{apiVersion: discovery.k8s.io/v1, kind: EndpointSlice, metadata: {name: hook, labels: {kubernetes.io/service-name: hook}},
+  addressType: IPv4, ports: [{name: "", port: 8090}], endpoints: [{addresses: [10.8.0.97]}]}
+END
+    service=$(k get service -n shop hook -o jsonpath='{.spec.clusterIP}')
+    retry "in_shop 'nc -w 1 10.43.0.1 443 </dev/null'"
+    is '' "$(in_shop "for to in 10.8.0.97:8090 $service; do timeout 1 wget -qO- http://\$to/escaped && echo \$to; done; true")"
+    is '' "$(grep escaped requests)"
+    k delete networkpolicy -n kube-system rkube-rehearsal
+    retry "in_shop 'timeout 1 wget -qO- http://$service/permitted'"
 }
 
 restore() { k cluster restore "$RKUBE_BACKUP_TO" --passphrase-file passphrase --package package "$@"; }
@@ -126,6 +164,11 @@ rehearses() {
     echo 'another passphrase' >wrong
     rejects 'the passphrase is wrong' k cluster restore "$RKUBE_BACKUP_TO" x --passphrase-file wrong --package package
     rejects 'no such backup' restore x --from typo
+    mkdir mixed foreign
+    touch foreign/rkube-20200101T000000Z-cluster-0a1b2c3d-manual.backup
+    cp foreign/* store/bucket/site/*-manual.backup mixed
+    rejects 'from rkube-.* .cluster [0-9a-f]{8}, which had the nodes a, b, c' \
+        k cluster restore "$PWD/mixed" x --passphrase-file passphrase --package package
     [ ! -e spare ]
 
     # The first attempt finds one part of the image damaged.
@@ -139,10 +182,12 @@ rehearses() {
     reports '^  the image docker.io/library/shop-db:latest$' 'the volume shop/data, from backup [0-9a-f]{8} of 20' \
         'the volume shop/log, from backup' 'the volume default/later: its claim was deleted, or is newer' \
         'the targets of notifications' 'the settings of ACME' 'label zone=home of node a' \
-        'the pod default/bare: it has no controller'
+        'the pod default/bare: it has no controller' 'the Job default/mailing: it was unfinished' \
+        'the CronJob default/billing: a rehearsal' 'to restore cluster [0-9a-f]{8}, which had the nodes a, b, c'
     is 'rehearsal node/x' "$(k config current-context) $(k get nodes -o name)"
     has_site
     is saved "$(get kept)"
+    is_isolated
 
     rejects 'since the cluster was restored' volume backup -n shop data
     rejects 'this cluster is a rehearsal' k cluster backup "$RKUBE_BACKUP_TO" --passphrase-file passphrase
@@ -157,6 +202,7 @@ rehearses() {
 # The machine b is blank, and c has its former disk.
 recovers() {
     await_bucket
+    serve_hook
     become_laptop
     ssh b "/usr/sbin/nft 'table ip closed { chain input { type filter hook input priority 0; tcp dport 6443 drop; }; }'"
     rejects 'c: cannot connect to 10.8.0.98:6443, the port for the API: no response' restore b=10.8.0.98 c=10.8.0.99
@@ -172,6 +218,9 @@ recovers() {
     is 'a node/b' "$(k config current-context) $(k get nodes -l disk=ssd -o name)"
     has_site
     prints 'alive +heartbeat' k notify list
+    retry "in_tasks true"
+    is 1 "$(grep -c /migrate requests)"
+    is 'true false' "$(k get job/mailing cronjob/billing -o jsonpath='{.items[*].spec.suspend}')"
 
     # A repeated command keeps what was written since.
     in_shop 'echo new >/data/text'
@@ -180,4 +229,12 @@ recovers() {
     is new "$(in_shop 'cat /data/text')"
     volume backup -n shop data
     is 2 "$(ls store/bucket/site/images | wc -l)"
+    rejects 'foreign has the backups of another cluster' k cluster backup "$PWD/foreign" --passphrase-file passphrase
+    is 1 "$(ls foreign | wc -l)"
+}
+
+# The machine x is blank again.
+adds_member() {
+    become_laptop
+    prints "x: backs up the cluster's objects and volumes" k cluster add x=10.8.0.120 --package package
 }

@@ -6,6 +6,7 @@ use super::objects::Member;
 use super::passphrase::KnownPassphrase;
 use super::site::Site;
 use super::ssh::Login;
+use rkube_api::release::{self, Release};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_why::object::plain;
@@ -52,6 +53,7 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
                 "this cluster is a rehearsal, which creates no backups; select the original with --context",
             ));
         }
+        check_releases(&site)?;
         let members = connect(login, &site).await?;
         for member in &members {
             member.run(&setup.install_command(&["--dry-run"])).await?;
@@ -72,6 +74,16 @@ pub async fn run(ctx: &Context, login: &Login, args: &BackupArgs) -> Result<()> 
     entry.ssh.show(&entry.command(&["rkubectl", "volume", "check-location"])).await
 }
 
+/// It is the members that reject the location of another cluster.
+fn check_releases(site: &Site) -> Result<()> {
+    let members = site.members.iter().map(|member| release::Machine {
+        name: member.name().into(),
+        release: Release::of_version(&member.status.version),
+    });
+    release::require(Release::V0_4, "checking the owner of a backup location", members)
+        .map_err(|outdated| Error::msg(outdated.to_string()))
+}
+
 /// Whether its settings enable scheduled backups.
 pub fn has_backups(machine: &Machine) -> bool {
     machine.facts.settings["backup-to"].is_string()
@@ -84,7 +96,25 @@ pub fn schedule_flags(settings: &Value) -> Vec<String> {
     present.map(|key| format!("--{key}={}", plain(&settings[key]))).collect()
 }
 
-/// Gives a member the settings of another one, which is about to be removed.
+/// Gives the members that were added, by their names, the backup settings of a healthy member that has some.
+pub async fn extend_to(login: &Login, site: &mut Site, added: &[String]) -> Result<()> {
+    let enabled = site.backup_members().await?;
+    let lacking = added.iter().filter(|name| !enabled.contains(*name));
+    let lacking = Vec::from_iter(lacking.map(String::as_str));
+    if enabled.is_empty() || lacking.is_empty() {
+        return Ok(());
+    }
+    let Some(source) = enabled.iter().find(|name| site.problem(name).is_none()) else {
+        return Err(Error::msg("no member that has the settings of backups is healthy"));
+    };
+    let sources = site.connect(login, &[source]).await?;
+    for member in site.connect(login, &lacking).await? {
+        hand_over(site, &sources[0], &member).await?;
+    }
+    Ok(())
+}
+
+/// Gives a member the settings of another one.
 pub async fn hand_over(site: &mut Site, from: &Machine, to: &Machine) -> Result<()> {
     let access = Access::of(from).await?;
     let mut setup = Setup { access, flags: schedule_flags(&from.facts.settings) };

@@ -1,5 +1,6 @@
 //! `cluster create` and `cluster add`.
 
+use super::backup;
 use super::flags::{has_flag, inherited};
 use super::kubeconfig::{ContextArgs, update_members};
 use super::machine::{Machine, collect_results, unchanged, words};
@@ -178,14 +179,23 @@ pub async fn add(ctx: &Context, login: &Login, args: &AddArgs) -> Result<()> {
         let mut site = Site::open(ctx, login, "").await?;
         let joiners = connect(login, &args.machines, |_| (role, &args.machines.flags)).await?;
         check_names_are_free(&site, &joiners)?;
+        let names = Vec::from_iter(joiners.iter().map(|joiner| joiner.machine.name().to_owned()));
         let joiners = remaining(&mut site, joiners).await?;
-        Ok((joiners, site))
+        Ok((names, joiners, site))
     };
-    let (joiners, mut site) = check.await.map_err(unchanged)?;
+    let (names, joiners, mut site) = check.await.map_err(unchanged)?;
     let packages = upload(&joiners, &args.machines.packages, Some(&site)).await?;
     let staged = prepare(joiners, packages, Some(&site)).await?;
     join(ctx, &mut site, staged).await?;
-    update_members(ctx, &site).await
+    update_members(ctx, &site).await?;
+    if role == Role::Agent {
+        return Ok(());
+    }
+    backup::extend_to(login, &mut site, &names).await.map_err(|error| {
+        Error::Plain(format!(
+            "{error}\nThe machines have joined, but not all of them create backups. The same command tries that again."
+        ))
+    })
 }
 
 /// `role_at` returns the role and the flags for a position in the list.

@@ -7,7 +7,6 @@ use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
 use rkube_kubectl_core::error::Result;
 use rkube_wire::backups::RestoredImage;
-use rkube_wire::machine::RestoreRecord;
 use rkube_wire::volumes::{Row, Status, Unclaimed, standby};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -34,11 +33,7 @@ pub async fn restore_images(site: &Site, access: &Access, report: &mut Report) -
     Ok(images.iter().all(|image| image.failure.is_none()))
 }
 
-pub async fn restore_volumes(
-    site: &Site,
-    record: &RestoreRecord,
-    report: &mut Report,
-) -> Result<()> {
+pub async fn restore_volumes(site: &Site, report: &mut Report) -> Result<()> {
     let entry = &site.entry;
     let mut failures = BTreeMap::new();
     let lost_rows = settled_rows(site).await?.into_iter().filter(|row| row.lost);
@@ -59,7 +54,7 @@ pub async fn restore_volumes(
             .iter()
             .find(|claim| namespace(claim) == row.namespace && name(claim) == row.name);
         let failure = failures.get(&(row.namespace.clone(), row.name.clone()));
-        describe(row, claim, failure, record, report);
+        describe(row, claim, failure, report);
     }
     match site.unclaimed_backups().await {
         Ok(unclaimed) => {
@@ -98,13 +93,7 @@ async fn settled_rows(site: &Site) -> Result<Vec<Row>> {
     }
 }
 
-fn describe(
-    row: &Row,
-    claim: Option<&Value>,
-    failure: Option<&String>,
-    record: &RestoreRecord,
-    report: &mut Report,
-) {
+fn describe(row: &Row, claim: Option<&Value>, failure: Option<&String>, report: &mut Report) {
     let Some(claim) = claim else {
         let what = format!("{}, which pods in {} use", row.name, row.namespace);
         return report.omitted(what, "it is outside the volumes, and in no backup");
@@ -128,8 +117,8 @@ fn describe(
         return report
             .failed(what, format!("node {node} does not confirm that it has the data; {see_why}"));
     }
-    // A restore from before the backup of the objects took place in the original, and is unrelated to this one.
-    match Status::of(claim).restored.filter(|restored| restored.time > record.description.created) {
+    // The restore of the objects has dropped the records of the original.
+    match Status::of(claim).restored {
         Some(from) => report
             .restored(format!("{what}, from backup {} of {:.0}", from.backup_id, from.backup_time)),
         None => report.restored(format!("{what}, with the data that node {node} has")),

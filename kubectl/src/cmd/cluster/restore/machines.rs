@@ -33,7 +33,8 @@ pub fn begun_restore(joiners: &[Joiner], args: &RestoreArgs) -> Result<Option<Re
     let is_same_location =
         begun.backup == format!("{}/{name}", args.location.trim_end_matches('/'));
     let is_same_backup = args.from.as_deref().is_none_or(|requested| file_name(requested) == name);
-    if is_same_location && is_same_backup && begun.is_rehearsal == args.rehearse {
+    let is_same_kind = begun.is_rehearsal == args.rehearse && begun.permits == args.permits();
+    if is_same_location && is_same_backup && is_same_kind {
         return Ok(Some(begun.clone()));
     }
     let what = if begun.is_rehearsal { "a rehearsal with" } else { "a cluster from" };

@@ -9,6 +9,7 @@
 mod data;
 mod machines;
 mod report;
+mod selection;
 mod settings;
 
 use super::access::Access;
@@ -23,15 +24,17 @@ use super::ssh::Login;
 use crate::cmd::user::random;
 use report::Report;
 use rkube_api::object::{list, name};
+use rkube_api::release::{self, Release};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use rkube_wire::backups::{Description, RESTORING_TAINT, passphrase_in};
+use rkube_wire::backups::{
+    Changes, Description, ListedBackup, RESTORING_TAINT, cluster_with_nodes, passphrase_in,
+};
 use rkube_wire::machine::{RestoreRecord, SettingRules};
+use rkube_wire::rehearsal::Permits;
 use rkube_wire::volumes::settings::Key;
+use selection::Undecided;
 use std::path::PathBuf;
-
-const REHEARSAL_NOTICE: &str = "The applications and CronJobs of a rehearsal run as in the original. They can send mail, and \
-    reach the same external databases and NFS servers, unless a firewall prevents that.";
 
 #[derive(clap::Args, Debug)]
 pub struct RestoreArgs {
@@ -41,14 +44,20 @@ pub struct RestoreArgs {
     /// File on this computer whose first line is the passphrase of the backups
     #[arg(long, value_name = "FILE")]
     passphrase_file: PathBuf,
-    /// Name of the backup of the objects, as `rkube backup list` prints it; defaults to the newest. Volumes always get their
-    /// newest backup
+    /// Name of the backup of the objects, as `rkube backup list` prints it; defaults to the newest, unless the location
+    /// has several clusters. Volumes always get their newest backup
     #[arg(long, value_name = "BACKUP")]
     from: Option<String>,
-    /// Create a copy beside the original, which writes nothing to the location, orders no certificate and sends no
-    /// notification
+    /// Create a copy beside the original. Its pods reach nothing outside the cluster, and its CronJobs are suspended. It
+    /// writes nothing to the location, orders no certificate and sends no notification
     #[arg(long)]
     rehearse: bool,
+    /// Let the pods of a rehearsal connect to addresses outside the cluster
+    #[arg(long, requires = "rehearse")]
+    allow_egress: bool,
+    /// Let the CronJobs of a rehearsal run at their next times
+    #[arg(long, requires = "rehearse")]
+    allow_schedules: bool,
     #[command(flatten)]
     cluster: CreateArgs,
 }
@@ -81,6 +90,10 @@ fn file_name(backup: &str) -> &str {
 }
 
 impl RestoreArgs {
+    fn permits(&self) -> Permits {
+        Permits { egress: self.allow_egress, schedules: self.allow_schedules }
+    }
+
     fn access(&self) -> Result<Access> {
         if self.cluster.flags().iter().any(|flag| flag.starts_with("--backup-")) {
             return Err(Error::msg(
@@ -112,6 +125,7 @@ impl Restore<'_> {
 
         let is_new = begun.is_none();
         let check = async {
+            check_releases(&joiners, &packages)?;
             let backups = self.list_backups(&joiners, &packages).await?;
             let record = match begun {
                 Some(record) => record,
@@ -132,10 +146,9 @@ impl Restore<'_> {
             Err(error) => return Err(join::abandon(&joiners, error).await),
         };
         let verb = if is_new { "Restoring" } else { "Continuing to restore" };
-        ctx.io.line(format!("{verb} {}.", record.backup));
-        if record.is_rehearsal {
-            ctx.io.line(REHEARSAL_NOTICE);
-        }
+        let Description { cluster, nodes, .. } = &record.description;
+        let cluster = cluster_with_nodes(cluster, nodes);
+        ctx.io.line(format!("{verb} {cluster}, from {}.", record.backup));
         for (joiner, rules) in joiners.iter_mut().zip(&rules) {
             let flags = settings::flags(
                 &record.description.settings,
@@ -158,9 +171,13 @@ impl Restore<'_> {
     }
 
     /// The first machine's list, the newest last. The others must be able to read the location too.
-    async fn list_backups(&self, joiners: &[Joiner], packages: &[Staged]) -> Result<Vec<String>> {
+    async fn list_backups(
+        &self,
+        joiners: &[Joiner],
+        packages: &[Staged],
+    ) -> Result<Vec<ListedBackup>> {
         let list = async |(Joiner { machine, .. }, package): (&Joiner, &Staged)| {
-            let command = ["rkube", "backup", "list", "--", &self.access.location];
+            let command = ["rkube", "backup", "list", "--json", "--", &self.access.location];
             self.access.run(machine, &machine.command_in(&package.unpacked_dir(), &command)).await
         };
         let lists = collect_results(
@@ -168,7 +185,7 @@ impl Restore<'_> {
         )?;
         // No machine is left if an earlier command has joined them all.
         let Some(first_list) = lists.first() else { return Ok(Vec::new()) };
-        Ok(first_list.lines().map(String::from).collect())
+        joiners[0].machine.parse(first_list)
     }
 
     /// Selects and verifies the backup. An older one is never taken in place of one that fails to open.
@@ -176,39 +193,78 @@ impl Restore<'_> {
         &self,
         first: &Machine,
         package: &Staged,
-        backups: &[String],
+        backups: &[ListedBackup],
     ) -> Result<RestoreRecord> {
-        let requested = self.args.from.as_deref().map(file_name);
-        let position = backups
-            .iter()
-            .rposition(|backup| requested.is_none_or(|requested| file_name(backup) == requested));
-        let Some(position) = position else {
-            let names = Vec::from_iter(backups.iter().map(|backup| file_name(backup)));
-            return Err(Error::msg(format!(
-                "the location has no such backup, but:\n  {}",
-                names.join("\n  ")
-            )));
+        let position = match selection::select(backups, self.args.from.as_deref()) {
+            Ok(position) => position,
+            Err(undecided) => return Err(self.explain(first, package, backups, undecided).await),
         };
         let backup = &backups[position];
-        let describe = first
-            .command_in(&package.unpacked_dir(), &["rkube", "backup", "describe", "--", backup]);
-        let output = self.access.run(first, &describe).await.map_err(|error| {
-            match backups[..position].last() {
+        for future in backups.iter().filter(|backup| backup.is_in_future) {
+            let effect = if future == backup { "may be older than others" } else { "is skipped" };
+            let name = file_name(&future.path);
+            self.ctx.io.warn(&format!("{name} is dated in the future, and {effect}"));
+        }
+        let description = self.describe(first, package, backup).await.map_err(|error| {
+            match backups[..position].iter().rfind(|earlier| !earlier.is_in_future) {
                 Some(earlier) => Error::Plain(format!(
-                    "{error}\n--from {} selects the backup before it.",
-                    file_name(earlier)
+                    "{error}\nIt may also belong to another cluster. --from {} selects the backup before it.",
+                    file_name(&earlier.path)
                 )),
                 None => error,
             }
         })?;
-        let description: Description = first.parse(&output)?;
         Ok(RestoreRecord {
             id: random::<8>()?,
-            backup: backup.clone(),
+            backup: backup.path.clone(),
             is_rehearsal: self.args.rehearse,
+            permits: self.args.permits(),
             description,
-            omissions: Vec::new(),
+            changes: Changes::default(),
         })
+    }
+
+    async fn describe(
+        &self,
+        first: &Machine,
+        package: &Staged,
+        backup: &ListedBackup,
+    ) -> Result<Description> {
+        let command = ["rkube", "backup", "describe", "--", &backup.path];
+        let script = first.command_in(&package.unpacked_dir(), &command);
+        first.parse(&self.access.run(first, &script).await?)
+    }
+
+    /// The error that lists what the user can choose from.
+    async fn explain(
+        &self,
+        first: &Machine,
+        package: &Staged,
+        backups: &[ListedBackup],
+        undecided: Undecided<'_>,
+    ) -> Error {
+        let mut choices =
+            Vec::from_iter(backups.iter().map(|backup| file_name(&backup.path).to_owned()));
+        let problem = match undecided {
+            Undecided::Missing => "the location has no such backup, but",
+            Undecided::AllInFuture => {
+                "all backups are dated in the future; correct the first machine's clock, or select one with --from"
+            }
+            Undecided::SeveralClusters(newest) => {
+                choices.clear();
+                for backup in newest {
+                    let owner = match self.describe(first, package, backup).await {
+                        Ok(Description { cluster, nodes, .. }) => {
+                            cluster_with_nodes(&cluster, &nodes)
+                        }
+                        Err(_) => "failed to open it with this passphrase".into(),
+                    };
+                    choices.push(format!("--from {} ({owner})", file_name(&backup.path)));
+                }
+                "the location has the backups of several clusters; select the newest of one"
+            }
+        };
+        Error::msg(format!("{problem}:\n  {}", choices.join("\n  ")))
     }
 
     fn context_name(&self, first: &Machine, record: &RestoreRecord) -> Result<String> {
@@ -239,14 +295,24 @@ impl Restore<'_> {
             }
         }
         let machines_flag = format!("--machines={}", nodes.join(","));
-        let mut command = vec!["rkube", "backup", "restore", "--json", &machines_flag];
-        if record.is_rehearsal {
-            command.push("--rehearse");
+        // The record has the user's choice of the cluster and the date.
+        let cluster_flag = format!("--cluster={}", record.description.cluster);
+        let mut command =
+            vec!["rkube", "backup", "restore", "--json", &machines_flag, &cluster_flag];
+        for (flag, is_set) in [
+            ("--allow-future-date", self.args.from.is_some()),
+            ("--rehearse", record.is_rehearsal),
+            ("--allow-egress", record.permits.egress),
+            ("--allow-schedules", record.permits.schedules),
+        ] {
+            if is_set {
+                command.push(flag);
+            }
         }
         command.extend(["--", &record.backup]);
         let script = machine.command_in(&package.unpacked_dir(), &command);
         let output = self.access.run(machine, &script).await?;
-        record.omissions = machine.parse(&output)?;
+        record.changes = machine.parse(&output)?;
         machine.write_restore_record(record).await
     }
 
@@ -260,7 +326,7 @@ impl Restore<'_> {
         self.args.cluster.context.select(self.ctx, site, &name).await?;
         let has_all_images = data::restore_images(site, &self.access, report).await?;
         admit_pods(site).await?;
-        data::restore_volumes(site, record, report).await?;
+        data::restore_volumes(site, report).await?;
         if record.is_rehearsal {
             return Ok(());
         }
@@ -309,6 +375,16 @@ impl Restore<'_> {
         }
         Ok(())
     }
+}
+
+/// The packages select the backup, hold its Jobs and isolate a rehearsal.
+fn check_releases(joiners: &[Joiner], packages: &[Staged]) -> Result<()> {
+    let machines = joiners.iter().zip(packages).map(|(joiner, package)| release::Machine {
+        name: format!("the package for {}", joiner.machine.name()),
+        release: Release::of_version(&package.version),
+    });
+    release::require(Release::V0_4, "restoring a cluster", machines)
+        .map_err(|outdated| Error::msg(outdated.to_string()))
 }
 
 /// The rules of the version that each machine is about to run. It may have no rkube yet, or another version.

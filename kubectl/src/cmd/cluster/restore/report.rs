@@ -12,18 +12,21 @@ pub struct Report {
     failures: Vec<Omission>,
     /// What is left out by design.
     omissions: Vec<Omission>,
+    /// What starts only when the user releases it.
+    held: Vec<Omission>,
 }
 
 impl Report {
     /// `typed` has the user's flags for the members.
     pub fn new(record: &RestoreRecord, rules: &SettingRules, typed: &[String]) -> Self {
         let backup = &record.description;
-        let mut omissions = record.omissions.clone();
+        let mut omissions = record.changes.omissions.clone();
         omissions.extend(settings::omissions(&backup.settings, rules, typed));
         Report {
             restored: vec![format!("the objects, from {:.0}", backup.created)],
             failures: Vec::new(),
             omissions,
+            held: record.changes.held.clone(),
         }
     }
 
@@ -47,6 +50,7 @@ impl Report {
         for (heading, lines) in [
             ("Restored", self.restored),
             ("Not restored", lines(&self.omissions)),
+            ("Waiting for you", lines(&self.held)),
             ("Failed", lines(&self.failures)),
         ] {
             if !lines.is_empty() {
