@@ -44,6 +44,8 @@ const CAUSING_FIELDS: &[(&str, &[&str])] = &[
     ("BackupOverdue", &[]),
     ("BackupProblem", &[]),
     ("BackupUnverified", &[]),
+    ("BackupsLost", &[]),
+    ("BackupsUnreachable", &[]),
     ("BackupsStopped", &[]),
     ("VolumeNodeDeleted", &[]),
     ("VolumeDiverged", &[]),

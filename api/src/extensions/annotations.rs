@@ -64,6 +64,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/standby.v1",             "PersistentVolume",                        &[Storage],           DurableStatus),
     row("rkube.dev/previous-node",          "PersistentVolume",                        &[Storage],           DurableStatus),
     row("rkube.dev/stale-copies",           "PersistentVolume",                        &[Storage],           DurableStatus),
+    row("rkube.dev/owner.v1",               "PersistentVolume",                        &[Storage],           Status),
     row("rkube.dev/operation",              "PersistentVolume",                        &[Storage],           Status),
     row("rkube.dev/switching",              "PersistentVolume",                        &[Storage],           Status),
     row("rkube.dev/decision.v1",            "Lease",                                   &[Storage],           Status),
