@@ -55,8 +55,14 @@ fn permissions(
         _ => claim,
     };
     // The names become parts of API paths and of a repository's location.
-    let needs_names =
-        !matches!(action, Action::List | Action::ListUnclaimed | Action::CheckLocation);
+    let needs_names = !matches!(
+        action,
+        Action::List
+            | Action::ListUnclaimed
+            | Action::ListDeleted
+            | Action::Purge(_)
+            | Action::CheckLocation
+    );
     for name in [namespace, claim, source] {
         if escape(name) != *name || name.starts_with('.') || name.is_empty() && needs_names {
             return Err(ApiError::bad_request(format!("invalid name {name:?}")));
@@ -76,10 +82,11 @@ fn permissions(
     let stop = may("delete", "pods", "");
     Ok(match action {
         Action::List => vec![may("list", CLAIMS, ""), may("list", "pods", "")],
-        Action::Backups | Action::ListPrevious | Action::ListUnclaimed => {
+        Action::Backups | Action::ListPrevious | Action::ListUnclaimed | Action::ListDeleted => {
             vec![may("list", CLAIMS, "")]
         }
-        Action::Backup => vec![write, stop],
+        Action::Purge(_) => vec![may("list", CLAIMS, ""), may("delete", CLAIMS, "")],
+        Action::Backup | Action::AcceptLoss => vec![write, stop],
         // Its errors name files.
         Action::Verify(_) => vec![read, write, mount],
         Action::CheckLocation => {
@@ -87,6 +94,10 @@ fn permissions(
         }
         Action::Replace(Source::BackupSet { with, .. } | Source::PreviousSet { with, .. }) => {
             let others = with.iter().map(|other| may("patch", CLAIMS, other));
+            [read, write, mount, stop].into_iter().chain(others).collect()
+        }
+        Action::Replace(Source::Deleted { with, .. }) => {
+            let others = with.keys().map(|other| may("patch", CLAIMS, other));
             [read, write, mount, stop].into_iter().chain(others).collect()
         }
         Action::Export

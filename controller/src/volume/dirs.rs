@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use http::{Method, Request, StatusCode};
 use kube::client::Body;
+use rkube_api::extensions::deletion::DeletedClaim;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::{fmt, time::Duration};
@@ -62,8 +63,13 @@ pub trait VolumeDirs: Send + Sync + 'static {
     /// Expands a volume. Fails if the node does not have it, because an empty one would hide the loss of its data.
     async fn expand(&self, node: &str, volume: &str, bytes: i64) -> Result<(), NodeError>;
 
-    /// Removes a directory with its contents.
-    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError>;
+    /// Removes a directory. With `kept_for`, the node keeps the contents for a day, as the data of that claim.
+    async fn remove(
+        &self,
+        node: &str,
+        volume: &str,
+        kept_for: Option<&DeletedClaim>,
+    ) -> Result<(), NodeError>;
 }
 
 /// A client for the agents on the nodes.
@@ -142,8 +148,14 @@ impl VolumeDirs for Agents {
         self.send(Method::PATCH, node, volume, body.into_bytes()).await.map(drop)
     }
 
-    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
-        self.send(Method::DELETE, node, volume, Vec::new()).await.map(drop)
+    async fn remove(
+        &self,
+        node: &str,
+        volume: &str,
+        kept_for: Option<&DeletedClaim>,
+    ) -> Result<(), NodeError> {
+        let body = kept_for.map(|claim| json!(claim).to_string()).unwrap_or_default();
+        self.send(Method::DELETE, node, volume, body.into_bytes()).await.map(drop)
     }
 }
 

@@ -16,22 +16,20 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use rkube_api::claims::{
-    BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONED_BY, PROVISIONER, SELECTED_NODE, affinity_to,
-    capacity, class_of_claim, is_block, is_built_in, is_ephemeral, is_unlimited, requested,
-    volume_name,
+    BIND_COMPLETED, LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE, capacity, class_of_claim,
+    is_block, is_built_in, is_ephemeral, is_unlimited, requested, volume_name,
 };
-use rkube_api::extensions::standby::{Policy, ROLES, Roles};
+use rkube_api::extensions::standby::Policy;
 use rkube_api::object::typed::{annotation, find_annotation, is_node_unreachable};
 use rkube_runtime::{EventType, Plan, Reconcile};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
 pub(super) use rkube_api::claims::LOCAL_NODE as NODE;
+pub(super) use rkube_api::extensions::provisioning::VOLUME_FINALIZER;
 
 /// The finalizer that keeps a claim until its directory has a PersistentVolume.
 pub(super) const CLAIM_FINALIZER: &str = "local.rkube.io/folder";
-/// The finalizer that keeps a volume until its directory is removed; the name is upstream's.
-pub(super) const VOLUME_FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
 /// A claim with its class, volume and node.
 #[derive(Clone, Debug)]
@@ -213,38 +211,6 @@ pub(super) fn provisioned_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", uid(&claim.metadata))
 }
 
-/// The PersistentVolume for a directory on a node.
-pub(super) fn volume_of(
-    claim: &PersistentVolumeClaim,
-    class: &StorageClass,
-    node: &Node,
-    path: &str,
-) -> Result<PersistentVolume, serde_json::Error> {
-    let node_name = name(&node.metadata);
-    let spec = claim.spec.as_ref();
-    let mut annotations = json!({PROVISIONED_BY: LOCAL_PROVISIONER, NODE: node_name});
-    if let Some(policy) = Policy::of(class) {
-        annotations[ROLES] = Roles::new(node_name, policy).text().into();
-    }
-    serde_json::from_value(json!({
-        "metadata": {
-            "name": provisioned_name(claim),
-            "annotations": annotations,
-            "finalizers": [VOLUME_FINALIZER],
-        },
-        "spec": {
-            "accessModes": spec.and_then(|spec| spec.access_modes.as_ref()),
-            "capacity": {"storage": requested(claim).map(|size| size.to_string())},
-            "claimRef": super::volumes::reference_to(claim),
-            "local": {"path": path},
-            "nodeAffinity": affinity_to(&node.metadata),
-            "persistentVolumeReclaimPolicy": class.reclaim_policy,
-            "storageClassName": class_of_claim(claim),
-            "volumeMode": if is_block(claim) { "Block" } else { "Filesystem" },
-        },
-    }))
-}
-
 /// Expands the volume of a claim that requests more than its capacity.
 fn grow(view: &View, now: Timestamp) -> Vec<Action> {
     let Some(volume) = view.volume.as_ref().filter(|v| is_built_in(v)) else {
@@ -327,6 +293,8 @@ pub(super) fn resize_failed(
 mod tests {
     use super::*;
     use crate::testing::at;
+    use rkube_api::claims::PROVISIONED_BY;
+    use rkube_api::extensions::provisioning::built_in_volume;
     use rkube_api::patch::merge;
 
     fn view(more: Value) -> View {
@@ -357,6 +325,11 @@ mod tests {
     fn requested_from(node: &str, chosen: Option<&str>) -> Value {
         json!({"metadata": {"finalizers": ["other", CLAIM_FINALIZER],
             "annotations": {NODE: node, SELECTED_NODE: chosen}}})
+    }
+
+    fn volume_of(View { claim, class, .. }: &View) -> PersistentVolume {
+        built_in_volume(&provisioned_name(claim), claim, class.as_ref().unwrap(), &node(), "/v")
+            .unwrap()
     }
 
     #[test]
@@ -407,7 +380,7 @@ mod tests {
         assert_eq!(actions(&deselected), [Action::Remove("n0".into()), free.clone()]);
         // The volume already exists.
         let mut made = view(requested_from("n1", Some("n1")));
-        let volume = volume_of(&made.claim, made.class.as_ref().unwrap(), &node(), "/v").unwrap();
+        let volume = volume_of(&made);
         made.volume = Some(Arc::new(volume));
         assert_eq!(actions(&made), std::slice::from_ref(&free));
         moved.claim = view(requested_from("n1,n0", Some("n1"))).claim;
@@ -419,7 +392,7 @@ mod tests {
     fn volume_has_the_claims_volume_mode() {
         for mode in ["Block", "Filesystem"] {
             let view = view(json!({"spec": {"volumeMode": mode}}));
-            let made = volume_of(&view.claim, view.class.as_ref().unwrap(), &node(), "/v").unwrap();
+            let made = volume_of(&view);
             assert_eq!(made.spec.unwrap().volume_mode.as_deref(), Some(mode));
         }
     }

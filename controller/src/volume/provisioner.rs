@@ -14,11 +14,13 @@ use crate::{
 };
 use async_trait::async_trait;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, ResourceQuota},
     storage::v1::StorageClass,
 };
 use kube::api::DeleteParams;
 use rkube_api::claims::{SELECTED_NODE, class_of_claim, find_class, requested, volume_name};
+use rkube_api::extensions::deletion::{DeletedClaim, OWNER, Owner};
+use rkube_api::extensions::provisioning::built_in_volume;
 use rkube_api::object::typed::{find_annotation, is_node_unreachable};
 use rkube_runtime::{
     ActError, Cached, Change, Client, ClientError, Clock, Controller, EventType, ObjectKey, Pod,
@@ -99,6 +101,10 @@ pub(crate) async fn start(ctx: Context) {
     });
     reclaiming
         .feed(&shared.volumes, |change: &Change<PersistentVolume>| vec![change.key.name.clone()]);
+    reclaiming.feed(&shared.claims, |change: &Change<PersistentVolumeClaim>| {
+        let volumes = change.new.iter().map(|claim| volume_name(claim).to_owned());
+        volumes.filter(|volume| !volume.is_empty()).collect()
+    });
     let volumes = shared.volumes.clone();
     reclaiming.feed(&shared.nodes, move |change: &Change<Node>| match &change.new {
         Some(_) => Vec::new(),
@@ -130,8 +136,9 @@ impl Provisioner {
         object: &K,
         node: &str,
         volume: &str,
+        kept_for: Option<&DeletedClaim>,
     ) -> Result<(), ActError> {
-        match self.dirs.remove(node, volume).await {
+        match self.dirs.remove(node, volume, kept_for).await {
             Err(_) if self.is_gone(node).await? => Ok(()),
             Err(error) => {
                 let warning = EventType::Warning;
@@ -141,6 +148,25 @@ impl Provisioner {
             }
             Ok(()) => Ok(()),
         }
+    }
+
+    /// A namespace outlives its claims. So if the claim exists after the namespace was read, that namespace is its own, and
+    /// no later one of the same name.
+    async fn record_owner(&self, volume: &PersistentVolume) -> Result<(), ClientError> {
+        let Some((reference, key)) = claim_of(volume) else { return Ok(()) };
+        let namespace = ObjectKey::cluster(key.namespace.to_string());
+        let namespace = self.client.get_live::<Namespace>(&namespace).await?;
+        let claim = self.client.get_live::<PersistentVolumeClaim>(&key).await?;
+        let Some(claim) = claim.filter(|claim| claim.metadata.uid == reference.uid) else {
+            return Ok(());
+        };
+        let owner = Owner::new(&claim, namespace.and_then(|namespace| namespace.metadata.uid));
+        let patch = if_same_uid(
+            &volume.metadata,
+            json!({"metadata": {"annotations": {OWNER: owner.text()}}}),
+        );
+        let key = ObjectKey::of(&volume.metadata);
+        ignore_not_found(self.client.patch::<PersistentVolume>(&key, patch).await)
     }
 }
 
@@ -208,7 +234,7 @@ impl ProvisionController {
                 };
             }
         };
-        let made = provision::volume_of(claim, class, node, &dir.path)?;
+        let made = built_in_volume(&volume, claim, class, node, &dir.path)?;
         match self.0.client.create(&made).await {
             Ok(_) => {}
             // Created by an earlier attempt whose response was lost.
@@ -298,7 +324,7 @@ impl Controller for ProvisionController {
                     Some(live) if find_annotation(&live.metadata, NODE) == Some(node.as_str()) => {
                         Err(stale_cache_error::<PersistentVolume>(&volume).into())
                     }
-                    _ => self.0.remove(claim, &node, &volume.name).await,
+                    _ => self.0.remove(claim, &node, &volume.name, None).await,
                 }
             }
             provision::Action::ChooseAgain(node) => {
@@ -360,7 +386,9 @@ impl Controller for ReclaimController {
                 let patch = if_same_version(&volume.metadata, patch);
                 ignore_not_found(client.patch::<PersistentVolume>(&key, patch).await)?;
             }
-            reclaim::Action::Delete | reclaim::Action::Remove(_)
+            reclaim::Action::Delete
+            | reclaim::Action::Remove(_)
+            | reclaim::Action::SetAside(..)
                 if !is_unclaimed(client, volume).await? =>
             {
                 return Err(stale_cache_error::<PersistentVolume>(&key).into());
@@ -371,8 +399,12 @@ impl Controller for ReclaimController {
                 ignore_not_found(client.delete::<PersistentVolume>(&key, &params).await)?;
             }
             reclaim::Action::Remove(node) => {
-                self.0.remove(volume, &node, name).await?;
+                self.0.remove(volume, &node, name, None).await?;
             }
+            reclaim::Action::SetAside(node, claim) => {
+                self.0.remove(volume, &node, name, Some(&claim)).await?;
+            }
+            reclaim::Action::RecordOwner => self.0.record_owner(volume).await?,
             reclaim::Action::ConfirmNodeGone(node) | reclaim::Action::WarnNodeGone(node, _)
                 if !self.0.is_gone(&node).await? =>
             {

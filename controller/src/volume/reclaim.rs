@@ -1,9 +1,10 @@
-//! Plans the local provisioner's actions for a released volume.
+//! Plans the local provisioner's actions for a released volume, and records the owner of a bound one.
 //!
 //! The PersistentVolume is deleted first and kept by a finalizer until its directory is removed, because a terminating
-//! volume is never bound again.
+//! volume is never bound again. The node keeps the data for a day; see [`rkube_api::extensions::deletion`].
 
 use super::{
+    claim_of,
     provision::{NODE, VOLUME_FINALIZER},
     volumes::reclaim_policy,
 };
@@ -11,6 +12,7 @@ use crate::common::name;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use rkube_api::claims::{OPERATION, is_built_in};
+use rkube_api::extensions::deletion::{DeletedClaim, Owner};
 use rkube_api::extensions::standby::Roles;
 use rkube_api::object::typed::find_annotation;
 use rkube_runtime::{Plan, Reconcile};
@@ -33,6 +35,10 @@ pub enum Action {
     Patch(Value),
     /// Verify that the volume is unclaimed, then delete it with a resource version precondition.
     Delete,
+    /// Write the present [`Owner`] into the volume.
+    RecordOwner,
+    /// Verify that the volume is unclaimed, then let this node keep its data for a day.
+    SetAside(String, Box<DeletedClaim>),
     /// Verify that the volume is unclaimed, then remove its directory from this node.
     Remove(String),
     /// Verify that this node has been deleted, then record this warning on the claim.
@@ -66,6 +72,7 @@ impl Reconcile for Reconciler {
             "Bound" if !view.has_node => {
                 view.claim.iter().map(|claim| node_gone_warning(volume, claim, node)).collect()
             }
+            "Bound" if has_outdated_owner(view) => vec![Action::RecordOwner],
             "Bound" => Vec::new(),
             // A running backup would otherwise save half-deleted data as the newest state.
             _ if find_annotation(&volume.metadata, OPERATION).is_some() => Vec::new(),
@@ -75,13 +82,13 @@ impl Reconcile for Reconciler {
             }
             _ if is_terminating => {
                 // The primary comes first, because it would create the standby copy again.
-                let own = if view.has_node { Action::Remove } else { Action::ConfirmNodeGone };
+                let own = match DeletedClaim::of(volume) {
+                    _ if !view.has_node => Action::ConfirmNodeGone(node.into()),
+                    Some(claim) => Action::SetAside(node.into(), claim.into()),
+                    None => Action::Remove(node.into()),
+                };
                 let copies = copy_holders(volume).into_iter().map(Action::Remove);
-                [own(node.to_owned())]
-                    .into_iter()
-                    .chain(copies)
-                    .chain([remove_finalizer()])
-                    .collect()
+                [own].into_iter().chain(copies).chain([remove_finalizer()]).collect()
             }
             "Released" | "Failed" if is_deleted && is_held => vec![Action::Delete],
             "Released" | "Failed" if is_deleted => {
@@ -92,6 +99,15 @@ impl Reconcile for Reconciler {
             _ => Vec::new(),
         })
     }
+}
+
+fn has_outdated_owner(View { volume, claim, .. }: &View) -> bool {
+    let Some(claim) = claim else { return false };
+    let is_bound =
+        claim_of(volume).is_some_and(|(reference, _)| reference.uid == claim.metadata.uid);
+    let is_current =
+        |recorded: Owner| Owner::new(claim, recorded.namespace_uid.clone()) == recorded;
+    is_bound && !Owner::of(volume).is_some_and(is_current)
 }
 
 /// The other nodes that may have a copy of the volume.
@@ -140,6 +156,7 @@ mod tests {
     use super::*;
     use crate::testing::at;
     use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONED_BY};
+    use rkube_api::extensions::deletion::OWNER;
 
     fn view(phase: &str, policy: &str, is_terminating: bool, has_node: bool) -> View {
         let volume = json!({
@@ -152,6 +169,36 @@ mod tests {
             volume: serde_json::from_value(volume).unwrap(),
             claim: serde_json::from_value(claim).unwrap(),
             has_node,
+        }
+    }
+
+    #[test]
+    fn owner_is_recorded_and_decides_whether_the_data_is_kept() {
+        for (purpose, is_kept) in [("named", true), ("anonymous", false)] {
+            let labels = json!({"compose.rkube.dev/volume": purpose});
+            let claim =
+                json!({"metadata": {"name": "c", "namespace": "n", "uid": "u", "labels": labels}});
+            let claim: Arc<PersistentVolumeClaim> = serde_json::from_value(claim).unwrap();
+            let actions = |mut view: View, owner: Option<&Owner>| {
+                let mut volume = json!(view.volume);
+                volume["spec"]["capacity"] = json!({"storage": "1Gi"});
+                volume["spec"]["claimRef"] = json!({"namespace": "n", "name": "c", "uid": "u"});
+                volume["metadata"]["annotations"][OWNER] =
+                    owner.map(Owner::text).unwrap_or_default().into();
+                view.volume = serde_json::from_value(volume).unwrap();
+                view.claim = Some(claim.clone());
+                Reconciler.reconcile(&view, at(0)).actions
+            };
+            let owner = Owner::new(&claim, Some("namespace".into()));
+            let relabelled = Owner { labels: Default::default(), ..owner.clone() };
+            let bound = view("Bound", "Delete", false, true);
+            assert_eq!(actions(bound.clone(), None), [Action::RecordOwner]);
+            assert_eq!(actions(bound.clone(), Some(&relabelled)), [Action::RecordOwner]);
+            assert_eq!(actions(bound, Some(&owner)), []);
+            let released = actions(view("Released", "Delete", true, true), Some(&owner));
+            let is_set_aside =
+                matches!(&released[0], Action::SetAside(_, kept) if kept.owner == owner);
+            assert_eq!(is_set_aside, is_kept, "{released:?}");
         }
     }
 

@@ -17,6 +17,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use parking_lot::Mutex;
+use rkube_api::extensions::deletion::DeletedClaim;
 use rkube_runtime::{Caches, Client, ManualClock, Metrics, Recorder, Store, Stored};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, sync::Arc};
@@ -83,7 +84,12 @@ impl VolumeDirs for Disks {
         if self.loses(node) || !exists { Err(no_response()) } else { Ok(()) }
     }
 
-    async fn remove(&self, node: &str, volume: &str) -> Result<(), NodeError> {
+    async fn remove(
+        &self,
+        node: &str,
+        volume: &str,
+        kept_for: Option<&DeletedClaim>,
+    ) -> Result<(), NodeError> {
         if self.loses(node) {
             return Err(no_response());
         }
@@ -93,6 +99,7 @@ impl VolumeDirs for Disks {
         let is_its =
             there.is_some_and(|v| v["spec"]["local"]["path"] == format!("/{node}/{volume}"));
         assert!(!(had && held && is_its), "data of a claim is gone: {}", dump_history(&self.model));
+        assert!(!is_its || kept_for.is_some(), "data is not kept: {}", dump_history(&self.model));
         if self.loses(node) { Err(no_response()) } else { Ok(()) }
     }
 }

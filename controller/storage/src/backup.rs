@@ -15,6 +15,7 @@
 //!   reads the repositories, through [`crate::catalog`].
 
 use crate::cluster::{ClaimId, Cluster, describe};
+use crate::coverage::{self, Findings};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
 use crate::node::Node;
 use crate::operation::Operation;
@@ -25,7 +26,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use rkube_runtime::EventType;
 use rkube_wire::volumes::settings::Settings;
-use rkube_wire::volumes::tasks::{Saved, Snapshot, Subject, Target, Task};
+use rkube_wire::volumes::tasks::{BackupReport, Snapshot, Subject, Target, Task};
 use rkube_wire::volumes::{COMMAND, Failure, Mode, STATUS, Status, Template};
 use serde_json::json;
 use std::time::Duration;
@@ -89,7 +90,7 @@ pub async fn create(cluster: &Cluster, inventory: &Inventory, name: &str) -> Res
             .context("the backup took more than a day")?
     };
     match operation.run(work).await {
-        Ok(saved) => backup.record_success(saved).await,
+        Ok(reports) => backup.record_success(reports).await,
         Err(error) => {
             ensure!(!cluster.is_cancelled(), "the backup was cancelled");
             backup.record_failure(&describe(&error)).await?;
@@ -112,6 +113,10 @@ pub fn shortened(message: &str) -> String {
 }
 
 impl SetBackup<'_> {
+    fn is_scheduled(&self) -> bool {
+        !self.cluster.has_user()
+    }
+
     fn companions(&self, local: LocalClaim) -> Vec<String> {
         let names = self.set.iter().map(|member| member.name());
         names.filter(|name| *name != local.name()).map(String::from).collect()
@@ -136,17 +141,17 @@ impl SetBackup<'_> {
         }
     }
 
-    async fn save(&self) -> Result<Vec<Saved>> {
+    async fn save(&self) -> Result<Vec<BackupReport>> {
         let cluster = self.cluster;
         ensure!(!self.settings.is_inherited_by(&cluster.id()), INHERITED);
         let mut node = Node::connect(cluster, self.requested.node()).await?;
         let start = Timestamp::now();
         let targets = self.set.iter().map(|local| self.target(*local, start)).collect();
         let task =
-            Task::Backup { targets, scheduled: !cluster.has_user(), keep: self.settings.keep };
-        let mut saved: Vec<Saved> = node.run(task).await?;
-        ensure!(saved.len() == self.set.len(), "node {} did not report every volume", node.name);
-        for saved in &mut saved {
+            Task::Backup { targets, scheduled: self.is_scheduled(), keep: self.settings.keep };
+        let mut reports: Vec<BackupReport> = node.run(task).await?;
+        ensure!(reports.len() == self.set.len(), "node {} did not report every volume", node.name);
+        for BackupReport { saved, .. } in &mut reports {
             // An earlier agent uses its own clock. If that is wrong, the backup would be due again at once.
             saved.time = saved.time.max(start).min(Timestamp::now());
             saved.problem = saved.problem.as_deref().map(shortened);
@@ -154,20 +159,36 @@ impl SetBackup<'_> {
         for warning in &node.warnings {
             cluster.event(self.requested.claim, EventType::Warning, "BackupWarning", warning);
         }
-        Ok(saved)
+        Ok(reports)
     }
 
     /// Returns a line for each claim.
-    async fn record_success(&self, saved: Vec<Saved>) -> Result<Vec<String>> {
+    async fn record_success(&self, reports: Vec<BackupReport>) -> Result<Vec<String>> {
         let mut lines = Vec::new();
-        for (local, saved) in self.set.iter().zip(saved) {
+        let mut warnings = Vec::new();
+        for (local, report) in self.set.iter().zip(reports) {
+            let before = status_at(local.claim, &self.settings.destination());
+            let findings = Findings::of(&report, &before, self.is_scheduled(), &self.settings);
+            let saved = report.saved;
             let change = |status: &mut Status| {
+                if let Some(findings) = &findings {
+                    findings.apply(status, &self.settings);
+                    status.listed = Some(saved.time);
+                }
+                status.listing_failure = None;
                 status.last = Some(saved.clone());
                 status.failure = None;
                 status.companions = self.companions(*local);
             };
             update_status(self.cluster, &self.settings, local.claim, change).await?;
             lines.push(format!("persistentvolumeclaim/{} backed up as {}", local.name(), saved.id));
+            if let Some(loss) = findings.and_then(|findings| findings.loss) {
+                coverage::report_loss(self.cluster, local.claim, &loss);
+                warnings.push(format!("claim {}: {}", local.name(), loss.message));
+            }
+        }
+        for warning in warnings {
+            self.cluster.warn(warning).await?;
         }
         Ok(lines)
     }

@@ -5,7 +5,7 @@ use crate::generation::foreign_writer;
 use crate::inventory::{Inventory, LocalClaim, mode};
 use crate::node::Node;
 use crate::schedule::MAX_CLOCK_SKEW;
-use crate::settings;
+use crate::{coverage, settings};
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use rkube_wire::volumes::settings::Settings;
@@ -63,13 +63,21 @@ impl<'a> Catalog<'a> {
     }
 
     async fn read(&self, claim: &str, uid: &str) -> Result<Vec<Part>> {
-        let task = Task::Snapshots(self.repository(claim, uid));
-        let snapshots: Vec<Snapshot> = self.connect(claim).await?.run(task).await?;
+        let repository = self.repository(claim, uid);
+        let mut node = self.connect(claim).await?;
+        let owner = self.inventory.find_claim(claim).filter(|owner| ClaimId::of(owner).uid == uid);
+        let snapshots: Vec<Snapshot> = match owner {
+            Some(owner) => {
+                coverage::observe(self.cluster, &self.settings, owner, &mut node, &repository)
+                    .await?
+            }
+            None => node.run(Task::Snapshots(repository)).await?,
+        };
         let part = |snapshot: &Snapshot| Part {
             claim: claim.into(),
             snapshot: snapshot.clone(),
             backup: Backup {
-                id: snapshot.id.chars().take(8).collect(),
+                id: snapshot.short_id(),
                 time: snapshot.time,
                 scheduled: snapshot.is_scheduled(),
                 claim_uid: uid.into(),

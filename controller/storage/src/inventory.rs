@@ -195,6 +195,11 @@ impl Inventory {
         })
     }
 
+    /// Whether it has the claims of a namespace.
+    pub fn covers(&self, namespace: &str) -> bool {
+        self.namespace.is_empty() || self.namespace == namespace
+    }
+
     pub fn find_claim(&self, name: &str) -> Option<&PersistentVolumeClaim> {
         self.claims.iter().find(|claim| ClaimId::of(claim).name == name)
     }
@@ -222,6 +227,17 @@ impl Inventory {
 
     pub fn local(&self, name: &str) -> Result<LocalClaim<'_>> {
         self.classify(self.claim(name)?).map_err(|kind| anyhow!("claim {name} is {kind}"))
+    }
+
+    /// Like [`Self::local`], but also accepts a built-in block volume, whose data can be replaced only as a whole.
+    pub fn built_in(&self, name: &str) -> Result<LocalClaim<'_>> {
+        let claim = self.claim(name)?;
+        match (self.classify(claim), self.volume_of(claim)) {
+            (Err(NotLocal::Block), Some(volume)) if claims::is_built_in(volume) => {
+                Ok(LocalClaim { claim, volume })
+            }
+            _ => self.local(name),
+        }
     }
 
     pub fn locals(&self) -> impl Iterator<Item = LocalClaim<'_>> {

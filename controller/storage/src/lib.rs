@@ -8,6 +8,8 @@ mod catalog;
 mod cluster;
 mod convert;
 mod copier;
+mod coverage;
+mod deleted;
 mod generation;
 mod inventory;
 mod janitor;

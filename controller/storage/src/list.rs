@@ -77,7 +77,7 @@ fn of_claim(
         unreadable: false,
         lost: node.is_some_and(|node| !inventory.has_node(node)),
         last_backup: status.last_time(),
-        problem: status.verification.failure().or(status.problem()).map(String::from),
+        problem: status.defect().map(String::from),
         last_verified: status.verification.verified,
         failure: status.failure.map(|failure| failure.message),
         not_covered,

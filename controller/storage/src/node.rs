@@ -1,12 +1,18 @@
 //! A connection over which a node executes tasks.
 
 use crate::cluster::Cluster;
+use crate::inventory::Inventory;
 use crate::member::ConnectError;
 use anyhow::{Context, Result};
+use futures::StreamExt;
 use rkube_streaming::link::{Frame, Receiver, Sender};
 use rkube_wire::volumes::tasks::Task;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::time::Duration;
+
+const MAX_QUERIES: usize = 8;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The connection closes when this is dropped, or when a task fails. The node then ends its work, and discards the
 /// replacements that were not activated.
@@ -48,6 +54,22 @@ pub async fn query<T: DeserializeOwned>(
         Err(error) if error.is::<Outdated>() => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Runs a query for each node that is ready, and returns the results with the nodes' names.
+pub async fn on_ready_nodes<'a, T, F: Future<Output = Result<T>>>(
+    inventory: &'a Inventory,
+    query: impl Fn(&'a str) -> F,
+) -> Vec<(&'a str, Result<T>)> {
+    let mut queries = Vec::new();
+    for node in inventory.nodes.keys().filter(|node| inventory.is_ready(node)) {
+        let response = query(node);
+        queries.push(async move {
+            let result = tokio::time::timeout(QUERY_TIMEOUT, response).await;
+            (node.as_str(), result.context("timed out").flatten())
+        });
+    }
+    futures::stream::iter(queries).buffered(MAX_QUERIES).collect().await
 }
 
 impl<'a> Node<'a> {

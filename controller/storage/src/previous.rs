@@ -4,16 +4,11 @@ use crate::cluster::{Cluster, describe};
 use crate::inventory::{Inventory, LocalClaim};
 use crate::node;
 use anyhow::{Context, Result};
-use futures::StreamExt;
 use jiff::Timestamp;
 use rkube_wire::volumes::tasks::Task;
 use rkube_wire::volumes::{Backup, Counterpart};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Duration;
-
-const MAX_QUERIES: usize = 8;
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The previous data of claims that belong together, on one node.
 pub struct PreviousSet {
@@ -26,12 +21,17 @@ pub struct PreviousSet {
     pub lacks: Vec<String>,
 }
 
+/// Identifies the data that a node has set aside at a time. It looks like the ID of a backup, and need only be stable between
+/// a list and a restore.
+pub fn id_of(node: &str, time: Timestamp) -> String {
+    let mut hasher = DefaultHasher::new();
+    (node, time).hash(&mut hasher);
+    format!("{:08x}", hasher.finish() >> 32)
+}
+
 impl PreviousSet {
-    /// It looks like the ID of a backup. It need only be stable between a list and a restore.
     pub fn id(&self) -> String {
-        let mut hasher = DefaultHasher::new();
-        (&self.node, self.time).hash(&mut hasher);
-        format!("{:08x}", hasher.finish() >> 32)
+        id_of(&self.node, self.time)
     }
 }
 
@@ -83,16 +83,8 @@ pub async fn sets(
     inventory: &Inventory,
     requested: LocalClaim<'_>,
 ) -> Result<Vec<PreviousSet>> {
-    let mut queries = Vec::new();
-    for node in inventory.nodes.keys().filter(|node| inventory.is_ready(node)) {
-        queries.push(async move {
-            let result =
-                tokio::time::timeout(QUERY_TIMEOUT, on_node(cluster, inventory, requested, node))
-                    .await;
-            (node, result.context("timed out").flatten())
-        });
-    }
-    let results: Vec<_> = futures::stream::iter(queries).buffered(MAX_QUERIES).collect().await;
+    let results =
+        node::on_ready_nodes(inventory, |node| on_node(cluster, inventory, requested, node)).await;
     let mut sets = Vec::new();
     for (node, result) in results {
         match result {

@@ -15,6 +15,8 @@
 //! - A user deletes a Node only if its data is lost. Should that machine return, its data is not retired.
 //! - [`crate::selection`] decides which backups the user may read, and which claims the user has agreed to replace.
 
+use crate::backup::shortened;
+use crate::catalog::Part;
 use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
 use crate::node::Node;
@@ -22,7 +24,7 @@ use crate::operation::Outcome;
 use crate::selection::{Content, Selection, select};
 use crate::standby::status;
 use crate::switch::{Budgets, Switch, WAIT_TIMEOUT};
-use crate::{janitor, placement, replacement};
+use crate::{deleted, janitor, placement, replacement};
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -30,7 +32,7 @@ use kube::ResourceExt;
 use rkube_api::claims::{self, LOCAL_PROVISIONER, SELECTED_NODE};
 use rkube_api::quantity::Quantity;
 use rkube_runtime::EventType;
-use rkube_streaming::link::Receiver;
+use rkube_streaming::link::{Lost, Receiver};
 use rkube_wire::volumes::tasks::{Snapshot, Task};
 use rkube_wire::volumes::{Mode, Restored, STATUS, Source, Status};
 use serde_json::json;
@@ -74,13 +76,13 @@ pub async fn replace(
     let inventory = &Inventory::read(cluster, &inventory.namespace).await?;
     let mut items = Vec::new();
     for (claim, content) in &selection.contents {
-        items.push(Item {
-            local: inventory.local(claim)?,
-            content,
-            is_new: provisioned.contains(claim),
-        });
+        let local = match content {
+            Content::Deleted(_) => inventory.built_in(claim)?,
+            _ => inventory.local(claim)?,
+        };
+        items.push(Item { local, content, is_new: provisioned.contains(claim) });
     }
-    let requested = inventory.local(name)?;
+    let requested = inventory.built_in(name)?;
     let origin = find_origin(cluster, inventory, requested, &mut items).await?;
     let node = match &selection.node {
         Some(node) => node,
@@ -189,8 +191,14 @@ async fn provision(
     let bound = selection.contents.keys().find_map(|name| inventory.local(name).ok());
     let mut common_node = bound.map(LocalClaim::node).filter(|node| inventory.has_node(node));
     let mut provisioned = BTreeSet::new();
-    for name in selection.contents.keys() {
+    for (name, content) in &selection.contents {
         let claim = inventory.claim(name)?;
+        if let (Content::Deleted(data), Some(node)) = (content, &selection.node)
+            && deleted::bind(cluster, inventory, claim, node, data).await?
+        {
+            provisioned.insert(name.clone());
+            continue;
+        }
         let is_waiting = claims::volume_name(claim).is_empty();
         if !is_waiting || inventory.class(claim)?.provisioner != LOCAL_PROVISIONER {
             continue;
@@ -253,7 +261,11 @@ impl Item<'_> {
             backup_time: part.backup.time,
         };
         let annotation = |latest: &PersistentVolumeClaim| {
-            json!(Status { restored: Some(restored.clone()), ..backup_status(latest) }).to_string()
+            let mut status = Status { restored: Some(restored.clone()), ..backup_status(latest) };
+            if status.last.as_ref().is_some_and(|last| last.id == part.backup.id) {
+                status.verification.restore_failure = None;
+            }
+            json!(status).to_string()
         };
         let result = cluster.annotate(ClaimId::of(self.local.claim), STATUS, annotation).await;
         let Err(error) = result else { return Ok(()) };
@@ -289,6 +301,9 @@ impl Item<'_> {
                 format!("restored from backup {} of {:.0}", part.backup.id, part.backup.time)
             }
             Content::Previous(_) => "restored from its previous data".into(),
+            Content::Deleted(data) => {
+                format!("restored from the volume that was deleted at {:.0}", data.time)
+            }
             Content::Archive => "imported".into(),
         }
     }
@@ -380,6 +395,37 @@ impl Restore<'_> {
         })
     }
 
+    /// Notes on the claim that owns a backup that it could not be restored.
+    async fn record_failure(&self, part: &Part, error: &anyhow::Error) -> Result<()> {
+        let backup = &part.backup;
+        // A broken connection proves nothing about the backup.
+        if error.is::<Lost>() || backup.other_cluster.is_some() {
+            return Ok(());
+        }
+        let failure = format!(
+            "backup {} of {:.0} could not be restored: {}",
+            backup.id,
+            backup.time,
+            describe(error)
+        );
+        let annotation = |latest: &PersistentVolumeClaim| {
+            let mut status = backup_status(latest);
+            status.verification.restore_failure = Some(shortened(&failure));
+            json!(status).to_string()
+        };
+        let owner = ClaimId {
+            namespace: &self.inventory.namespace,
+            name: &part.claim,
+            uid: &backup.claim_uid,
+        };
+        let Err(error) = self.cluster.annotate(owner, STATUS, annotation).await else {
+            return Ok(());
+        };
+        self.cluster
+            .warn(format!("failed to record the failed restore: {}", describe(&error)))
+            .await
+    }
+
     async fn fill(
         &self,
         item: &Item<'_>,
@@ -404,7 +450,17 @@ impl Restore<'_> {
                 target.run::<()>(replacement::prepare(local, limit, had_small_blocks)).await?;
                 let repository = repository.clone();
                 let id = part.backup.id.clone();
-                target.run(Task::Restore { volume, repository, id }).await
+                let result = target.run(Task::Restore { volume, repository, id }).await;
+                if let Err(error) = &result {
+                    self.record_failure(part, error).await?;
+                }
+                result
+            }
+            Content::Deleted(data) => {
+                let deleted = data.volume.clone();
+                target
+                    .run(Task::RecallDeleted { volume, bytes: limit, deleted, time: data.time })
+                    .await
             }
             Content::Archive => {
                 target.run::<()>(replacement::prepare(local, limit, has_small_blocks)).await?;

@@ -1,10 +1,10 @@
-//! Starts the backups and the verifications that are due, one at a time on each node.
+//! Starts the backups, the listings and the verifications that are due, one at a time on each node.
 
 use crate::backup::{self, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
 use crate::metrics::ClaimMetrics;
-use crate::{settings, verify};
+use crate::{coverage, settings, verify};
 use async_trait::async_trait;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -85,6 +85,8 @@ struct View {
     schedule: Option<Schedule>,
     /// The time between two parts of a verification.
     part_interval: Option<SignedDuration>,
+    /// Whether the settings are those of an ancestor, which still deletes its own backups.
+    is_inherited: bool,
 }
 
 /// Each has the index of a claim. A backup precedes a verification that is due at the same time.
@@ -92,6 +94,7 @@ struct View {
 enum Action {
     UpdateStatus(usize),
     Backup(usize),
+    List(usize),
     Verify(usize),
 }
 
@@ -122,6 +125,12 @@ impl View {
         status
     }
 
+    /// `planned` is a result of [`Self::planned`].
+    fn listing_due(&self, planned: &Status, now: Timestamp) -> Option<Timestamp> {
+        let gets_backups = planned.due.is_some() && !self.is_inherited;
+        if gets_backups { coverage::listing_due(planned, now) } else { None }
+    }
+
     fn with_next_backup(&self, claim: &PersistentVolumeClaim, now: Timestamp) -> Status {
         let is_excluded = mode(claim) == Mode::None;
         let schedule = match &self.schedule {
@@ -138,6 +147,11 @@ impl View {
             && is_plausible(failure.time)
         {
             on_schedule_or_after(failure.time, retry_delay(failure.count))
+        } else if let Some(loss) = &status.loss
+            && is_plausible(loss.time)
+            && status.last_time() < Some(loss.time)
+        {
+            Some(loss.time)
         } else if let Some(last) = status.last_time()
             && is_plausible(last)
         {
@@ -165,6 +179,7 @@ impl Reconcile for Reconciler {
                 plan.push(Action::UpdateStatus(index));
             }
             attempts.extend(planned.due.map(|due| (due, Action::Backup(index))));
+            attempts.extend(view.listing_due(&planned, now).map(|due| (due, Action::List(index))));
             attempts.extend(planned.verification.due.map(|due| (due, Action::Verify(index))));
         }
         if let Some((due, action)) = attempts.into_iter().min() {
@@ -201,7 +216,13 @@ impl Controller for Scheduler {
         let part_interval = if is_inherited { None } else { verify::part_interval(&settings) };
         let schedule =
             settings.schedule.as_ref().and_then(|text| Schedule::parse(text, TimeZone::UTC).ok());
-        Some(View { claims, destination: settings.destination(), schedule, part_interval })
+        Some(View {
+            claims,
+            destination: settings.destination(),
+            schedule,
+            part_interval,
+            is_inherited,
+        })
     }
 
     async fn act(&self, _node: &String, view: &View, action: Action) -> Result<(), ActError> {
@@ -219,6 +240,14 @@ impl Controller for Scheduler {
                     let inventory = Inventory::cached(&self.caches, namespace);
                     backup::create(&self.cluster, &inventory, name).await?;
                     tracing::info!(namespace, claim = name, "backed up volume");
+                }
+            }
+            Action::List(index) => {
+                let ClaimId { namespace, name, .. } = ClaimId::of(&view.claims[index]);
+                let claim = self.cluster.claims(namespace).get(name).await?;
+                if view.listing_due(&view.planned(&claim, now), now).is_some_and(|due| due <= now) {
+                    let inventory = Inventory::cached(&self.caches, namespace);
+                    coverage::list_on_schedule(&self.cluster, &inventory, name).await?;
                 }
             }
             Action::Verify(index) => {
@@ -249,11 +278,23 @@ mod tests {
     fn next_attempt_follows_the_schedule_the_failures_and_the_destination() {
         let at = |time: &str| format!("2026-01-01T{time}:00Z").parse::<Timestamp>().unwrap();
         let schedule = Schedule::parse("0 */12 * * *", TimeZone::UTC).ok();
-        let view =
-            View { claims: Vec::new(), destination: "here".into(), schedule, part_interval: None };
+        let view = View {
+            claims: Vec::new(),
+            destination: "here".into(),
+            schedule,
+            part_interval: None,
+            is_inherited: false,
+        };
         let saved = |uid, to, time| json!({"uid": uid, "destination": to, "last": {"id": "1", "time": time}});
         let failed = |count| json!({"uid": "u", "destination": "here", "failure": {"time": at("09:00"), "count": count, "message": ""}});
+        let lost = |time| {
+            let mut status = saved("u", "here", at("02:00"));
+            status["loss"] = json!({"time": time, "message": ""});
+            status
+        };
         for (mode, status, due) in [
+            ("", lost(at("08:00")), Some("08:00")),
+            ("", lost(at("02:00")), Some("12:00")),
             ("", json!(null), Some("01:10")),
             ("none", saved("u", "here", at("02:00")), None),
             ("", saved("u", "here", at("02:00")), Some("12:00")),

@@ -4,11 +4,12 @@ use crate::catalog::{Catalog, Part, Set};
 use crate::cluster::{Cluster, describe};
 use crate::inventory::Inventory;
 use crate::operation::PREVIOUS_NODE;
-use crate::previous;
 use crate::standby::status;
+use crate::{deleted, previous};
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use kube::ResourceExt;
+use rkube_wire::volumes::deleted::DeletedData;
 use rkube_wire::volumes::tasks::Repository;
 use rkube_wire::volumes::{Backup, Source};
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ pub enum Content {
     },
     /// The previous data of that time, or else the newest.
     Previous(Option<Timestamp>),
+    Deleted(Box<DeletedData>),
     Archive,
 }
 
@@ -30,7 +32,7 @@ pub enum Content {
 pub struct Selection {
     /// By claim.
     pub contents: BTreeMap<String, Content>,
-    /// The node that has the previous data.
+    /// The node that has the previous or deleted data.
     pub node: Option<String>,
 }
 
@@ -73,6 +75,7 @@ pub async fn select(
         Source::BackupIfLost => newest_set(cluster, inventory, name).await,
         Source::Previous => newest_previous(cluster, inventory, name).await,
         Source::PreviousSet { id, with } => previous_set(cluster, inventory, name, id, with).await,
+        Source::Deleted { id, with } => deleted::select(cluster, inventory, name, id, with).await,
     }
 }
 

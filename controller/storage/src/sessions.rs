@@ -4,7 +4,9 @@ use crate::cluster::{Cluster, User, describe};
 use crate::inventory::Inventory;
 use crate::member::Session;
 use crate::standby::{diverged, opening, promote};
-use crate::{backup, catalog, convert, list, previous, relocate, restore, verify};
+use crate::{
+    backup, catalog, convert, coverage, deleted, list, previous, relocate, restore, verify,
+};
 use anyhow::{Result, anyhow};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -69,6 +71,9 @@ async fn execute(cluster: &Cluster, request: Request, from_user: &mut Receiver) 
         Action::Backups => json!(catalog::list(cluster, inventory, claim).await?),
         Action::ListPrevious => json!(previous::list(cluster, inventory, claim).await?),
         Action::ListUnclaimed => json!(catalog::unclaimed(cluster, inventory).await?),
+        Action::ListDeleted => json!(deleted::list(cluster, inventory).await?),
+        Action::Purge(ids) => json!(deleted::purge(cluster, inventory, &ids).await?),
+        Action::AcceptLoss => json!(coverage::accept_loss(cluster, inventory, claim).await?),
         Action::Backup => json!(backup::create(cluster, inventory, claim).await?),
         Action::Verify(id) => json!(verify::test_restore(cluster, inventory, claim, id).await?),
         Action::CheckLocation => json!(verify::check_location(cluster, inventory).await?),

@@ -10,7 +10,7 @@ use crate::member::ConnectError;
 use crate::node::{self, Node};
 use crate::operation::Operation;
 use crate::settings;
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Error, Result, bail, ensure};
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use rkube_runtime::EventType;
@@ -53,7 +53,20 @@ pub async fn test_restore(
             .iter()
             .find(|backup| backup.id == *id)
             .with_context(|| format!("claim {name} has no backup {id}"))?,
-        None => newest.with_context(|| format!("claim {name} has no complete backup"))?,
+        None => match newest {
+            Some(newest) => newest,
+            None => {
+                // A status that still has a backup is wrong, for example because a counterpart is missing.
+                let record = |status: &mut Status| {
+                    if status.last.is_some() {
+                        status.verification.restore_failure =
+                            Some("it has no complete backup".into());
+                    }
+                };
+                update_status(cluster, &catalog.settings, local.claim, record).await?;
+                bail!("claim {name} has no complete backup");
+            }
+        },
     };
     if id.is_none()
         && let Some(warning) = warning
@@ -72,9 +85,10 @@ pub async fn test_restore(
         Verdict::Failed(cause) => Err(format!("{described} could not be restored: {cause}")),
     };
     let failure = outcome.as_ref().err();
-    // The status describes the backup on which a recovery would depend.
+    // Only the backup on which a recovery would depend can end a failure.
     let is_newest = newest.is_some_and(|newest| newest.id == backup.id);
-    if is_newest {
+    let is_own_failure = failure.is_some() && backup.other_cluster.is_none();
+    if is_newest || is_own_failure {
         let record = |status: &mut Status| {
             status.verification.restore_failure = failure.map(|failure| shortened(failure));
             if failure.is_none() {

@@ -11,11 +11,12 @@ use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kube::ResourceExt;
+use rkube_api::extensions::deletion::DeletedClaim;
 use rkube_wire::volumes::PROTOCOL;
 use serde::Deserialize;
 
-/// The request body is a small JSON object.
-const MAX_BODY_BYTES: usize = 4096;
+/// The largest body has the labels of a claim, and so is no larger than an object.
+const MAX_BODY_BYTES: usize = 3 << 20;
 
 /// The body of a `PUT` request. That of a `PATCH` has only the size.
 #[derive(Deserialize)]
@@ -34,7 +35,7 @@ struct VolumeRequest {
 }
 
 /// `PUT` creates a volume, `PATCH` expands it, and `DELETE` removes it. `PUT` also expands an existing volume, because
-/// earlier members send nothing else.
+/// earlier members send nothing else. If the body of a `DELETE` has a [`DeletedClaim`], the data stays for a day.
 pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> Response<Body> {
     let shared = shared.clone();
     let name = name.to_owned();
@@ -56,7 +57,13 @@ pub async fn serve(shared: &Shared, name: &str, request: Request<Incoming>) -> R
             };
             tokio::task::spawn_blocking(change).await
         }
-        Method::DELETE => tokio::task::spawn_blocking(move || remove(&shared, &name)).await,
+        Method::DELETE => {
+            let kept_for = match read_deleted_claim(request).await {
+                Ok(claim) => claim,
+                Err(why) => return text(StatusCode::BAD_REQUEST, format!("{why:#}")),
+            };
+            tokio::task::spawn_blocking(move || remove(&shared, &name, kept_for)).await
+        }
         _ => {
             let why = "method not allowed; use PUT, PATCH or DELETE\n";
             return text(StatusCode::METHOD_NOT_ALLOWED, why);
@@ -113,7 +120,21 @@ async fn read(request: Request<Incoming>) -> Result<VolumeRequest> {
     serde_json::from_slice(&body).map_err(|error| anyhow!("{expected}: {error}\n"))
 }
 
-fn remove(shared: &Shared, name: &str) -> Response<Body> {
+/// `None` unless the body names a claim. Clients also send the `DeleteOptions` of the Kubernetes API.
+async fn read_deleted_claim(request: Request<Incoming>) -> Result<Option<DeletedClaim>> {
+    let body = Limited::new(request.into_body(), MAX_BODY_BYTES).collect().await;
+    let body = body.map_err(|error| anyhow!("failed to read the body: {error}"))?.to_bytes();
+    if body.is_empty() {
+        return Ok(None);
+    }
+    let body: serde_json::Value = serde_json::from_slice(&body)?;
+    if body.get("owner").is_none() {
+        return Ok(None);
+    }
+    Ok(Some(serde_json::from_value(body)?))
+}
+
+fn remove(shared: &Shared, name: &str, kept_for: Option<DeletedClaim>) -> Response<Body> {
     let context = &shared.context;
     for pod in context.known.all() {
         let uid = pod.uid().unwrap_or_default();
@@ -134,10 +155,11 @@ fn remove(shared: &Shared, name: &str) -> Response<Body> {
             }
         }
     }
-    match context
-        .replicas
-        .while_replacing(&[name.to_owned()], || Ok(context.volumes.remove(name)?))
-    {
+    let change = || match kept_for {
+        Some(claim) => context.volumes.set_aside(name, claim),
+        None => Ok(context.volumes.remove(name)?),
+    };
+    match context.replicas.while_replacing(&[name.to_owned()], change) {
         Ok(()) => text(StatusCode::OK, ""),
         Err(error) => error_response(
             &error.downcast().unwrap_or_else(|error| VolumeError::Failed(format!("{error:#}"))),

@@ -30,6 +30,7 @@ sets() {
     is "$from $from" "$(node table) $(node journal)"
 
     k delete deploy/pair pvc/table pvc/journal
+    volume purge --yes
     prints 'journal created' volume restore table
     pair_has Monday Monday
     k delete pvc table journal
@@ -86,6 +87,13 @@ damaged_repository() {
     retry 'k why pvc/archive | grep "has lost data"'
     volume backup archive
     prints '^archive .* covered' volume list
+
+    rm -r backups/volumes/*/default/archive
+    prints 'all its backups .* have disappeared' volume backup archive
+    prints '^archive .* backup problem' volume list
+    retry 'k why pvc/archive | grep "volume accept-loss archive"'
+    volume accept-loss archive
+    prints '^archive .* covered' volume list
     k delete pvc archive
 }
 
@@ -131,5 +139,10 @@ conversion() {
     site start
     volume restore grown_data --from "$(volume backups grown_data | awk '$4 == "previous" { print $1 }')" --yes
     site exec -T web grep first /data/text
+    site down -v
+    prints 'restored from the volume that was deleted' volume restore grown_data --as eve -n grown
+    site up -d --wait
+    site exec -T web grep first /data/text
+    retry 'volume list -n grown | grep -E "^data .* [abc], [0-9]+s old"'
     site down -v
 }

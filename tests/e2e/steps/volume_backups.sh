@@ -192,6 +192,7 @@ tenants() {
 
     k plan delete pvc files | grep 'its data is lost, and its last backup is from'
     k delete pvc files second thief
+    prints 'default/files on node . is erased' volume purge files --yes --as ann
     prints 'Its last backup is from' k undo pvc/files --yes
     prints 'No backups' volume backups files --as ann
     rejects 'no such backup' volume restore files --from "$id" --yes --as ann

@@ -101,6 +101,20 @@ fn sizes(cluster: &Cluster) {
     assert_eq!(place.sh("reader", "cat /data/small"), "kept\n");
     place.k(&["delete", "pod", "reader"]);
     place.k(&["wait", "--for=delete", "pvc/c", "--timeout=60s"]);
+
+    // Its data stays on the node, also after the deletion of its namespace.
+    let undone = place.k(&["undo", "pvc/c", "--yes"]);
+    assert!(undone.contains("The claim gets its data back"), "{undone}");
+    place.k(&["wait", "--for=jsonpath={.status.phase}=Bound", "pvc/c", "--timeout=60s"]);
+    place.k(&["delete", "namespace", place.ns]);
+    place.k(&["undo", "namespace", place.ns, "--yes"]);
+    eventually("the namespace has its service account", 60, || {
+        place.get("serviceaccounts", "{.items[*].metadata.name}").contains("default").then_some(())
+    });
+    place.apply(&[pod("reader", volume())]);
+    place.runs("reader");
+    assert_eq!(place.sh("reader", "cat /data/small"), "kept\n");
+    place.k(&["delete", "pod,pvc", "--all"]);
 }
 
 fn foreign_manifests(cluster: &Cluster) {
@@ -196,6 +210,7 @@ fn ephemeral(cluster: &Cluster) {
     assert_eq!(place.get("pvc/p-data", "{.metadata.ownerReferences[0].name}"), "p");
     place.k(&["delete", "pod", "p"]);
     place.k(&["wait", "--for=delete", "pvc/p-data", "--timeout=60s"]);
+    assert_eq!(place.k(&["volume", "list", "--deleted"]), "");
 }
 
 fn block_device(cluster: &Cluster) {
@@ -235,6 +250,8 @@ fn block_device(cluster: &Cluster) {
         (place.sh("writer", size) == "33554432\n").then_some(())
     });
     place.k(&["delete", "pod", "writer", "reader"]);
+    place.k(&["delete", "pvc", "c"]);
+    place.k(&["volume", "restore", "c"]);
     place.apply(&[user("again", false)]);
     place.runs("again");
     assert_eq!(place.sh("again", "head -c 4 /dev/xvda"), "kept");

@@ -4,6 +4,7 @@
 //! The operation is cancelled when the connection closes. The member divides it into [`tasks`] for nodes.
 
 mod backup;
+pub mod deleted;
 pub mod settings;
 pub mod standby;
 pub mod tasks;
@@ -12,6 +13,7 @@ use jiff::Timestamp;
 use rkube_api::object::{list, text, uid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 pub use backup::{Backup, Counterpart, Template, Unclaimed};
 pub use rkube_api::claims::{BACKUP_COMMAND as COMMAND, BACKUP_MODE as MODE};
@@ -70,6 +72,36 @@ pub struct Status {
     /// The last restore of one of its backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored: Option<Restored>,
+    /// The last scheduled listing of its repository, or the last backup, which lists it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listed: Option<Timestamp>,
+    /// Why the repository could not be listed at the last attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listing_failure: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub census: Option<Census>,
+    /// The last loss of backups. It stays until a user accepts it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
+}
+
+/// How many snapshots of one cluster a repository has at least, unless it has lost some.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Census {
+    /// The cluster's [`tasks::Repository::host`].
+    pub host: String,
+    /// How many snapshots of each kind that cluster keeps.
+    pub keep: usize,
+    pub scheduled: usize,
+    pub manual: usize,
+}
+
+/// Backups that have disappeared, although the cluster did not delete them.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Loss {
+    /// When that was noticed.
+    pub time: Timestamp,
+    pub message: String,
 }
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -86,7 +118,7 @@ pub struct Restored {
 pub struct Verification {
     /// When a test restore succeeded, or the last part was read.
     pub verified: Option<Timestamp>,
-    /// Why the last test restore failed.
+    /// Why the last restore or test restore failed.
     pub restore_failure: Option<String>,
     /// How many of the [`Self::PARTS`] have been read in this round.
     pub parts_read: u32,
@@ -135,6 +167,12 @@ impl Status {
     pub fn problem(&self) -> Option<&str> {
         self.last.as_ref()?.problem.as_deref()
     }
+
+    /// The most urgent thing that is wrong with the stored backups.
+    pub fn defect(&self) -> Option<&str> {
+        let loss = self.loss.as_ref().map(|loss| loss.message.as_str());
+        self.listing_failure.as_deref().or(self.verification.failure()).or(loss).or(self.problem())
+    }
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -142,7 +180,7 @@ impl Status {
 pub struct Request {
     /// Empty to list all namespaces.
     pub namespace: String,
-    /// Empty for `List`, `ListUnclaimed` and `CheckLocation`.
+    /// Empty for `List`, `ListUnclaimed`, `ListDeleted`, `Purge` and `CheckLocation`.
     pub claim: String,
     pub action: Action,
 }
@@ -159,7 +197,13 @@ pub enum Action {
     ListPrevious,
     /// Results in the [`Unclaimed`] backups that the user may restore.
     ListUnclaimed,
+    /// Results in the [`deleted::Listing`] of the deleted claims whose data the user may restore.
+    ListDeleted,
+    /// Erases the entries of [`Action::ListDeleted`] with these IDs.
+    Purge(Vec<String>),
     Backup,
+    /// Ends the report of a claim's [`Loss`].
+    AcceptLoss,
     /// Restores the backup with this ID, or else the newest, into scratch space, and compares it with its list of files.
     Verify(Option<String>),
     /// Checks that every node can use the backup location.
@@ -210,6 +254,8 @@ pub enum Source {
     Previous,
     /// An entry of [`Action::ListPrevious`], which also replaces the data of these other claims of its set.
     PreviousSet { id: String, with: Vec<String> },
+    /// An entry of [`Action::ListDeleted`] with the claim's name. `with` has further claims, with the IDs of their entries.
+    Deleted { id: String, with: BTreeMap<String, String> },
     /// A tar archive that the client sends, followed by an empty message.
     Archive,
 }

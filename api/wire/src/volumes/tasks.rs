@@ -35,9 +35,15 @@ pub enum Task {
     ListPrevious {
         volumes: Vec<String>,
     },
+    /// Results in the [`super::deleted::DeletedData`] of all namespaces.
+    ListDeleted {},
+    /// Erases all deleted and previous data that has the names of these volumes.
+    Purge {
+        volumes: Vec<String>,
+    },
     /// Results in [`Snapshot`]s, the newest last.
     Snapshots(Repository),
-    /// Copies volumes of one namespace at one moment. Results in a [`Saved`] for each.
+    /// Copies volumes of one namespace at one moment. Results in a [`BackupReport`] for each.
     Backup {
         targets: Vec<Target>,
         scheduled: bool,
@@ -80,6 +86,13 @@ pub enum Task {
         bytes: Option<u64>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         time: Option<Timestamp>,
+    },
+    /// Takes the data that the volume `deleted` had at its deletion at this time as the replacement.
+    RecallDeleted {
+        volume: String,
+        bytes: Option<u64>,
+        deleted: String,
+        time: Timestamp,
     },
     /// Applies the data of a `Send` to the replacement.
     Receive {
@@ -197,6 +210,11 @@ impl Snapshot {
         format!("{key}={value}")
     }
 
+    /// The start of the ID, as users see it.
+    pub fn short_id(&self) -> String {
+        self.id.chars().take(8).collect()
+    }
+
     pub fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.tags.iter().filter_map(move |tag| tag.strip_prefix(key)?.strip_prefix('='))
     }
@@ -230,6 +248,16 @@ pub struct Saved {
     /// What is wrong with the claim's backups, although this one is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+/// A node's result for one volume of a backup.
+#[derive(Debug, Deserialize, Serialize)]
+pub struct BackupReport {
+    #[serde(flatten)]
+    pub saved: Saved,
+    /// The snapshots that the repository had before. Earlier agents do not report them.
+    #[serde(default)]
+    pub earlier: Option<Vec<Snapshot>>,
 }
 
 /// The outcome of a check that could run. Each has a description.

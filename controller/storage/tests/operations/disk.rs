@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use rkube_standby::replica::Replica;
+use rkube_wire::volumes::deleted::DeletedData;
 use rkube_wire::volumes::standby::{Assignment, Report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +13,8 @@ pub struct Disk {
     pub volumes: BTreeMap<String, String>,
     /// By volume and time.
     pub previous: BTreeMap<(String, Timestamp), String>,
+    /// The volumes of deleted claims with their data, by the time of the deletion.
+    pub deleted: BTreeMap<Timestamp, (DeletedData, String)>,
     /// The snapshot that the node has last sent or received.
     pub copies: BTreeMap<String, String>,
     pub diverged: BTreeMap<String, Vec<Timestamp>>,
@@ -35,6 +38,15 @@ impl Disk {
         let Some(data) = self.volumes.remove(volume) else { return false };
         self.previous.insert((volume.into(), time), data);
         true
+    }
+
+    /// Removes a volume with its role, and returns its data.
+    pub fn remove(&mut self, volume: &str) -> Option<String> {
+        self.copies.remove(volume);
+        self.diverged.remove(volume);
+        self.replicas.remove(volume);
+        self.due.remove(volume);
+        self.volumes.remove(volume)
     }
 
     /// Returns whether the volume had data. Only a primary keeps its role.

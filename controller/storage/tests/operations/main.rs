@@ -1,6 +1,8 @@
 //! The operations on volumes, with a real API server and fake nodes.
 
 mod activity;
+mod coverage;
+mod deletion;
 mod disk;
 mod faults;
 mod nodes;

@@ -14,7 +14,7 @@ use rkube_storage::{ConnectError, Member};
 use rkube_streaming::link::{self, Frame, Receiver, Sender};
 use rkube_wire::volumes::standby::{Assignment, Report};
 use rkube_wire::volumes::tasks::{
-    Activated, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
+    Activated, BackupReport, Inspection, Repository, Saved, Snapshot, Target, Task, Verdict,
 };
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +51,8 @@ pub struct State {
     pub max_uploads: Option<usize>,
     /// What the next backups report.
     pub problem: Option<String>,
+    /// Whether the bucket rejects the key.
+    pub is_key_revoked: bool,
     /// What verifications find.
     pub damage: Option<String>,
     /// The tasks that the nodes reject, as earlier agents do.
@@ -197,7 +199,7 @@ struct Session {
     node: String,
     to: Sender,
     from: Receiver,
-    /// By volume: the data, and its time if it is previous data.
+    /// By volume: the data, and its time if it is previous or deleted data.
     replacements: BTreeMap<String, (String, Option<Timestamp>)>,
 }
 
@@ -260,7 +262,28 @@ impl Session {
             Task::ListPrevious { volumes } => {
                 json!(Vec::from_iter(volumes.iter().map(|volume| self.previous(volume))))
             }
-            Task::Snapshots(repository) => json!(self.nodes.state.lock().snapshots(&repository)),
+            Task::ListDeleted {} => {
+                self.disk(|disk| json!(Vec::from_iter(disk.deleted.values().map(|(data, _)| data))))
+            }
+            Task::Purge { volumes } => {
+                self.disk(|disk| {
+                    disk.deleted.retain(|_, (data, _)| !volumes.contains(&data.volume));
+                    disk.previous.retain(|(volume, _), _| !volumes.contains(volume));
+                });
+                Value::Null
+            }
+            Task::RecallDeleted { volume, time, .. } => {
+                let (_, data) = self
+                    .disk(|disk| disk.deleted.get(&time).cloned())
+                    .context("the data is gone")?;
+                self.replacements.insert(volume, (data, Some(time)));
+                Value::Null
+            }
+            Task::Snapshots(repository) => {
+                let state = self.nodes.state.lock();
+                ensure!(!state.is_key_revoked, "Access Denied");
+                json!(state.snapshots(&repository))
+            }
             Task::Backup { targets, scheduled, keep } => {
                 json!(self.back_up(&targets, scheduled, keep)?)
             }
@@ -343,7 +366,12 @@ impl Session {
         damage.map_or(Verdict::Passed("all".into()), Verdict::Failed)
     }
 
-    fn back_up(&self, targets: &[Target], is_scheduled: bool, keep: usize) -> Result<Vec<Saved>> {
+    fn back_up(
+        &self,
+        targets: &[Target],
+        is_scheduled: bool,
+        keep: usize,
+    ) -> Result<Vec<BackupReport>> {
         let time = Timestamp::now();
         let contents = targets.iter().map(|target| self.read(&target.subject.volume));
         let contents = contents.collect::<Result<Vec<_>>>()?;
@@ -371,7 +399,8 @@ impl Session {
             let problem = state.tidy(&location(repository), &retention.obsolete(&earlier));
             saved.problem = problem.or(saved.problem.take());
         }
-        Ok(saved)
+        let report = |(saved, earlier)| BackupReport { saved, earlier: Some(earlier) };
+        Ok(zip(saved, earlier).map(report).collect())
     }
 
     async fn activate(&mut self, volumes: Vec<String>) -> Result<Vec<Activated>> {
@@ -386,6 +415,7 @@ impl Session {
             let replaced = self.disk(|disk| {
                 if let Some(time) = recalled {
                     disk.previous.remove(&(volume.clone(), time));
+                    disk.deleted.remove(&time);
                 }
                 disk.replace(&self.node, &volume, data, now)
             });

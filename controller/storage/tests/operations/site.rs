@@ -147,6 +147,10 @@ impl Site {
     /// An application without claims and pods.
     pub async fn namespace(&self) -> Application<'_> {
         let namespace = format!("n{}", self.applications.fetch_add(1, Ordering::Relaxed));
+        self.create_namespace(namespace).await
+    }
+
+    pub async fn create_namespace(&self, namespace: String) -> Application<'_> {
         create(
             Api::<Namespace>::all(self.client.clone()),
             json!({"metadata": {"name": namespace}}),
@@ -165,6 +169,13 @@ impl Site {
 pub struct Application<'a> {
     pub site: &'a Site,
     pub namespace: String,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum User {
+    Administrator,
+    /// Has all permissions in the namespace.
+    Tenant,
 }
 
 /// A request that a member is executing.
@@ -355,13 +366,18 @@ impl Application<'_> {
 
     /// Sends a request to a member of its own. An archive has the data `imported`.
     pub async fn start(&self, claim: &str, action: Action) -> Call {
+        self.start_as(User::Administrator, claim, action).await
+    }
+
+    pub async fn start_as(&self, user: User, claim: &str, action: Action) -> Call {
         let [(to, from), link] = connection();
         if let Action::Replace(Source::Archive) = action {
             to.send(Frame::Data("imported".into())).await.unwrap();
             to.send(Frame::message(&())).await.unwrap();
         }
         let request = Request { namespace: self.namespace.clone(), claim: claim.into(), action };
-        let session = Session { request, user: "admin".into(), is_administrator: true, link };
+        let is_administrator = user == User::Administrator;
+        let session = Session { request, user: "admin".into(), is_administrator, link };
         let sessions = futures::stream::iter([session]).chain(futures::stream::pending());
         let member =
             tokio::spawn(rkube_storage::serve(self.site.cluster.clone(), sessions.boxed()));

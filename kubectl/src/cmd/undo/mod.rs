@@ -73,8 +73,8 @@ struct Step {
     restored: Restored,
     /// The version from the history, if its field managers are to be restored.
     earlier: Option<Value>,
-    /// The retained volume that is to be bound to this claim again.
-    volume: Option<String>,
+    /// How this claim gets its data back.
+    reunion: Option<claim::Reunion>,
     /// Whether the object is restored with its namespace.
     is_content: bool,
 }
@@ -123,7 +123,7 @@ pub async fn run(ctx: &Context, args: &UndoArgs) -> Result<()> {
 /// Executes the steps, in the cluster or in a copy. The contents of a namespace are restored as far as possible.
 async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
     let mut errors = Vec::new();
-    for Step { info, live, restored, earlier, volume, is_content } in steps {
+    for Step { info, live, restored, earlier, reunion, is_content } in steps {
         let undo = Undo { ctx, info: info.clone(), live: live.clone() };
         let write = async {
             let mut restored = Restored { object: restored.object.clone(), notes: Vec::new() };
@@ -139,7 +139,7 @@ async fn execute(ctx: &Context, steps: &[Step]) -> Result<()> {
             if let Some(earlier) = earlier {
                 undo.restore_managers(earlier, written).await;
             }
-            claim::rebind(ctx, volume.as_deref()).await
+            claim::reunite(ctx, reunion.as_ref()).await
         };
         match write.await {
             Err(error) if *is_content => errors.push(error),
@@ -178,9 +178,9 @@ impl Undo<'_> {
             None => self.target(args.to).await?,
         };
         self.keep_autoscaled_replicas(&mut restored).await?;
-        let volume = match &earlier {
+        let reunion = match &earlier {
             Some(deleted) if self.live.is_none() => {
-                claim::use_retained_volume(self.ctx, deleted, &mut restored).await?
+                claim::find_data(self.ctx, deleted, &mut restored).await?
             }
             _ => None,
         };
@@ -202,7 +202,7 @@ impl Undo<'_> {
             live: self.live.clone(),
             restored,
             earlier,
-            volume,
+            reunion,
             is_content: false,
         })
     }

@@ -51,6 +51,10 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
             };
             let exists = live.is_some() && http.get(&info.path()).await.is_ok();
             match restore::recreate(&object) {
+                _ if exists && object["kind"] == "PersistentVolumeClaim" => notes.push(format!(
+                    "{} exists and stays as it is. For a day, `rkubectl volume restore` can bring back its earlier data.",
+                    info.shown()
+                )),
                 _ if exists => notes.push(format!("{} exists and stays as it is.", info.shown())),
                 _ if has_finished(&object) => {
                     notes.push(format!("{} had finished and does not run again.", info.shown()))
@@ -58,7 +62,7 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
                 Err(why) => notes.push(format!("{} is not restored: {why}", info.shown())),
                 Ok(mut restored) => {
                     restored.notes.clear();
-                    let volume = claim::use_retained_volume(ctx, &object, &mut restored).await?;
+                    let reunion = claim::find_data(ctx, &object, &mut restored).await?;
                     notes.extend(
                         restored.notes.iter().map(|note| format!("{}: {note}", info.shown())),
                     );
@@ -67,7 +71,7 @@ pub async fn show_contents(undo: &Undo<'_>) -> Result<Vec<Step>> {
                         live: None,
                         restored,
                         earlier: Some(object),
-                        volume,
+                        reunion,
                         is_content: true,
                     });
                 }

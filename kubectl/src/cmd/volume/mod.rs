@@ -1,6 +1,7 @@
 //! The commands of `volume`.
 
-mod call;
+pub mod call;
+pub mod deleted;
 pub mod drain;
 mod names;
 mod restore;
@@ -10,6 +11,7 @@ mod tables;
 use super::undo::confirm;
 use crate::listing::Output;
 use call::{call, perform, switch};
+use deleted::PurgeArgs;
 use jiff::Timestamp;
 use restore::RestoreArgs;
 use rkube_api::kinds::CLAIM;
@@ -30,6 +32,9 @@ pub enum VolumeCommand {
         /// List the names that have backups, but no claim, instead; only an administrator sees them
         #[arg(long)]
         unclaimed: bool,
+        /// List the data of deleted claims instead, which nodes keep for a day
+        #[arg(long, conflicts_with = "unclaimed")]
+        deleted: bool,
         #[command(flatten)]
         output: Output,
     },
@@ -59,13 +64,23 @@ pub enum VolumeCommand {
         #[arg(long, value_name = "ID")]
         from: Option<String>,
     },
+    /// Accept that backups of a claim have disappeared, which ends the finding BackupsLost
+    #[command(after_help = "Examples:
+  # End the finding after correcting the bucket's lifecycle rule
+  rkubectl volume accept-loss data")]
+    AcceptLoss(Claim),
     /// Check that every node has restic, and can use the backup location
     CheckLocation,
-    /// Replace the data of a claim with a backup, together with the other volumes in that backup
+    /// Replace the data of a claim with a backup, together with the other volumes in that backup, or restore a deleted claim
     #[command(after_help = "Examples:
   # Restore the newest backup into a new claim
   rkubectl volume restore data --into data-copy")]
     Restore(RestoreArgs),
+    /// Erase the data of deleted claims, which nodes otherwise keep for a day
+    #[command(after_help = "Examples:
+  # Erase the data of all deleted claims of the namespace shop
+  rkubectl volume purge -n shop")]
+    Purge(PurgeArgs),
     /// Replace the data of a claim with a tar archive from stdin, which may be compressed with gzip
     #[command(after_help = "Examples:
   # Replace the data of a claim with the archive on stdin
@@ -150,7 +165,9 @@ impl VolumeCommand {
         match self {
             Self::List { .. } | Self::CheckLocation => None,
             Self::Restore(args) => args.claim.as_mut(),
+            Self::Purge(args) => args.claim.as_mut(),
             Self::Backup(claim)
+            | Self::AcceptLoss(claim)
             | Self::Backups { claim, .. }
             | Self::Verify { claim, .. }
             | Self::Import { claim, .. }
@@ -165,18 +182,23 @@ impl VolumeCommand {
 
 pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
     let mut namespace = ctx.namespace().await?.to_string();
+    let may_be_deleted = matches!(command, VolumeCommand::Restore(_) | VolumeCommand::Purge(_));
     if let Some(name) = command.claim_mut()
-        && let Some(claim) = names::of_compose_volume(ctx, &namespace, name).await?
+        && let Some(claim) = names::of_compose_volume(ctx, &namespace, name, may_be_deleted).await?
     {
         (namespace, *name) = claim;
     }
     let namespace = &*namespace;
     match command {
-        VolumeCommand::List { all_namespaces, unclaimed, output } => {
+        VolumeCommand::List { all_namespaces, unclaimed, deleted, output } => {
             let within = if all_namespaces { "" } else { namespace };
             if unclaimed {
                 let names: Vec<Unclaimed> = call(ctx, within, "", Action::ListUnclaimed).await?;
                 output.unclaimed(ctx, &names);
+            } else if deleted {
+                let listing = deleted::list(ctx, within).await?;
+                deleted::warn_of_gaps(ctx, &listing);
+                output.deleted(ctx, &listing.volumes);
             } else {
                 let rows: Vec<Row> = call(ctx, within, "", Action::List).await?;
                 output.volumes(ctx, &rows, all_namespaces);
@@ -191,6 +213,10 @@ pub async fn run(ctx: &Context, mut command: VolumeCommand) -> Result<()> {
         VolumeCommand::Verify { claim, from } => {
             perform(ctx, namespace, &claim.name, Action::Verify(from)).await?
         }
+        VolumeCommand::AcceptLoss(claim) => {
+            perform(ctx, namespace, &claim.name, Action::AcceptLoss).await?
+        }
+        VolumeCommand::Purge(args) => deleted::purge(ctx, namespace, args).await?,
         VolumeCommand::CheckLocation => perform(ctx, namespace, "", Action::CheckLocation).await?,
         VolumeCommand::Restore(args) => restore::run(ctx, namespace, args).await?,
         VolumeCommand::Import { .. } if ctx.io.stdin_is_terminal => {

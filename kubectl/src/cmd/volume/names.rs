@@ -1,41 +1,67 @@
 //! Finds the claim of a volume by the name that Compose prints.
 
+use super::deleted;
 use rkube_api::extensions::compose::NAME;
 use rkube_api::kinds::CLAIM;
 use rkube_api::object::{name, namespace};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use serde_json::Value;
+use std::collections::BTreeSet;
 
-async fn list(ctx: &Context, namespace: &str) -> Result<Vec<Value>> {
-    Ok(CLAIM.items(ctx.http().await?.get(&CLAIM.collection(namespace)).await?))
+/// A namespace and the name of a claim.
+type ClaimName = (String, String);
+
+/// The claims that have a Compose volume. If there are none and `may_be_deleted`, the deleted ones that had it.
+async fn find(
+    ctx: &Context,
+    within: &str,
+    volume: &str,
+    may_be_deleted: bool,
+) -> Result<BTreeSet<ClaimName>> {
+    let mut claims = CLAIM.items(ctx.http().await?.get(&CLAIM.collection(within)).await?);
+    claims.retain(|claim| claim["metadata"]["annotations"][NAME] == volume);
+    if !claims.is_empty() || !may_be_deleted {
+        return Ok(claims
+            .iter()
+            .map(|claim| (namespace(claim).into(), name(claim).into()))
+            .collect());
+    }
+    let listing = deleted::list(ctx, within).await?;
+    let mut claims = Vec::from_iter(listing.volumes.iter().map(|deleted| &deleted.data.claim));
+    claims.retain(|claim| claim.owner.annotations.get(NAME).is_some_and(|name| name == volume));
+    if claims.is_empty() {
+        deleted::warn_of_gaps(ctx, &listing);
+    }
+    Ok(claims.into_iter().map(|claim| (claim.namespace.clone(), claim.name.clone())).collect())
 }
 
-/// The namespace and the name of the claim. `None` for a name that a claim could have, which is never reinterpreted.
+/// `None` for a name that a claim could have, which is never reinterpreted.
 ///
 /// Such a name includes its project, so all namespaces are searched unless the user has named one.
 pub async fn of_compose_volume(
     ctx: &Context,
     current: &str,
     typed: &str,
-) -> Result<Option<(String, String)>> {
+    may_be_deleted: bool,
+) -> Result<Option<ClaimName>> {
     if !typed.contains('_') {
         return Ok(None);
     }
     let within = if ctx.flags.namespace.is_some() { current } else { "" };
-    let mut claims = match list(ctx, within).await {
-        Err(error) if error.is_forbidden() && within.is_empty() => list(ctx, current).await?,
+    let mut claims = match find(ctx, within, typed, may_be_deleted).await {
+        Err(error) if error.is_forbidden() && within.is_empty() => {
+            find(ctx, current, typed, may_be_deleted).await?
+        }
         claims => claims?,
     };
-    claims.retain(|claim| claim["metadata"]["annotations"][NAME] == typed);
-    match &claims[..] {
-        [claim] => Ok(Some((namespace(claim).into(), name(claim).into()))),
-        [] => Err(Error::msg(format!(
+    match claims.len() {
+        1 => Ok(claims.pop_first()),
+        0 => Err(Error::msg(format!(
             "no claim has the Compose volume {typed}; `rkubectl volume list -A` shows all"
         ))),
         _ => {
             let names = Vec::from_iter(
-                claims.iter().map(|claim| format!("-n {} {}", namespace(claim), name(claim))),
+                claims.iter().map(|(namespace, name)| format!("-n {namespace} {name}")),
             );
             Err(Error::msg(format!(
                 "several claims have the Compose volume {typed}: {}",

@@ -1,13 +1,14 @@
 //! `volume restore`.
 
 use super::call::{call, call_if_known, perform, switch, switch_without_waiting};
-use super::{claim_name, effect, get};
+use super::{claim_name, deleted, effect, get};
 use crate::cmd::undo::confirm;
 use futures::future::join_all;
 use rkube_api::kinds::CLAIM;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
-use rkube_wire::volumes::{Action, Backup, Row, Source, Template, Unclaimed};
+use rkube_wire::volumes::deleted::{Deleted, Listing};
+use rkube_wire::volumes::{Action, Backup, Row, Source, Status, Template, Unclaimed};
 use serde_json::Value;
 
 #[derive(clap::Args, Debug)]
@@ -15,7 +16,7 @@ pub struct RestoreArgs {
     /// Name of the PersistentVolumeClaim, or that of a Compose volume such as shop_data
     #[arg(required_unless_present = "lost", value_parser = claim_name)]
     pub claim: Option<String>,
-    /// ID of a backup or of previous data; defaults to the newest complete backup
+    /// ID of a backup, of previous data or of a deleted volume; defaults to the newest complete backup, or for a deleted claim to its volume
     #[arg(long, value_name = "ID")]
     from: Option<String>,
     /// Name of a new claim that gets the data instead
@@ -49,6 +50,13 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         return switch(ctx, namespace, name, Action::Replace(Source::Previous)).await;
     }
     let claim = find(ctx, namespace, name).await?;
+    let listing = deleted::list(ctx, namespace).await?;
+    if let Some(mut chosen) = select_deleted(ctx, &listing, name, &args, claim.as_ref())? {
+        if args.only {
+            chosen.with.clear();
+        }
+        return deleted::restore(ctx, &listing, &chosen, args.yes).await;
+    }
     let backup = select(ctx, namespace, name, &args, claim.is_some()).await?;
     if let Some(new) = &args.into {
         return restore_into(ctx, namespace, name, claim.as_ref(), &backup, new).await;
@@ -88,6 +96,37 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
 
 async fn find(ctx: &Context, namespace: &str, claim: &str) -> Result<Option<Value>> {
     found(get(ctx, namespace, claim).await)
+}
+
+/// The deleted volume that the user means, if it is no backup. It is newer than any backup of its claim.
+fn select_deleted(
+    ctx: &Context,
+    listing: &Listing,
+    name: &str,
+    args: &RestoreArgs,
+    claim: Option<&Value>,
+) -> Result<Option<Deleted>> {
+    let mut candidates = listing.volumes.iter().filter(|deleted| deleted.data.claim.name == name);
+    if let Some(id) = &args.from {
+        let named = candidates.find(|deleted| deleted.id == *id);
+        if named.is_some() && args.into.is_some() {
+            return Err(Error::msg("a deleted volume can be restored only under its own name"));
+        }
+        return Ok(named.cloned());
+    }
+    let Some(newest) = candidates.next_back() else {
+        if claim.is_none() {
+            deleted::warn_of_gaps(ctx, listing);
+        }
+        return Ok(None);
+    };
+    let has_had_backups =
+        claim.map(Status::of).is_some_and(|status| status.last.is_some() || status.loss.is_some());
+    if has_had_backups || args.into.is_some() {
+        ctx.io.note(format!("--from {} restores {} instead", newest.id, deleted::describe(newest)));
+        return Ok(None);
+    }
+    Ok(Some(newest.clone()))
 }
 
 /// Empty if the server is too old to list it.

@@ -4,6 +4,7 @@ use crate::listing::Output;
 use jiff::Timestamp;
 use rkube_api::registry::human_duration;
 use rkube_kubectl_core::context::Context;
+use rkube_wire::volumes::deleted::Deleted;
 use rkube_wire::volumes::standby::{State, Status};
 use rkube_wire::volumes::{Backup, Row, Unclaimed, size_text};
 
@@ -69,6 +70,26 @@ impl Output {
     pub fn unclaimed(&self, ctx: &Context, names: &[Unclaimed]) {
         let cells = |one: &Unclaimed| vec![one.namespace.clone(), one.name.clone()];
         self.print(ctx, "backups without a claim", names, &["NAMESPACE", "NAME"], cells);
+    }
+
+    pub fn deleted(&self, ctx: &Context, volumes: &[Deleted]) {
+        let header = ["ID", "NAMESPACE", "NAME", "NODE", "USED", "DELETED"];
+        self.print(
+            ctx,
+            "deleted volumes",
+            volumes,
+            &header,
+            |Deleted { id, node, data, .. }| {
+                vec![
+                    id.clone(),
+                    data.claim.namespace.clone(),
+                    data.claim.name.clone(),
+                    node.clone(),
+                    size_text(data.used_bytes),
+                    format!("{} ago", age(ctx, data.time)),
+                ]
+            },
+        );
     }
 
     pub fn backups(&self, ctx: &Context, backups: &[Backup]) {

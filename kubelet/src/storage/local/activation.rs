@@ -2,8 +2,9 @@
 //!
 //! The commit is a file that lists the renames. An agent that finds that file completes them before it uses any volume.
 
+use super::record::VolumeMetadata;
 use super::replace::{Replacement, previous_name};
-use super::{Volumes, data};
+use super::{Volumes, data, device};
 use crate::host::files::read_versioned;
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
@@ -48,12 +49,12 @@ impl Volumes {
         let mut activated = Vec::new();
         let mut renames = Vec::new();
         for Replacement { name, volume, .. } in replacements {
-            self.close(name)?;
+            let record = VolumeMetadata::read(&self.close(name)?)?;
             let home = self.close(volume)?;
-            activated.push(Activated {
-                path: data(&home).display().to_string(),
-                replaced: home.try_exists()?,
-            });
+            let is_block = record.is_some_and(|record| record.is_block());
+            let path = if is_block { device::file(&home) } else { data(&home) };
+            activated
+                .push(Activated { path: path.display().to_string(), replaced: home.try_exists()? });
             renames.push(Rename { replacement: name.clone(), volume: volume.clone() });
         }
         let activation = Activation { version: VERSION, time: Timestamp::now(), renames };
@@ -70,7 +71,8 @@ impl Volumes {
         Ok(())
     }
 
-    fn apply_activation(&self) -> Result<()> {
+    /// The caller holds [`Volumes::changing`].
+    pub(super) fn apply_activation(&self) -> Result<()> {
         let file = self.activation_file();
         let Some(activation) = read_versioned::<Activation>(&file, VERSION)? else { return Ok(()) };
         for Rename { replacement, volume } in &activation.renames {

@@ -178,7 +178,7 @@ impl Volumes {
         let changing = self.changing.lock();
         match VolumeMetadata::read(&self.dir.join(name))? {
             None => {
-                self.capacity().check(name, image_size(bytes))?;
+                self.secure_capacity(name, image_size(bytes))?;
                 self.create_with(name, |dir| {
                     let record = self.create_in(dir, bytes, &[BackendKind::Btrfs])?;
                     Btrfs.open(dir)?;

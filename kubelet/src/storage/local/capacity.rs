@@ -1,6 +1,6 @@
 //! Computes how much disk space can still be allocated to volumes. Pure.
 
-use super::VolumeError;
+use super::error::VolumeError;
 
 /// The node's free disk space, assuming that every volume fills up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +24,16 @@ impl Capacity {
 
     pub fn free(&self) -> u64 {
         self.disk.saturating_sub(self.allocated).saturating_sub(self.reserve)
+    }
+
+    /// The capacity once files of this size are gone.
+    pub fn after_erasing(self, bytes: u64) -> Self {
+        Self { disk: self.disk.saturating_add(bytes), ..self }
+    }
+
+    /// The bytes that must be freed before `more` can be allocated.
+    pub fn shortage(&self, more: u64) -> u64 {
+        more.saturating_add(self.allocated).saturating_add(self.reserve).saturating_sub(self.disk)
     }
 
     /// Checks that `more` bytes can be allocated to a volume.

@@ -7,6 +7,7 @@
 //! - `mount/data`: the directory that pods mount
 //! - `disk`: the backing file of a raw block volume
 //! - `uploads`: the state of uploads to the volume, if there were any
+//! - `deleted.json`: the claim that the volume had, if that was ever deleted
 //!
 //! The data directory is inside the mount, so an empty directory never replaces lost data. Volumes are created and
 //! removed in a temporary location and renamed, so a volume under its final name is complete. All state is read from
@@ -15,8 +16,10 @@
 mod activation;
 mod btrfs;
 mod capacity;
+mod deleted;
 mod device;
 mod directory;
+mod error;
 mod image;
 mod loop_devices;
 mod quota;
@@ -46,11 +49,11 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use thiserror::Error;
 use tokio::sync::watch;
 
 pub use btrfs::{Reading, Subvolumes, check_btrfs};
 pub use device::detach_below;
+pub use error::VolumeError;
 pub use replace::{Replacement, Scratch};
 
 /// Holds volumes that are being created, or whose creation was interrupted.
@@ -69,32 +72,6 @@ pub struct Volume {
     pub bytes: u64,
     /// Whether the capacity is enforced.
     pub enforced: bool,
-}
-
-/// Why a volume could not be created, expanded or removed.
-#[derive(Debug, Error)]
-pub enum VolumeError {
-    /// The request is invalid.
-    #[error("{0}")]
-    Invalid(String),
-    /// The volume does not exist.
-    #[error("{0}")]
-    Missing(String),
-    /// There is not enough space.
-    #[error("{0}")]
-    NoSpace(String),
-    /// The volume is in use.
-    #[error("{0}")]
-    Busy(String),
-    /// An operation on the host failed.
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl VolumeError {
-    fn failed(error: anyhow::Error) -> Self {
-        Self::Failed(format!("{error:#}"))
-    }
 }
 
 /// A way to store a volume and enforce its size. `home` is the volume's directory.
@@ -281,6 +258,19 @@ impl Volumes {
     pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
         check_name(name)?;
         let changing = self.changing.lock();
+        let Some(remains) = self.take_out(name)? else { return Ok(()) };
+        // Deleting a large file is slow.
+        drop(changing);
+        discard(&remains).map_err(|error| {
+            VolumeError::Failed(format!(
+                "failed to remove volume {name} in {}: {error}",
+                remains.display()
+            ))
+        })
+    }
+
+    /// Moves a volume into [`REMOVING_DIR`], and returns its directory there. The caller holds [`Self::changing`].
+    fn take_out(&self, name: &str) -> Result<Option<PathBuf>, VolumeError> {
         let home = self.dir.join(name);
         let failed = |error: io::Error| {
             VolumeError::Failed(format!(
@@ -289,7 +279,7 @@ impl Volumes {
             ))
         };
         if !home.try_exists().map_err(failed)? {
-            return Ok(());
+            return Ok(None);
         }
         let busy = || VolumeError::Busy(format!("volume {name} is in use on the node"));
         let is_attached = device::attached(&home).map_err(failed)?.is_some();
@@ -310,14 +300,15 @@ impl Volumes {
         fs::rename(&home, gone.join(name)).map_err(failed)?;
         sync_directory(&self.dir).map_err(failed)?;
         self.changed.send_replace(());
-        // Deleting a large file is slow.
-        drop(changing);
-        discard(&gone.join(name)).map_err(failed)
+        Ok(Some(gone.join(name)))
     }
 
-    /// The size of the largest claim that still fits, with the metadata of its file system.
+    /// The size of the largest claim that still fits, with the metadata of its file system. Deleted data gives way to it.
     pub fn free_bytes(&self) -> u64 {
-        image::capacity_of(self.capacity().free())
+        let free = self
+            .capacity()
+            .map_or(0, |capacity| capacity.after_erasing(self.erasable_bytes()).free());
+        image::capacity_of(free)
     }
 
     /// Removes volumes whose creation or removal was interrupted by a crash.
@@ -341,10 +332,13 @@ impl Volumes {
         }
     }
 
-    fn capacity(&self) -> Capacity {
-        let (size, free) = storage(&self.config.data_dir).unwrap_or_default();
+    /// `None` if the disk cannot be measured.
+    fn capacity(&self) -> Option<Capacity> {
+        // The directory is created with the first volume, unless it is a disk of its own.
+        let (size, free) =
+            storage(if self.dir.exists() { &self.dir } else { &self.config.data_dir })?;
         let homes =
-            names(&self.dir).filter(|name| !name.starts_with('.') && !replace::is_previous(name));
+            names(&self.dir).filter(|name| !name.starts_with('.') && !replace::is_retired(name));
         let volumes = homes.filter_map(|name| {
             let home = self.dir.join(name);
             let record =
@@ -352,7 +346,15 @@ impl Volumes {
             let image = fs::metadata(image::file(&home)).map_or(0, |image| image.len());
             Some((record.bytes.max(image), self.backend(record.kept).used(&home)))
         });
-        Capacity::of(free, disk_reserve(&self.config, size), volumes)
+        Some(Capacity::of(free, disk_reserve(&self.config, size), volumes))
+    }
+
+    /// Checks that `more` bytes can be allocated to a volume, and erases deleted data if they need its space.
+    fn secure_capacity(&self, name: &str, more: u64) -> Result<(), VolumeError> {
+        self.relieve(|| Some(self.capacity()?.shortage(more))).map_err(VolumeError::failed)?;
+        let unmeasured =
+            || VolumeError::Failed(format!("failed to measure the free space for volume {name}"));
+        self.capacity().ok_or_else(unmeasured)?.check(name, more)
     }
 
     fn create(
@@ -362,7 +364,7 @@ impl Volumes {
         kinds: &[BackendKind],
     ) -> Result<VolumeMetadata, VolumeError> {
         let sizes = kinds.iter().map(|kind| self.backend(*kind).size_for(bytes));
-        self.capacity().check(name, sizes.max().unwrap_or(bytes))?;
+        self.secure_capacity(name, sizes.max().unwrap_or(bytes))?;
         self.create_with(name, |temp_dir| self.create_in(temp_dir, bytes, kinds))
     }
 
@@ -426,7 +428,7 @@ impl Volumes {
             return Ok(record.clone());
         }
         let size = |bytes| self.backend(record.kept).size_for(bytes);
-        self.capacity().check(name, size(bytes) - size(record.bytes))?;
+        self.secure_capacity(name, size(bytes) - size(record.bytes))?;
         let failed = |why: anyhow::Error| {
             VolumeError::Failed(format!("failed to expand volume {name}: {why:#}"))
         };

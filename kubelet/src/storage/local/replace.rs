@@ -8,8 +8,9 @@
 //! - Filling a new replacement does not touch the volume. Dropping it before its activation deletes it, but recalled
 //!   previous data stays until it expires.
 //! - Replacing or retiring a volume renames its directory, and fails while a pod has the volume mounted.
-//! - [`Volumes::expire`] deletes only abandoned replacements, scratch directories and expired previous data, and skips
-//!   those that an operation holds. It never deletes a volume for being unknown, because a cluster that is restored from
+//! - [`Volumes::expire`] deletes only abandoned replacements, scratch directories, expired previous data and
+//!   [deleted data](super::deleted), and skips those that an operation holds.
+//!   It never deletes a volume for being unknown, because a cluster that is restored from
 //!   an older backup does not know all volumes.
 //! - An interrupted activation is completed before a replacement or previous data is deleted.
 //!
@@ -19,6 +20,7 @@
 //! - No ordinary volume has a name of these forms.
 //! - The age of previous data is measured with the wall clock, so a clock that jumps ahead shortens the day.
 
+use super::deleted::DELETED;
 use super::record::{BackendKind, VolumeMetadata};
 use super::{Volumes, check_name, tools};
 use crate::eviction::thresholds::disk_reserve;
@@ -52,8 +54,13 @@ pub struct Scratch<'a> {
     pub path: PathBuf,
 }
 
-pub fn is_previous(name: &str) -> bool {
-    time_of(name, PREVIOUS).is_some()
+/// When a volume became previous or deleted data.
+fn retirement_time(name: &str) -> Option<Timestamp> {
+    time_of(name, PREVIOUS).or(time_of(name, DELETED))
+}
+
+pub fn is_retired(name: &str) -> bool {
+    retirement_time(name).is_some()
 }
 
 pub(super) fn previous_name(volume: &str, time: Timestamp) -> String {
@@ -64,7 +71,7 @@ fn stamped(name: &str, infix: &str) -> String {
     format!("{name}{infix}{}", Timestamp::now().as_nanosecond())
 }
 
-fn time_of(name: &str, infix: &str) -> Option<Timestamp> {
+pub(super) fn time_of(name: &str, infix: &str) -> Option<Timestamp> {
     Timestamp::from_nanosecond(name.rsplit_once(infix)?.1.parse().ok()?).ok()
 }
 
@@ -164,7 +171,17 @@ impl Volumes {
         let time = selected.context(
             "there is no previous data: it stays for a day after a restore, an import or a move",
         )?;
-        let replacement = self.hold(previous_name(volume, time), volume);
+        self.reuse(previous_name(volume, time), volume, bytes)
+    }
+
+    /// Takes the retired data with this name as a volume's replacement.
+    pub(super) fn reuse(
+        &self,
+        name: String,
+        volume: &str,
+        bytes: Option<u64>,
+    ) -> Result<Replacement<'_>> {
+        let replacement = self.hold(name, volume);
         // Both calls fail if the data has just expired.
         replacement.open()?;
         if let Some(bytes) = bytes {
@@ -177,6 +194,10 @@ impl Volumes {
     fn hold(&self, name: String, volume: &str) -> Replacement<'_> {
         self.temporary.lock().insert(self.dir.join(&name));
         Replacement { volumes: self, name, volume: volume.into() }
+    }
+
+    pub(super) fn is_held(&self, name: &str) -> bool {
+        self.temporary.lock().contains(&self.dir.join(name))
     }
 
     /// Turns a volume into previous data. A missing volume is not an error.
@@ -200,7 +221,7 @@ impl Volumes {
         Ok(home)
     }
 
-    /// Removes expired previous data, and what interrupted operations have left.
+    /// Removes expired previous and deleted data, and what interrupted operations have left.
     pub fn expire(&self, now: Timestamp) {
         for name in names(&self.dir) {
             if let Err(error) = self.remove_if_obsolete(&name, now) {
@@ -211,23 +232,27 @@ impl Volumes {
                 );
             }
         }
+        if let Err(error) = self.keep_reserve() {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "failed to erase deleted volume data, will retry"
+            );
+        }
     }
 
     fn remove_if_obsolete(&self, name: &str, now: Timestamp) -> Result<()> {
-        let path = self.dir.join(name);
-        let is_held = self.temporary.lock().contains(&path);
-        if is_held {
+        if self.is_held(name) {
             return Ok(());
         }
         let is_abandoned = time_of(name, INCOMING).is_some();
         let is_expired =
-            time_of(name, PREVIOUS).is_some_and(|time| now.duration_since(time) > PREVIOUS_TTL);
+            retirement_time(name).is_some_and(|time| now.duration_since(time) > PREVIOUS_TTL);
         if is_abandoned || is_expired {
             // A committed activation may still need it.
             self.complete_activation()?;
             self.remove(name)?;
         } else if name.starts_with(SCRATCH) {
-            remove_dir_if_exists(&path)?;
+            remove_dir_if_exists(&self.dir.join(name))?;
         }
         Ok(())
     }
@@ -245,7 +270,11 @@ impl Replacement<'_> {
 
     /// Makes its data durable, which can take seconds.
     pub fn sync(&self) -> Result<()> {
-        Handle::open(&self.open()?)?.sync_file_system()?;
+        let data = self.open()?;
+        // The file of a block volume is on the file system of the volumes.
+        if data.is_dir() {
+            Handle::open(&data)?.sync_file_system()?;
+        }
         Ok(Handle::open(&self.volumes.dir)?.sync_file_system()?)
     }
 }

@@ -11,7 +11,7 @@ use super::{command, uploads};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use jiff::{SignedDuration, Timestamp};
 use rkube_wire::volumes::size_text;
-use rkube_wire::volumes::tasks::{Saved, Snapshot, Subject, Target};
+use rkube_wire::volumes::tasks::{BackupReport, Saved, Snapshot, Subject, Target};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter::zip;
 
@@ -35,7 +35,7 @@ pub fn create(
     targets: &[Target],
     scheduled: bool,
     keep: usize,
-) -> Result<Vec<Saved>> {
+) -> Result<Vec<BackupReport>> {
     let first = targets.first().context("there is no volume")?;
     // Snapshots are ordered by their times, so these follow the member's clock, whichever node writes them.
     let clock_offset = match first.requested_at {
@@ -56,7 +56,7 @@ pub fn create(
     let confirmation_time = scan_time.checked_add(clock_offset)?;
     if let Some(saved) = confirm_last(&destinations, &stages, confirmation_time) {
         session.progress("nothing has changed since the last backup")?;
-        return Ok(saved);
+        return Ok(reports(&destinations, saved));
     }
     let copy_time = staging::copy(session, &mut stages)?;
     let time = copy_time.unwrap_or(scan_time).checked_add(clock_offset)?;
@@ -85,7 +85,16 @@ pub fn create(
         "{}; the other files are saved in an incomplete backup, and the complete backups remain",
         defects.join("; ")
     );
-    Ok(saved)
+    Ok(reports(&destinations, saved))
+}
+
+/// The member compares the earlier snapshots with those that the claim should have had.
+fn reports(destinations: &[Destination], saved: Vec<Saved>) -> Vec<BackupReport> {
+    let report = |(destination, saved): (&Destination, Saved)| BackupReport {
+        saved,
+        earlier: Some(destination.snapshots.clone()),
+    };
+    zip(destinations, saved).map(report).collect()
 }
 
 /// The last backups with a new time, if they form a set that is still current.

@@ -63,6 +63,7 @@ fn restore_with_holes(session: &Session, restic: &Restic, id: &str, target: &Pat
     ensure!(!restic.restores_holes()?, does_not_fit);
     clear(&target.join(DATA))?;
     remove_dir_if_exists(&target.join(uploads::DIR))?;
+    volumes.free_space_for(total_size)?;
     ensure!(
         total_size <= volumes.spare_bytes(),
         "{does_not_fit}. If it has sparse files, restic 0.15 or later needs no space for their holes"

@@ -178,6 +178,7 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
 }
 
 fn check_space(session: &Session, needed: u64) -> Result<()> {
+    session.context.volumes.free_space_for(needed)?;
     let spare = session.context.volumes.spare_bytes();
     ensure!(
         needed <= spare,

@@ -62,6 +62,10 @@ impl<'a> Tasks<'a> {
             Task::ListPrevious { volumes: names } => {
                 json!(names.iter().map(|name| volumes.previous(name)).collect::<Result<Vec<_>>>()?)
             }
+            Task::ListDeleted {} => json!(volumes.deleted()?),
+            Task::Purge { volumes: names } => {
+                json!(names.iter().try_for_each(|name| volumes.purge(name))?)
+            }
             Task::Snapshots(repository) => {
                 let snapshots = Restic::new(session, &repository)?.snapshots()?;
                 json!(snapshots.unwrap_or_default())
@@ -84,6 +88,9 @@ impl<'a> Tasks<'a> {
                 self.keep(volumes.prepare_replicated(&volume, bytes)?)
             }
             Task::Recall { volume, bytes, time } => self.keep(self.recall(&volume, bytes, time)?),
+            Task::RecallDeleted { volume, bytes, deleted, time } => {
+                self.keep(volumes.recall_deleted(&volume, bytes, &deleted, time)?)
+            }
             Task::Receive { volume } => json!(self.receive(&volume)?),
             Task::Import { volume } => {
                 let data = self.replacement(&volume)?.open()?;

@@ -20,6 +20,7 @@ pub fn test_restore(session: &Session, repository: &Repository, id: &str) -> Res
         Ok(statistics) => statistics.total_size,
         Err(error) => return failed(error),
     };
+    volumes.free_space_for(bytes)?;
     let spare = volumes.spare_bytes();
     ensure!(
         bytes <= spare,

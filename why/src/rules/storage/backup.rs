@@ -17,6 +17,7 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
         Some(time) => {
             format!("its last backup is {} old", duration_text(cluster.now().duration_since(time)))
         }
+        None if status.loss.is_some() => "it has no backup".into(),
         None => "it has no backup yet".into(),
     };
     let retry =
@@ -32,6 +33,26 @@ pub fn examine(cluster: &Cluster<'_>, claim: &Value, diagnosis: &mut Diagnosis) 
             "correct what the message names, and create a backup; damaged backups expire by themselves",
         );
         diagnosis.findings.push(finding.since(status.last_time()).remedy(remedy));
+    }
+    if let Some(failure) = &status.listing_failure {
+        let remedy = Remedy::new(
+            "correct what the message names, such as the credentials, and list the backups",
+        )
+        .run(namespace(claim), "volume backups {}", &[name(claim)]);
+        let finding = Finding::warning("BackupsUnreachable", claim, failure.as_str());
+        diagnosis.findings.push(finding.quoting_causes_in(failure).remedy(remedy));
+    }
+    if let Some(loss) = &status.loss {
+        let remedy = Remedy::new(
+            "find out what deletes files in the backup location, such as a lifecycle rule of the bucket, and stop it. \
+             Then create a backup, and accept the loss",
+        )
+        .run(namespace(claim), "volume backup {}", &[name(claim)])
+        .run(namespace(claim), "volume accept-loss {}", &[name(claim)]);
+        let finding = Finding::warning("BackupsLost", claim, loss.message.as_str());
+        diagnosis
+            .findings
+            .push(finding.since(Some(loss.time)).evidence(last.clone()).remedy(remedy));
     }
     let verification = &status.verification;
     if let Some(failure) = verification.failure() {

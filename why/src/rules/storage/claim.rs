@@ -474,7 +474,7 @@ fn still_used<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Option<Finding> {
     let keep = (claim["status"]["phase"] == "Bound")
         .then(|| rescue::of_terminating(claim, &workload, &pods));
     let remedy = Remedy::new(
-        "if the data is no longer needed, delete the pods; the claim is then deleted, with its data unless the volume is retained",
+        "if the data is no longer needed, delete the pods; the claim is then deleted, and its data after at most a day unless the volume is retained",
     );
     let owner = (workload.reference.kind != "Pod")
         .then(|| format!("the pods belong to {}", workload.reference));

@@ -34,6 +34,20 @@ fn claim_reports_a_late_backup_and_the_backup_of_a_lost_volume() {
         )
     };
     assert_state(&why_claim(&Fake::new([due(600), volume(), node()])), State::Healthy);
+    for (field, value, code, command) in [
+        ("listingFailure", json!("denied"), "BackupsUnreachable", "volume backups data"),
+        (
+            "loss",
+            json!({"time": ago(90), "message": "denied"}),
+            "BackupsLost",
+            "volume accept-loss data",
+        ),
+    ] {
+        let status = json!({"uid": "u", "last": {"id": "1", "time": ago(60)}, field: value});
+        let annotations = json!({"rkube.dev/backup-status.v1": status.to_string()});
+        let claim = claim(json!({"metadata": {"uid": "u", "annotations": annotations}}));
+        assert_finds(&why_claim(&Fake::new([claim, volume(), node()])), code, &["denied", command]);
+    }
     for (problem, failure, code) in
         [(Some("locked"), None, "BackupProblem"), (None, Some("locked"), "BackupUnverified")]
     {
