@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod builds;
 mod condition;
+mod deleted_volumes;
 mod disk;
 mod evaluator;
 pub mod preemption;
@@ -182,6 +183,7 @@ impl Manager {
             let image_fs = self.context.runtime.image_fs().await.ok().flatten();
             self.images = image_fs.map(|fs| fs.mountpoint.into());
         }
+        self.erase_deleted_volumes().await;
         let mut seen = self.observe();
         // A shortage that ends with the builds causes no pressure condition.
         if let Some(threshold) = self.met_hard_threshold(&seen) {

@@ -1,7 +1,9 @@
 //! Tests of the local volume endpoint, called as the provisioner does.
 
+use crate::eviction::pairs;
 use crate::support::{Api, node_dir};
 use crate::tls::{issue, send_request, served};
+use crate::{Node, condition};
 use nix::mount::{MsFlags, mount, umount};
 use rkube_api::claims::LOCAL_FREE;
 use rkube_cri::FakeRuntime;
@@ -87,4 +89,18 @@ async fn provisioner_creates_and_removes_volumes() {
     }
     stop.cancel();
     task.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn deleted_volume_is_erased_before_the_node_reports_disk_pressure() {
+    let mut node = Node::start().await;
+    let now = jiff::Timestamp::now().as_nanosecond();
+    let deleted = node.dir.join(format!("volumes/pvc-1.deleted-{now}"));
+    std::fs::create_dir_all(&deleted).unwrap();
+    node.settings =
+        |config| KubeletConfig { eviction_hard: pairs("nodefs.inodesFree", "1Ei"), ..config };
+    node.restart().await;
+    let has_pressure = |node: Option<&Value>| condition(node, "DiskPressure") == "True";
+    node.api.until("/api/v1/nodes/n1", "under pressure", has_pressure).await;
+    assert!(!deleted.exists());
 }
