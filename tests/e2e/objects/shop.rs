@@ -162,7 +162,7 @@ impl Shop<'_> {
         kept.lines().map(str::to_owned).collect()
     }
 
-    /// Claims outlive the database, and their volumes are deleted with them.
+    /// Claims outlive the database, and their volumes are deleted with them. A purge erases the data.
     fn close(&self) {
         self.k(&["delete", "-f", MANIFEST]);
         let claims = self.cluster.get(&["-n", self.ns, "pvc"], "{.items[*].status.phase}");
@@ -172,6 +172,7 @@ impl Shop<'_> {
         eventually("the volumes are gone", 60, || {
             self.cluster.get(&["pv"], &ours).is_empty().then_some(())
         });
+        self.k(&["volume", "purge", "--yes"]);
         for node in ["node-1", "node-2", "node-3"] {
             let volumes = self.cluster.data_dir().join("nodes").join(node).join("agent/volumes");
             let left = std::fs::read_dir(volumes).into_iter().flatten().flatten();

@@ -171,7 +171,9 @@ has_images() {
 delete_databases() {
     site down -v
     k delete sts/pg deploy/ledger pvc/pg pvc/left pvc/right
-    retry '[ -z "$(k get pv -o name)" ] && has_images 0'
+    retry '[ -z "$(k get pv -o name)" ]'
+    volume purge -A --yes
+    retry 'has_images 0'
     is '' "$(grep -h pvc- ?/agent/standby-1.json)"
 }
 

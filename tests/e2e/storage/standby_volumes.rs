@@ -217,5 +217,5 @@ fn failovers(machines: &mut Machines) {
         revive(machines, primary);
         step(machines, standby, "has_two_copies");
     }
-    on_a(machines, "k delete deploy/tree pvc/tree; retry 'has_images 0'");
+    on_a(machines, "k delete deploy/tree pvc/tree; volume purge tree --yes; retry 'has_images 0'");
 }
