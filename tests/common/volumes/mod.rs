@@ -5,6 +5,7 @@
 //! - No pod has seen other data than the model allows.
 //! - A claim that says `covered` restores to the version of its backup.
 //! - A pod runs unless its node is off or its data is lost, and no data is lost without a cause.
+//! - A deleted namespace comes back with its data, and the loss of backups is reported; see [`Accidents`].
 //!
 //! `controller/storage/tests` runs it with fake nodes, and `tests/e2e` with real ones.
 
@@ -15,6 +16,6 @@ mod world;
 
 pub use operator::{Counts, Operator};
 pub use world::{
-    CLAIMS, CONTROL_PLANE, Class, Contents, Failover, Fate, MACHINES, Machine, Observation, SPARE,
-    Source, World,
+    Accidents, CLAIMS, CONTROL_PLANE, Class, Contents, Failover, Fate, MACHINES, Machine,
+    Observation, SPARE, Source, World,
 };

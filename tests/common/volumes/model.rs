@@ -143,6 +143,17 @@ impl Application {
         self.may_be_lost = false;
     }
 
+    /// Its claims were deleted and restored with their data. They are new ones, and so have no backups.
+    pub fn undelete(&mut self) {
+        self.restore(self.version());
+        self.previous = None;
+        self.lose_backups();
+    }
+
+    pub fn lose_backups(&mut self) {
+        self.backups.clear();
+    }
+
     pub fn damage(&mut self, claim: usize) {
         self.has_unnoticed_damage[claim] = true;
         for backup in &mut self.backups {

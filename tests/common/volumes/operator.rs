@@ -2,7 +2,7 @@
 
 use super::model::{Application, Backup, Model};
 use super::steps::{self, Step};
-use super::world::{CLAIMS, Class, Fate, Machine, Observation, Source, World};
+use super::world::{Accidents, CLAIMS, Class, Fate, Machine, Observation, Source, World};
 use crate::run::{Panic, catch};
 use anyhow::Result;
 use jiff::Timestamp;
@@ -56,8 +56,9 @@ impl<'a> Operator<'a> {
         };
         let result = catch(|| {
             operator.start(&applications);
+            let has_accidents = operator.world.accidents().is_some();
             for _ in (0..).take_while(|count| continues(*count)) {
-                operator.execute(&steps::next(&mut random, &operator.model));
+                operator.execute(&steps::next(&mut random, &operator.model, has_accidents));
             }
         });
         match result {
@@ -152,6 +153,8 @@ impl<'a> Operator<'a> {
                 self.restore_cluster(fates, removes_nodes)
             }
             Step::Rehearse { has_backup_flags } => self.rehearse(has_backup_flags),
+            Step::DeleteNamespace(index) => self.delete_namespace(index),
+            Step::EmptyBucket { waits_an_hour } => self.empty_bucket(waits_an_hour),
         }
     }
 
@@ -415,6 +418,37 @@ impl<'a> Operator<'a> {
             self.observe();
             self.restore_lost();
         }
+    }
+
+    fn accidents(&mut self) -> &mut dyn Accidents {
+        self.world.accidents().expect("a world with accidents")
+    }
+
+    /// Ends with backups of the volumes and the objects, because the earlier ones have other claims.
+    fn delete_namespace(&mut self, index: usize) {
+        self.accidents().delete_namespace(index);
+        assert!(!self.accidents().is_exposed(index), "a later tenant reaches the deleted data");
+        self.accidents().undo_deletion(index).expect("the deletion can be undone");
+        self.model.applications[index].undelete();
+        self.settle();
+        assert!(self.model.applications[index].is_running, "the application has not returned");
+        self.execute(&Step::BackUp(index));
+        self.execute(&Step::BackUpObjects);
+    }
+
+    /// Ends with a backup of the objects, because the bucket has lost that too.
+    fn empty_bucket(&mut self, waits_an_hour: bool) {
+        self.accidents().empty_bucket();
+        if waits_an_hour {
+            self.accidents().pass_hour();
+        }
+        for index in self.indexes() {
+            self.model.applications[index].lose_backups();
+            self.back_up(index);
+            assert_eq!(self.accidents().reports_loss(index), [true; 2], "the loss is not reported");
+            self.accidents().accept_loss(index);
+        }
+        self.execute(&Step::BackUpObjects);
     }
 
     /// The copy creates as many backups as a claim keeps, which must displace none of production's.

@@ -45,6 +45,12 @@ pub enum Step {
     Rehearse {
         has_backup_flags: bool,
     },
+    /// Also undoes the deletion.
+    DeleteNamespace(usize),
+    /// The next backups follow after an hour, or at once.
+    EmptyBucket {
+        waits_an_hour: bool,
+    },
 }
 
 /// The class and the first node of each application.
@@ -57,9 +63,9 @@ pub fn applications(random: &mut StdRng) -> [(Class, Machine); 2] {
 }
 
 /// A step that is possible now.
-pub fn next(random: &mut StdRng, model: &Model) -> Step {
+pub fn next(random: &mut StdRng, model: &Model, has_accidents: bool) -> Step {
     loop {
-        let step = any(random, model);
+        let step = any(random, model, has_accidents);
         if step.is_possible(model) {
             return step;
         }
@@ -71,11 +77,12 @@ fn pick<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
 }
 
 /// A step that is rarely possible has a high weight.
-fn any(random: &mut StdRng, model: &Model) -> Step {
+fn any(random: &mut StdRng, model: &Model, has_accidents: bool) -> Step {
     let application = random.random_range(0..model.applications.len());
     let is_damaged = model.backups(application).next().is_some_and(|newest| newest.may_be_damaged);
     let claim = random.random_range(0..CLAIMS.len());
     let machine = pick(random, &MACHINES);
+    let of_accident = |weight| if has_accidents { weight } else { 0 };
     let weighted = [
         (20, Step::Write(application)),
         (10, Step::BackUp(application)),
@@ -97,6 +104,9 @@ fn any(random: &mut StdRng, model: &Model) -> Step {
         (3, Step::BackUpObjects),
         (5, Step::RestoreCluster { fates: fates(random), removes_nodes: random.random() }),
         (2, Step::Rehearse { has_backup_flags: random.random() }),
+        (of_accident(8), Step::DeleteNamespace(application)),
+        (of_accident(2), Step::EmptyBucket { waits_an_hour: true }),
+        (of_accident(2), Step::EmptyBucket { waits_an_hour: false }),
     ];
     weighted.choose_weighted(random, |(weight, _)| *weight).expect("weights").1.clone()
 }
@@ -142,6 +152,10 @@ impl Step {
             Step::Reboot(machine) | Step::LoseDisk { machine, .. } => is_on(machine),
             Step::DeleteNode(machine) => !is_on(machine) && model.nodes.contains(&machine),
             Step::SwitchOn(machine) => !is_on(machine),
+            Step::DeleteNamespace(index) => {
+                applications[index].is_running && model.are_all_nodes_on()
+            }
+            Step::EmptyBucket { .. } => applications.iter().all(|one| one.is_running),
             _ => true,
         }
     }

@@ -132,4 +132,26 @@ pub trait World {
     /// until the rehearsal ends.
     fn begin_rehearsal(&mut self, has_backup_flags: bool);
     fn end_rehearsal(&mut self);
+
+    /// `None` if the steps that need them never occur in this world.
+    fn accidents(&mut self) -> Option<&mut dyn Accidents> {
+        None
+    }
+}
+
+/// The deletions that only a world with fake nodes executes, because it controls the time.
+pub trait Accidents {
+    /// Deletes an application's namespace, and gives its name to another tenant.
+    fn delete_namespace(&mut self, application: usize);
+    /// Whether that tenant can list or restore any data of the application.
+    fn is_exposed(&mut self, application: usize) -> bool;
+    /// Restores the application's claims as an administrator.
+    fn undo_deletion(&mut self, application: usize) -> Result<()>;
+
+    fn empty_bucket(&mut self);
+    /// Lets the leader list all repositories, and waits for the backups that follow.
+    fn pass_hour(&mut self);
+    /// Whether each claim reports that it has lost backups.
+    fn reports_loss(&mut self, application: usize) -> [bool; 2];
+    fn accept_loss(&mut self, application: usize);
 }

@@ -1,5 +1,6 @@
 //! The operator of [`rkube_testing::volumes`] on fake nodes.
 
+mod accidents;
 mod objects;
 mod pods;
 mod world;

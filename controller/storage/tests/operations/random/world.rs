@@ -16,7 +16,7 @@ use rkube_api::object::typed::annotation;
 use rkube_runtime::{Caches, Metrics};
 use rkube_storage::ClaimMetrics;
 use rkube_testing::volumes::{
-    Class, Failover, Fate, MACHINES, Machine, Observation, SPARE, Source, World,
+    Accidents, Class, Failover, Fate, MACHINES, Machine, Observation, SPARE, Source, World,
 };
 use rkube_wire::volumes::{self, Action, Backup, Row};
 use serde::de::DeserializeOwned;
@@ -37,13 +37,13 @@ const LATER_DELAY: Duration = Duration::from_secs(100);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Production, or the copy in a rehearsal.
-struct Cluster {
-    site: Site,
+pub struct Cluster {
+    pub site: Site,
     caches: Caches,
     /// Signals changes of claims.
     claims_changed: Arc<Notify>,
     nodes: BTreeSet<String>,
-    workloads: Vec<Workload>,
+    pub workloads: Vec<Workload>,
     _end_caches: DropGuard,
 }
 
@@ -94,7 +94,7 @@ impl Cluster {
         }
     }
 
-    fn application(&self, index: usize) -> Application<'_> {
+    pub fn application(&self, index: usize) -> Application<'_> {
         Application { site: &self.site, namespace: format!("n{index}") }
     }
 
@@ -166,13 +166,14 @@ impl Cluster {
         Ok(serde_json::from_value(result?)?)
     }
 
-    async fn perform(&self, index: usize, claim: &str, action: Action) -> Result<String> {
+    pub async fn perform(&self, index: usize, claim: &str, action: Action) -> Result<String> {
         Ok(self.call::<Vec<String>>(index, claim, action).await?.join("\n"))
     }
 
     /// The backup that `rkubectl volume restore` selects.
     async fn select(&self, index: usize, id: Option<&str>) -> Result<Backup> {
-        let backups: Vec<Backup> = self.call(index, CLAIMS[0], Action::Backups).await?;
+        let mut backups: Vec<Backup> = self.call(index, CLAIMS[0], Action::Backups).await?;
+        backups.retain(|backup| !backup.claim_deleted);
         let selected = match id {
             Some(id) => backups.iter().find(|backup| backup.id == id),
             None => Backup::newest(&Vec::from_iter(&backups)).0,
@@ -189,12 +190,21 @@ impl Cluster {
         }
     }
 
-    /// Runs a new leader until it waits for its next poll. Returns the volumes.
-    async fn lead(&self, has_former_holders: bool) -> Vec<PersistentVolume> {
+    /// Runs a new leader until `end` is complete.
+    pub async fn lead_until<T>(&self, end: impl Future<Output = T>) -> T {
         let metrics = Metrics::default();
         let claim_metrics = ClaimMetrics::default();
         let leader =
             rkube_storage::lead(self.site.cluster.clone(), &self.caches, &metrics, &claim_metrics);
+        tokio::select! {
+            biased;
+            () = leader => unreachable!(),
+            result = tokio::time::timeout(OPERATION_TIMEOUT, end) => result.expect("the leader did its work in time"),
+        }
+    }
+
+    /// Runs a new leader until it waits for its next poll. Returns the volumes.
+    async fn lead(&self, has_former_holders: bool) -> Vec<PersistentVolume> {
         let idle = async {
             self.site.activity.await_idle().await;
             if has_former_holders {
@@ -208,11 +218,7 @@ impl Cluster {
                 self.site.activity.await_idle().await;
             }
         };
-        tokio::select! {
-            biased;
-            () = leader => unreachable!(),
-            volumes = tokio::time::timeout(OPERATION_TIMEOUT, idle) => volumes.expect("an idle leader"),
-        }
+        self.lead_until(idle).await
     }
 
     /// A leader releases former holders only in its second poll.
@@ -245,10 +251,10 @@ impl Cluster {
     }
 
     /// The location of a claim's repository.
-    fn repository(&self, index: usize, claim: &str) -> String {
-        let part = format!("/{}/{claim}/", self.application(index).namespace);
+    async fn repository(&self, index: usize, claim: &str) -> String {
+        let uid = self.application(index).claims().get(claim).await.unwrap().uid().unwrap();
         let state = self.site.nodes.state.lock();
-        state.repositories.keys().find(|location| location.contains(&part)).unwrap().clone()
+        state.repositories.keys().find(|location| location.ends_with(&uid)).unwrap().clone()
     }
 
     async fn rows(&self) -> Vec<Row> {
@@ -287,7 +293,7 @@ impl FakeWorld {
         }
     }
 
-    fn run<T>(&mut self, work: impl AsyncFnOnce(&mut Cluster) -> T) -> T {
+    pub fn run<T>(&mut self, work: impl AsyncFnOnce(&mut Cluster) -> T) -> T {
         self.runtime.block_on(work(&mut self.cluster))
     }
 
@@ -351,6 +357,12 @@ impl World for FakeWorld {
     fn observe(&mut self) -> Vec<Observation> {
         let rows = self.run(async |cluster| cluster.rows().await);
         assert_eq!(self.cluster.site.nodes.state.lock().violations, [""; 0]);
+        for problem in rows.iter().filter_map(|row| row.problem.as_ref()) {
+            assert!(
+                !problem.contains("disappeared"),
+                "a loss is reported without a cause: {problem}"
+            );
+        }
         let mut observations = Vec::new();
         for (index, rows) in rows.chunks(CLAIMS.len()).enumerate() {
             let standby = rows[0].standby.clone().unwrap_or_default();
@@ -377,7 +389,7 @@ impl World for FakeWorld {
         let newest = self.run(async |cluster| cluster.select(application, None).await);
         CLAIMS.map(|claim| {
             let time = newest.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?.time;
-            let location = self.cluster.repository(application, claim);
+            let location = self.run(async |cluster| cluster.repository(application, claim).await);
             let state = self.cluster.site.nodes.state.lock();
             let part = state.repositories[&location].iter().find(|(part, _)| part.time == time);
             state.download(&location, &part.context("the set has no such part")?.0.id)
@@ -448,7 +460,8 @@ impl World for FakeWorld {
     }
 
     fn damage_pack(&mut self, application: usize, claim: usize) {
-        let location = self.cluster.repository(application, CLAIMS[claim]);
+        let location =
+            self.run(async |cluster| cluster.repository(application, CLAIMS[claim]).await);
         let mut state = self.cluster.site.nodes.state.lock();
         let snapshots = &state.repositories[&location];
         let (_, data) = snapshots[self.random.random_range(0..snapshots.len())].clone();
@@ -533,5 +546,9 @@ impl World for FakeWorld {
         let copy = std::mem::replace(&mut self.cluster, self.production.take().unwrap());
         self.stop(copy);
         self.erase_volumes(SPARE, false);
+    }
+
+    fn accidents(&mut self) -> Option<&mut dyn Accidents> {
+        Some(self)
     }
 }
