@@ -123,6 +123,10 @@ fn confirm_last(
 }
 
 /// Returns the new backups, and why they are incomplete.
+///
+/// restic writes a snapshot even if it fails to read files. So if it reads any volume in place, all snapshots are uploaded
+/// as incomplete, and a node that fails meanwhile leaves none that wrongly counts as complete. The files of a copy have
+/// just been read and written, which spares its snapshot that second step.
 fn upload(
     destinations: &[Destination],
     stages: Vec<Stage>,
@@ -132,10 +136,15 @@ fn upload(
     let mut saved = Vec::new();
     let mut defects = Vec::new();
     let mut unmarked = Vec::new();
+    let is_provisional = stages.iter().any(|stage| stage.view().is_some());
+    let kind = if scheduled { Snapshot::SCHEDULED } else { "manual" };
+    let tags: &[&str] = if is_provisional { &[kind, Snapshot::INCOMPLETE] } else { &[kind] };
     for (destination, stage) in zip(destinations, stages) {
-        let created = destination.upload(&stage, time, scheduled)?;
+        let created = destination.upload(&stage, time, tags)?;
         defects.extend(defect(destination.session, &destination.target.subject, &created)?);
-        unmarked.push((destination, created.id.clone()));
+        if !is_provisional {
+            unmarked.push((destination, created.id.clone()));
+        }
         // The snapshots are restored together, so one defect makes all of them incomplete, including the earlier uploads.
         if let Some(defect) = defects.first() {
             for (destination, id) in unmarked.drain(..) {
@@ -145,6 +154,11 @@ fn upload(
         }
         let problem = destination.why_unrestorable(&stage, &created)?;
         saved.push(Saved { id: created.id, time, fingerprint: fingerprint(&stage), problem });
+    }
+    if is_provisional && defects.is_empty() {
+        for (destination, saved) in zip(destinations, &mut saved) {
+            saved.id = destination.confirm(&saved.id)?;
+        }
     }
     Ok((saved, defects))
 }
@@ -212,12 +226,12 @@ impl<'a> Destination<'a> {
         self.snapshots.iter().rfind(|snapshot| snapshot.is_by(&self.target.repository.host))
     }
 
-    fn upload(&self, stage: &Stage, time: Timestamp, scheduled: bool) -> Result<Created> {
+    fn upload(&self, stage: &Stage, time: Timestamp, tags: &[&str]) -> Result<Created> {
         let subject = &self.target.subject;
         let volumes = &self.session.context.volumes;
         uploads::copy(&volumes.uploads_dir(&subject.volume)?, &stage.dir.path.join(uploads::DIR))?;
-        let kind = if scheduled { Snapshot::SCHEDULED } else { "manual" };
-        let mut tags = vec![kind.into(), format!("{}/{}", subject.namespace, subject.claim)];
+        let mut tags = Vec::from_iter(tags.iter().map(|tag| tag.to_string()));
+        tags.push(format!("{}/{}", subject.namespace, subject.claim));
         tags.extend(self.target.tags.iter().cloned());
         if volumes.inspect(&subject.volume)?.has_small_blocks {
             tags.push(Snapshot::SMALL_BLOCKS.into());
@@ -231,6 +245,18 @@ impl<'a> Destination<'a> {
         let time = time.strftime("%F %T%.f").to_string();
         let options = [&parent, "--tag", &tags.join(","), "--time", &time];
         self.restic.backup(&stage.dir.path, stage.view(), &options)
+    }
+
+    /// Marks a new snapshot as complete, and returns its new ID.
+    fn confirm(&self, id: &str) -> Result<String> {
+        let failed = || format!("failed to mark backup {id} as complete");
+        self.restic.mark_complete(id).with_context(failed)?;
+        let is_confirmed = |snapshot: &&Snapshot| {
+            let is_new = self.snapshots.iter().all(|earlier| earlier.id != snapshot.id);
+            is_new && snapshot.is_by(&self.target.repository.host) && snapshot.is_complete()
+        };
+        let snapshots = self.restic.snapshots()?.unwrap_or_default();
+        Ok(snapshots.iter().rfind(is_confirmed).with_context(failed)?.short_id())
     }
 
     /// Reports holes that this node could not restore.

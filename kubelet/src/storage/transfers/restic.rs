@@ -278,6 +278,11 @@ impl<'a> Restic<'a> {
         )
     }
 
+    /// Gives the snapshot a new ID.
+    pub fn mark_complete(&self, id: &str) -> Result<()> {
+        self.modify_quietly(&["tag", "--remove", Snapshot::INCOMPLETE, id], "completing the backup")
+    }
+
     pub fn forget(&self, ids: &[&str]) -> Result<()> {
         self.modify_quietly(
             &[&["forget", "--quiet", "--prune"], ids].concat(),

@@ -3,7 +3,7 @@
 use rkube_wire::volumes::tasks::Snapshot;
 use std::collections::BTreeMap;
 
-/// Returns the snapshots, with those marked as incomplete whose counterpart is missing, because its upload failed. `set`
+/// Returns the snapshots, with those marked as incomplete whose counterpart is missing or incomplete. `set`
 /// has the snapshots of the claims that are backed up together now.
 pub fn mark_partial_sets(
     snapshots: &[Snapshot],
@@ -11,11 +11,12 @@ pub fn mark_partial_sets(
 ) -> Vec<Snapshot> {
     let mut snapshots = snapshots.to_vec();
     for snapshot in &mut snapshots {
-        let has_same_time = |candidate: &Snapshot| candidate.time == snapshot.time;
+        let is_counterpart =
+            |candidate: &Snapshot| candidate.time == snapshot.time && candidate.is_complete();
         let lacks_counterpart = snapshot
             .values(Snapshot::WITH)
             .filter_map(|claim| set.get(claim))
-            .any(|of_companion| !of_companion.iter().any(has_same_time));
+            .any(|of_companion| !of_companion.iter().any(is_counterpart));
         if lacks_counterpart {
             snapshot.tags.push(Snapshot::INCOMPLETE.into());
         }
@@ -89,7 +90,8 @@ mod tests {
             snapshot
         };
         let data = [1, 2, 3].map(part);
-        let log = [1].map(part);
+        let mut log = [1, 3].map(part);
+        log[1].tags.push(Snapshot::INCOMPLETE.into());
         let earlier = mark_partial_sets(&data, &BTreeMap::from([("log", &log[..])]));
         let retention = Retention { host: "this", is_scheduled: true, is_complete: true, keep: 2 };
         assert_eq!(retention.obsolete(&earlier), ["c2"]);
