@@ -47,7 +47,7 @@ impl Inventory {
     /// The shims or the container processes on a node that are not in the baseline.
     pub fn passing(&self, cluster: &Cluster, node: &str, shims: bool) -> Vec<i32> {
         let socket = agent_dir(cluster, node).join("containerd/containerd.sock");
-        let all = processes::all();
+        let all = processes::all().expect("the processes");
         let wanted = all.iter().filter(|process| {
             if shims {
                 process.shim_of(&socket).is_some()
@@ -68,7 +68,12 @@ fn agent_dir(cluster: &Cluster, node: &str) -> PathBuf {
 }
 
 fn pids(wanted: impl Fn(&Process) -> bool) -> Vec<i32> {
-    processes::all().iter().filter(|process| wanted(process)).map(|process| process.pid).collect()
+    processes::all()
+        .expect("the processes")
+        .iter()
+        .filter(|process| wanted(process))
+        .map(|process| process.pid)
+        .collect()
 }
 
 /// The PIDs of a node's agent, excluding the `nsenter` process that waits for it.
@@ -102,7 +107,7 @@ pub fn registries(cluster: &Cluster) -> Vec<i32> {
 }
 
 fn everything(cluster: &Cluster) -> BTreeSet<String> {
-    let all = processes::all();
+    let all = processes::all().expect("the processes");
     let mut found = BTreeSet::new();
     for index in 1..=NODES {
         let node = format!("node-{index}");

@@ -44,6 +44,7 @@ fn listener(port: u16) -> Option<Process> {
     let sockets =
         Vec::from_iter(tables.iter().flatten().flat_map(|t| t.lines()).filter_map(socket));
     processes::all()
+        .ok()?
         .into_iter()
         .find(|process| process.open_files().any(|to| sockets.contains(&to)))
 }

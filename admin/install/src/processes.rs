@@ -18,7 +18,7 @@ pub struct Users(Vec<Process>);
 impl Users {
     pub fn of(dir: &Path) -> Result<Self> {
         Ok(Users(
-            processes::all().into_iter().filter(|process| uses_data_dir(process, dir)).collect(),
+            processes::all()?.into_iter().filter(|process| uses_data_dir(process, dir)).collect(),
         ))
     }
 
@@ -55,7 +55,7 @@ impl Users {
     }
 
     fn remaining(&self) -> Result<Vec<i32>> {
-        let remaining = processes::all().into_iter().filter(|process| self.0.contains(process));
+        let remaining = processes::all()?.into_iter().filter(|process| self.0.contains(process));
         Ok(remaining.map(|process| process.pid).collect())
     }
 }

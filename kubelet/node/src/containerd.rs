@@ -287,7 +287,7 @@ impl Containerd {
 
     fn processes(&self) -> Result<Vec<Process>> {
         let config = self.config_file();
-        let mut all = processes::try_all().context("failed to list processes")?;
+        let mut all = processes::all().context("failed to list processes")?;
         // That is the command line of `check_installed`.
         all.retain(|process| {
             process.is_containerd(&config) && process.value_of("config").is_none()

@@ -100,7 +100,7 @@ impl Halt {
                 // The containers of an unreachable external runtime are not killed either.
                 let socket = self.managed_socket();
                 let has_shims =
-                    processes::all().iter().any(|process| process.shim_of(&socket).is_some());
+                    processes::all()?.iter().any(|process| process.shim_of(&socket).is_some());
                 ensure!(!has_shims, "containers are running, but containerd is not");
                 Ok(Vec::new())
             }

@@ -73,13 +73,8 @@ impl Process {
 ///
 /// # Errors
 /// The list would be incomplete.
-pub fn try_all() -> io::Result<Vec<Process>> {
+pub fn all() -> io::Result<Vec<Process>> {
     pids()?.into_iter().filter_map(|pid| read(pid).transpose()).collect()
-}
-
-/// Like [`try_all`], but empty after a failure. So an absent process must not decide anything.
-pub fn all() -> Vec<Process> {
-    try_all().unwrap_or_default()
 }
 
 /// The result of reading a file in `/proc/PID`; `None` if the process has exited.
@@ -183,7 +178,7 @@ mod tests {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let pid = child.id() as i32;
         // The command line appears in `/proc` shortly after the process starts.
-        while !all().iter().any(|process| process.pid == pid) {
+        while !all().unwrap().iter().any(|process| process.pid == pid) {
             std::thread::yield_now();
         }
         assert!(with_children(&[std::process::id() as i32]).unwrap().contains(&pid));

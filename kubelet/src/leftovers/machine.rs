@@ -81,7 +81,7 @@ impl Machine {
         let mut pods: BTreeSet<String> = names(&self.pods).collect();
         pods.extend(csi::pods(&self.drivers)?);
         pods.extend(names(&self.logs).filter_map(|dir_name| Some(pod_of(&dir_name)?.2.to_owned())));
-        let all = processes::try_all()?;
+        let all = processes::all()?;
         let mut containers: BTreeSet<String> = BUNDLES
             .iter()
             .flat_map(|dir| names(&self.containerd.join(dir)))
@@ -120,7 +120,7 @@ impl Machine {
     /// # Errors
     /// A process cannot be killed or a mount cannot be removed.
     pub fn stop_all(&self) -> io::Result<Stopped> {
-        let all = processes::try_all()?;
+        let all = processes::all()?;
         let config = self.containerd.join("config.toml");
         let of_it = |what: &dyn Fn(&Process) -> bool| -> Vec<i32> {
             all.iter().filter(|process| what(process)).map(|process| process.pid).collect()
@@ -181,7 +181,7 @@ impl Machine {
     }
 
     fn remove_container(&self, id: &str) -> io::Result<()> {
-        let all = processes::try_all()?;
+        let all = processes::all()?;
         let of_it = all.iter().filter(|p| self.container_of(p).as_deref() == Some(id));
         let mut pids: Vec<i32> = of_it.map(|process| process.pid).collect();
         let cgroups = self.cgroups_of(id, &all)?;
