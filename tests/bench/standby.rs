@@ -55,7 +55,7 @@ pub fn postgres() -> Vec<Measurement> {
     let mut drains = Vec::new();
     let mut failures = Vec::new();
     for _ in 0..ROUNDS {
-        let drain = "protected pg; find_lost pg; from=$(node pg); k drain $from; k uncordon $from
+        let drain = "protected pg; find_lost pg; from=$(node pg); k drain $from --delete-emptydir-data; k uncordon $from
             find_lost pg; is '' \"$(cat pg.lost)\"; longest_gap pg";
         drains.push(number(&machines, 'a', drain));
         let roles = run(&machines, 'a', "protected pg; find_lost pg; status pg '.primary + .node'");
