@@ -337,7 +337,7 @@ impl Node {
         };
         let keep_network = || async { match network.follow(client.clone()).await {} };
         let keep_policies =
-            || async { match policies::follow(client.clone(), &network, &membership).await {} };
+            || async { match policies::follow(client.clone(), &network, membership).await {} };
         let keep_firewall =
             || async { match network.keep_firewall_open(membership.cluster_dns).await {} };
         let check_network = || async {
