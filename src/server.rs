@@ -53,7 +53,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
     }
     let backups = backup::Scheduled::of(&args.backup)?;
     let member = config.member_name.clone();
-    let volume_backups = backup::volumes::settings(&args.backup, &member)?;
+    let volume_backups = storage::intent(&args.backup, &member)?;
     rkube_admin::data_dir::adopt(&args.data.data_dir)?;
     member_join::ensure_member(&args.peers, &config).await?;
     dir::make_private(&config.store_dir())?;

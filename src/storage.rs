@@ -4,14 +4,15 @@ use async_trait::async_trait;
 use futures::{Stream, StreamExt};
 use http::StatusCode;
 use hyper_util::rt::TokioIo;
+use rkube_admin::args::BackupSchedule;
 use rkube_admin::backup::Ownership;
 use rkube_apiserver::{ApiServer, HexId, VolumeSession};
-use rkube_storage::{Cluster, ConnectError, Member, Session};
+use rkube_storage::{Cluster, ConnectError, Intent, Member, Session};
 use rkube_streaming::link::{self, Receiver, Sender};
 use rkube_transport::http::Declined;
-use rkube_wire::volumes::settings::Settings;
 use rkube_wire::volumes::{PROTOCOL, tasks};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -76,24 +77,41 @@ pub async fn publish_settings(
     cluster: Cluster,
     client: kube::Client,
     member: String,
-    settings: Option<Settings>,
+    intent: Intent,
     ownership: Option<Arc<Ownership>>,
     published: CancellationToken,
 ) {
     let Some(ownership) = ownership else {
-        rkube_storage::publish(cluster, member, None).await;
+        rkube_storage::publish(&cluster, &member, &Intent::Disabled).await;
         return published.cancel();
     };
     let mut verdicts = ownership.follow(&client).await;
     loop {
-        let may_write = *verdicts.borrow_and_update();
-        let permitted = if may_write { settings.clone() } else { None };
-        rkube_storage::publish(cluster.clone(), member.clone(), permitted).await;
+        let permitted = intent.at_location(*verdicts.borrow_and_update());
+        let unconfirmed = rkube_storage::publish(&cluster, &member, &permitted).await;
         published.cancel();
-        if verdicts.changed().await.is_err() {
-            return;
+        let confirmation = async {
+            if let Some(settings) = &unconfirmed {
+                rkube_storage::confirm(&cluster, settings).await;
+            }
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            change = verdicts.changed() => if change.is_err() {
+                return;
+            },
+            never = confirmation => match never {},
         }
     }
+}
+
+/// What a member's flags request for the backups of volumes.
+pub fn intent(args: &BackupSchedule, member: &str) -> anyhow::Result<Intent> {
+    Ok(match rkube_admin::backup::volumes::settings(args, member)? {
+        Some(settings) if args.backup_volumes.is_some() => Intent::Enabled(settings),
+        Some(settings) => Intent::Default(settings),
+        None => Intent::Disabled,
+    })
 }
 
 /// The requests that the server has authorized, except those whose client has already disconnected.

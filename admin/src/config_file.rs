@@ -17,6 +17,8 @@ use std::path::Path;
 pub const SERVICE_FILE: &str = "/etc/rkube/config.yaml";
 /// The subcommands that take a configuration file.
 const CONFIGURABLE_SUBCOMMANDS: [&str; 3] = ["up", "server", "agent"];
+/// The boolean flags whose absence differs from `false`.
+const THREE_VALUED_FLAGS: [&str; 1] = ["backup-volumes"];
 
 /// Inserts the flags from the configuration file, if `args` names one. `command` defines the environment variables.
 pub fn expand(args: Vec<OsString>, command: &clap::Command) -> Result<Vec<OsString>> {
@@ -167,6 +169,9 @@ pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
         };
         match value {
             Value::Bool(true) => flags.push(format!("--{key}")),
+            Value::Bool(false) if THREE_VALUED_FLAGS.contains(&key) => {
+                flags.push(format!("--{key}=false"));
+            }
             Value::Bool(false) | Value::Null => {}
             Value::Sequence(items) if PER_FAMILY_FLAGS.contains(&key) => {
                 let items: Vec<String> = items.iter().map(scalar).collect::<Result<_>>()?;
@@ -193,6 +198,7 @@ mod tests {
         let expected = ["--secure-port=7443", "--no-agent", "--tls-san=a", "--tls-san=b"];
         assert_eq!(flags(text, |_| false).unwrap(), expected);
         assert_eq!(flags(text, |key| key == "secure-port").unwrap(), expected[1..]);
+        assert_eq!(flags("backup-volumes: false", |_| false).unwrap(), ["--backup-volumes=false"]);
         assert!(flags("- a", |_| false).is_err());
         assert!(flags("a: {b: c}", |_| false).is_err());
         assert!(flags("a: [", |_| false).unwrap_err().to_string().contains("line"));

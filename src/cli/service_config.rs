@@ -115,7 +115,7 @@ fn value(arg: &Arg, matches: &ArgMatches) -> Result<Value> {
             _ if is_path && text != "-" && !text.contains("://") => {
                 json!(std::path::absolute(raw)?)
             }
-            _ if !arg.get_action().takes_values() => json!(text == "true"),
+            _ if is_boolean(arg) => json!(text == "true"),
             Ok(number) if number.to_string() == text => json!(number),
             _ => json!(text),
         });
@@ -124,6 +124,11 @@ fn value(arg: &Arg, matches: &ArgMatches) -> Result<Value> {
         ArgAction::Append => values.into(),
         _ => values.pop().unwrap_or_default(),
     })
+}
+
+/// Whether a flag takes no value, or `true` and `false`.
+pub fn is_boolean(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == std::any::TypeId::of::<bool>()
 }
 
 fn comment(text: &str) -> String {

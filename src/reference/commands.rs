@@ -60,7 +60,7 @@ pub fn settings(root: &Command) -> String {
             let key = arg.get_long().unwrap();
             let variable = variable.unwrap_or_default();
             let value = match arg.get_action() {
-                ArgAction::SetTrue => "boolean".into(),
+                _ if crate::cli::service_config::is_boolean(arg) => "boolean".into(),
                 ArgAction::Append => format!("list of `{}`", value_name(arg)),
                 _ => format!("`{}`", value_name(arg)),
             };
@@ -114,6 +114,9 @@ fn flag_row(arg: &Arg) -> String {
         Some(long) if !arg.get_action().takes_values() => format!("{short}--{long}"),
         Some(long) if !arg.is_require_equals_set() => {
             format!("{short}--{long} {}", value_name(arg))
+        }
+        Some(long) if is_boolean && arg.get_default_values().is_empty() => {
+            format!("{short}--{long}[=false]")
         }
         Some(long) if is_boolean => format!("{short}--{long}"),
         Some(long) => format!("{short}--{long}[={}]", value_name(arg)),

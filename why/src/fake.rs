@@ -5,6 +5,7 @@ use crate::report::Report;
 use crate::source::{ReadError, Source};
 use crate::{Options, engine};
 use futures::FutureExt;
+use rkube_api::extensions::docker::LOCALHOST_PORTS;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
@@ -25,6 +26,7 @@ pub struct Fake {
     /// Bodies by the start of a path.
     responses: Vec<(String, Vec<u8>)>,
     is_past: bool,
+    is_installed: bool,
     requests: RefCell<Vec<String>>,
 }
 
@@ -77,6 +79,11 @@ impl Fake {
         Fake { is_past: true, ..self }
     }
 
+    /// Serves an installed cluster instead of one of `rkube up`.
+    pub fn installed(self) -> Self {
+        Fake { is_installed: true, ..self }
+    }
+
     pub fn explain(&self, kind: &str, wanted: &str) -> Report {
         let object = self.objects.iter().find(|o| o["kind"] == kind && name(o) == wanted);
         let objects = [object.expect("no such object").clone()];
@@ -97,6 +104,11 @@ impl Fake {
     }
 
     fn serve(&self, path: &str, query: &str) -> Option<Value> {
+        if !self.is_installed
+            && path == kinds::CONFIG_MAP.path(LOCALHOST_PORTS.0, LOCALHOST_PORTS.1)
+        {
+            return Some(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}}));
+        }
         let kind_of = |o: &Value| Kind::find(text(&o["apiVersion"]), text(&o["kind"]));
         let is_at = |o: &&Value| kind_of(o).is_some_and(|k| k.path(namespace(o), name(o)) == path);
         if let Some(object) = self.objects.iter().find(is_at) {

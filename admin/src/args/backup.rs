@@ -39,10 +39,12 @@ pub struct BackupSchedule {
     #[arg(long, env = "RKUBE_BACKUP_KEEP", value_name = "N", default_value = "14")]
     #[arg(help_heading = "Backups")]
     pub backup_keep: NonZeroUsize,
-    /// Also back up the data of built-in volumes; every node needs restic and access to the location
-    #[arg(long, env = "RKUBE_BACKUP_VOLUMES", requires = "backup_to")]
+    /// Whether to back up volumes, for which every node needs restic and access to the location; by default, a new
+    /// configuration does once all nodes have shown that
+    #[arg(long, env = "RKUBE_BACKUP_VOLUMES", requires = "backup_to", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = "Backups")]
-    pub backup_volumes: bool,
+    pub backup_volumes: Option<bool>,
     /// Period in which all data of each volume's backups is downloaded and checked, in ten parts; 0
     /// disables that
     #[arg(
@@ -85,7 +87,7 @@ impl BackupSchedule {
             format!("--backup-keep={}", self.backup_keep),
             format!("--backup-verify-interval={}s", self.backup_verify_interval.as_secs()),
         ];
-        flags.extend(self.backup_volumes.then(|| "--backup-volumes".into()));
+        flags.extend(self.backup_volumes.map(|value| format!("--backup-volumes={value}")));
         flags
     }
 }

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 /// Variables with this prefix replace the bucket's credentials for volumes.
 const OWN_CREDENTIALS: &str = "RKUBE_VOLUMES_";
 
-/// `None` without `--backup-volumes`. Publishing the settings adds the cluster, its lineage and a directory's marker.
+/// `None` if the flags exclude volumes. Publishing the settings adds the cluster, its lineage and a directory's marker.
 pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>> {
-    if !args.backup_volumes {
+    if args.backup_volumes == Some(false) {
         return Ok(None);
     }
     let Some((location, file)) = args.location_and_passphrase_file() else { return Ok(None) };
@@ -27,6 +27,7 @@ pub fn settings(args: &BackupSchedule, member: &str) -> Result<Option<Settings>>
         credentials,
         marker: None,
         schedule: Some(args.backup_schedule.clone()),
+        suspension: None,
         keep: args.backup_keep.get(),
         verify_interval_seconds: Some(args.backup_verify_interval.as_secs())
             .filter(|seconds| *seconds > 0),

@@ -71,8 +71,9 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/converted-to",           "PersistentVolumeClaim",                   &[Storage],           Status),
     row("rkube.dev/backup-status.v1",       "PersistentVolumeClaim",                   &[Storage],           Status),
     row("rkube.dev/standby-status.v1",      "PersistentVolumeClaim",                   &[Storage],           VolatileStatus),
-    row("rkube.dev/backup",                 "PersistentVolumeClaim",                   &[User],              Setting),
+    row("rkube.dev/backup",                 "PersistentVolumeClaim, Pod, workload",    &[User],              Setting),
     row("rkube.dev/backup-command",         "PersistentVolumeClaim",                   &[User],              Setting),
+    row("rkube.dev/linked-paths",           "Pod",                                     &[User, Rkubectl],    Setting),
     // Nodes
     row("local.rkube.io/free-bytes",        "Node",                                    &[Agent],             DurableStatus),
     row("rkube.dev/ca-hashes",              "Node, Service kubernetes",                &[Agent, ApiServer],  DurableStatus),

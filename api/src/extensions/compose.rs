@@ -20,6 +20,19 @@ pub const DEFINITION: &str = "compose.rkube.dev/definition";
 /// An annotation on the namespace and on claims: the name of the project, volume or path that the object stands for.
 pub const NAME: &str = "compose.rkube.dev/name";
 
+/// On a claim: [`NAMED`], [`ANONYMOUS`], [`DANGLING`], [`UPLOAD`] or [`BIND`].
+pub const VOLUME: &str = "compose.rkube.dev/volume";
+/// The claim of a top-level volume. `down -v` deletes it.
+pub const NAMED: &str = "named";
+/// The claim of an anonymous volume or an image's `VOLUME`. `down -v` deletes it.
+pub const ANONYMOUS: &str = "anonymous";
+/// The claim of an anonymous volume whose container was removed. Nothing mounts it again, and `down -v` deletes it.
+pub const DANGLING: &str = "dangling";
+/// The claim that holds the source of a bind mount. `down -v` keeps it.
+pub const UPLOAD: &str = "upload";
+/// The claim that is [linked](super::linked_paths) to the source of a bind mount on its node. `down -v` keeps it.
+pub const BIND: &str = "bind";
+
 /// An annotation on a pod: a host name, which may be empty. A TCP startup probe of the pod then also sends `OPTIONS /`
 /// for that host, and passes at any HTTP response. A prefork server opens its port before it can serve.
 pub const HTTP_PROBE: &str = "compose.rkube.dev/http-probe";

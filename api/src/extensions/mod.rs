@@ -11,6 +11,7 @@ pub mod docker;
 pub mod file_sync;
 pub mod images;
 pub mod kept;
+pub mod linked_paths;
 pub mod provisioning;
 pub mod reachability;
 pub mod standby;

@@ -25,6 +25,8 @@ pub struct Inputs {
     /// `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     pub binds: Binds,
+    /// Whether the sources of writable bind mounts on [`Binds::Nodes`] get claims, so that backups include them.
+    pub links_binds: bool,
     /// The StorageClass of claims; by default [`DIRECTORY_CLASS`](rkube_api::extensions::docker::DIRECTORY_CLASS).
     pub storage_class: Option<String>,
     /// The classes that a volume may name. `None` if they are unknown.
@@ -37,7 +39,8 @@ pub struct Inputs {
     /// Whether workloads get the annotations of [kept containers](rkube_api::extensions::kept). They are not part of the hash.
     pub keeps_containers: bool,
     /// The project's claims by name. That of an anonymous volume which is not dangling has its
-    /// [`NAME`](crate::labels::NAME).
+    /// [`NAME`](crate::labels::NAME), and that of a bind mount on the client's node its
+    /// [`bind_origin`](crate::names::bind_origin).
     pub claims: BTreeMap<String, Option<String>>,
     /// The hash and the `nodeAffinity` of each workload that need not move to the current [`Binds::Nodes`], by name.
     pub pinned: BTreeMap<String, (String, Value)>,

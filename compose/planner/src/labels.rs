@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub use rkube_api::extensions::compose::{NAME, PROJECT, RECORD, REPLICA, SERVICE};
+pub use rkube_api::extensions::compose::{
+    ANONYMOUS, BIND, DANGLING, NAME, NAMED, PROJECT, RECORD, REPLICA, SERVICE, UPLOAD, VOLUME,
+};
 
 /// On the pod of `compose run` and its objects: the name of the service's workload.
 pub const ONE_OFF: &str = "compose.rkube.dev/one-off";
@@ -30,17 +32,6 @@ pub(crate) const ISOLATION: &str = "compose.rkube.dev/isolation";
 pub(crate) const VOLUME_GROUP: &str = "compose.rkube.dev/volume-group";
 /// An annotation of a claim: which of `class` and `size` its volume's `x-rkube` determines.
 pub const REQUESTED: &str = "compose.rkube.dev/requested";
-
-/// On a claim: [`NAMED`], [`ANONYMOUS`], [`DANGLING`] or [`UPLOAD`].
-pub const VOLUME: &str = "compose.rkube.dev/volume";
-/// The claim of a top-level volume. `down -v` deletes it.
-pub const NAMED: &str = "named";
-/// The claim of an anonymous volume or an image's `VOLUME`. `down -v` deletes it.
-pub const ANONYMOUS: &str = "anonymous";
-/// The claim of an anonymous volume whose container was removed. Nothing mounts it again, and `down -v` deletes it.
-pub const DANGLING: &str = "dangling";
-/// The claim that holds the source of a bind mount. `down -v` keeps it.
-pub const UPLOAD: &str = "upload";
 
 /// An annotation on an Ingress and on the Secret with its users: the URL that it serves.
 pub const URL: &str = "compose.rkube.dev/url";

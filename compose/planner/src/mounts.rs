@@ -137,15 +137,36 @@ impl Planner<'_> {
             Some(number @ 2..) if !is_lent => format!("{}#{number}:{target}", member.name),
             _ => format!("{}:{target}", member.name),
         };
+        let name = self.claim_name_for(&origin);
+        Source::Claim(Claim { name, origin, purpose: Purpose::Anonymous { is_lent } })
+    }
+
+    /// The name of the current claim with this origin, or else one that no claim has.
+    fn claim_name_for(&self, origin: &str) -> String {
         let claims = &self.inputs.claims;
-        let current = claims.iter().find(|(_, other)| other.as_ref() == Some(&origin));
-        let name = current.map(|(name, _)| name.clone()).unwrap_or_else(|| {
+        let current = claims.iter().find(|(_, other)| other.as_deref() == Some(origin));
+        current.map(|(name, _)| name.clone()).unwrap_or_else(|| {
             let later = (2..).map(|number: usize| format!("{origin} {number}"));
             let mut names =
-                std::iter::once(origin.clone()).chain(later).map(|name| names::hashed(&name));
+                std::iter::once(origin.to_owned()).chain(later).map(|name| names::hashed(&name));
             names.find(|name| !claims.contains_key(name)).expect("endless names")
-        });
-        Source::Claim(Claim { name, origin, purpose: Purpose::Anonymous { is_lent } })
+        })
+    }
+
+    /// The claim whose backups include a path of the client's node, with the path for which it stands: the outermost
+    /// source around this one to which a service may write.
+    pub fn linked_claim(&self, path: &str) -> Option<(Claim, &str)> {
+        if !self.inputs.links_binds {
+            return None;
+        }
+        let written = self.model.all_bind_sources().filter(|source| !source.read_only);
+        let around = written
+            .map(|source| source.path)
+            .filter(|source| self.is_clients(source) && Path::new(path).starts_with(source));
+        let root = around.min_by_key(|source| Path::new(source).components().count())?;
+        let origin = relative(Path::new(root), &self.project.directory);
+        let name = self.claim_name_for(&names::bind_origin(&origin));
+        Some((Claim { name, origin, purpose: Purpose::Bind }, root))
     }
 
     fn named(&self, member: &Member, mount: &Mount, name: &str, key: &Key) -> Resolved {

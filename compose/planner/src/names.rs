@@ -43,6 +43,11 @@ pub fn shared_upload(origin: &str) -> String {
     hashed(&format!("files {origin}"))
 }
 
+/// What distinguishes the claim of a bind mount's source, which has this relative path, from all other claims.
+pub fn bind_origin(path: &str) -> String {
+    format!("bind {path}")
+}
+
 /// Whether a Secret or ConfigMap can have this key.
 pub(crate) fn is_data_key(key: &str) -> bool {
     rkube_api::extensions::docker::is_host_name(key) && key != "." && !key.starts_with("..")

@@ -8,6 +8,7 @@ use crate::ports::{Binding, container_ports};
 use crate::storage::Needs;
 use crate::{names, security};
 use rkube_api::extensions::docker::{self, ContainerOptions};
+use rkube_api::extensions::linked_paths::LINKED_PATHS;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -27,6 +28,8 @@ pub(crate) struct Pod {
     pub options: BTreeMap<String, ContainerOptions>,
     /// Volume sources by name.
     volumes: BTreeMap<String, Value>,
+    /// The value of [`LINKED_PATHS`].
+    pub linked_paths: BTreeMap<String, String>,
     /// What is not in the pod's spec but requires a new pod when it changes, such as the digest of an image.
     pub hashed_facts: Vec<String>,
     /// Whether pods of the previous version may still start, and so need the previous content of their files.
@@ -87,6 +90,9 @@ impl Planner<'_> {
         }
         if !pod.options.is_empty() {
             pod.metadata.set_json(docker::CONTAINER_OPTIONS, &pod.options);
+        }
+        if !pod.linked_paths.is_empty() {
+            pod.metadata.set_json(LINKED_PATHS, &pod.linked_paths);
         }
         let affinity = self.place(members, pod, sharing, needs);
         let volumes = pod.volumes.clone().into_iter().map(|(name, mut volume)| {

@@ -37,6 +37,8 @@ pub(crate) enum Purpose {
     },
     /// The source of a bind mount.
     Upload(PathBuf),
+    /// The source of a bind mount, which stays at its path of the node.
+    Bind,
 }
 
 impl Claim {
@@ -113,7 +115,16 @@ impl Planner<'_> {
                         json!({"ephemeral": {"volumeClaimTemplate": template}}),
                     )
                 }
-                Source::Host(path) => pod.add_volume(&target, json!({"hostPath": {"path": path}})),
+                Source::Host(path) => {
+                    let name = pod.add_volume(&target, host_path(path));
+                    if let Some((claim, root)) = self.linked_claim(path) {
+                        needs.add_claim(&claim, Some(member.name));
+                        let claim_volume = pod.add_volume(&claim.name, claim.volume_source());
+                        let path_volume = pod.add_volume(&claim.origin, host_path(root));
+                        pod.linked_paths.insert(claim_volume, path_volume);
+                    }
+                    name
+                }
                 Source::Memory(size) => pod.add_own_volume(&target, memory(*size)),
                 Source::Other(source) => pod.add_volume(&target, source.clone()),
             };
@@ -151,6 +162,7 @@ impl Planner<'_> {
             Purpose::External => return None,
             Purpose::Anonymous { .. } => labels::ANONYMOUS,
             Purpose::Upload(_) => labels::UPLOAD,
+            Purpose::Bind => labels::BIND,
             Purpose::Named(name) => {
                 if let Some(volume) = self.model.volumes.get(name) {
                     let key = self.root.at("volumes").at(name).at("labels");
@@ -184,6 +196,7 @@ impl Planner<'_> {
     pub fn class_of(&self, claim: &Claim) -> &str {
         let volume = match &claim.purpose {
             Purpose::Named(name) => self.model.volumes.get(name),
+            Purpose::Bind => return DIRECTORY_CLASS,
             _ => None,
         };
         volume.and_then(|volume| volume.extension.class.as_deref()).unwrap_or(self.storage_class())
@@ -203,6 +216,10 @@ pub fn external_claim(project: &str, volume: &str) -> Value {
         "metadata": {"name": names::external(volume), "labels": labels, "annotations": {labels::NAME: volume}},
         "spec": claim_spec(DIRECTORY_CLASS),
     })
+}
+
+fn host_path(path: &str) -> Value {
+    json!({"hostPath": {"path": path}})
 }
 
 fn claim_spec(class: &str) -> Value {

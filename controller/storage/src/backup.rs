@@ -25,7 +25,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use rkube_runtime::EventType;
-use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::settings::{Settings, Suspension};
 use rkube_wire::volumes::tasks::{BackupReport, Snapshot, Subject, Target, Task};
 use rkube_wire::volumes::{COMMAND, Failure, Mode, STATUS, Status, Template};
 use serde_json::json;
@@ -34,7 +34,8 @@ use std::time::Duration;
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const MAX_MESSAGE_CHARS: usize = 1000;
 /// Why a restored cluster creates no backups, which would go into the repositories of its ancestor.
-pub const INHERITED: &str = "no member has had --backup-volumes since the cluster was restored";
+pub const INHERITED: &str = "no member has had --backup-to since the cluster was restored";
+pub const REJECTED: &str = "the backup location belongs to another cluster";
 
 fn subject(local: LocalClaim) -> Subject {
     Subject {
@@ -144,6 +145,7 @@ impl SetBackup<'_> {
     async fn save(&self) -> Result<Vec<BackupReport>> {
         let cluster = self.cluster;
         ensure!(!self.settings.is_inherited_by(&cluster.id()), INHERITED);
+        ensure!(self.settings.suspension != Some(Suspension::Rejected), REJECTED);
         let mut node = Node::connect(cluster, self.requested.node()).await?;
         let start = Timestamp::now();
         let targets = self.set.iter().map(|local| self.target(*local, start)).collect();

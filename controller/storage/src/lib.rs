@@ -20,6 +20,7 @@ mod node;
 mod operation;
 mod placement;
 mod previous;
+mod publication;
 mod relocate;
 mod replacement;
 mod restore;
@@ -34,8 +35,8 @@ mod verify;
 pub use cluster::Cluster;
 pub use member::{ConnectError, Member, Session};
 pub use metrics::ClaimMetrics;
+pub use publication::{Intent, confirm, publish};
 pub use sessions::serve;
-pub use settings::publish;
 
 use futures::future::BoxFuture;
 use rkube_runtime::{Caches, Metrics};

@@ -1,6 +1,6 @@
 //! Lists persistent data, with its use and its backups.
 
-use crate::backup::{INHERITED, status_at};
+use crate::backup::{INHERITED, REJECTED, status_at};
 use crate::cluster::{ClaimId, Cluster};
 use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of, standby_status};
 use crate::node::Node;
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use rkube_api::claims::{LOCAL_NODE, capacity, is_unlimited};
 use rkube_api::object::typed::annotation;
-use rkube_wire::volumes::settings::Settings;
+use rkube_wire::volumes::settings::{Settings, Suspension};
 use rkube_wire::volumes::tasks::Task;
 use rkube_wire::volumes::{Mode, Row, unclaimed_data};
 use std::collections::BTreeMap;
@@ -26,11 +26,7 @@ const OPENING_TIME: Duration = Duration::from_secs(5);
 
 pub async fn rows(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Row>> {
     let settings = settings::read(cluster).await?;
-    let why_disabled = match &settings {
-        None | Some(Settings { schedule: None, .. }) => Some("--backup-volumes is not set"),
-        Some(settings) if settings.is_inherited_by(&cluster.id()) => Some(INHERITED),
-        Some(_) => None,
-    };
+    let why_disabled = why_disabled(cluster, settings.as_ref());
     let destination = settings.as_ref().map(Settings::destination);
     let mut measurements = Vec::new();
     for claim in &inventory.claims {
@@ -45,6 +41,18 @@ pub async fn rows(cluster: &Cluster, inventory: &Inventory) -> Result<Vec<Row>> 
     }
     rows.extend(unclaimed.into_values());
     Ok(rows)
+}
+
+fn why_disabled<'a>(cluster: &Cluster, settings: Option<&'a Settings>) -> Option<&'a str> {
+    let Some(settings) = settings.filter(|settings| settings.is_enabled()) else {
+        return Some("backups of volumes are not enabled");
+    };
+    match &settings.suspension {
+        _ if settings.is_inherited_by(&cluster.id()) => Some(INHERITED),
+        Some(Suspension::Unconfirmed(cause)) => Some(cause),
+        Some(Suspension::Rejected) => Some(REJECTED),
+        None => None,
+    }
 }
 
 /// Only backups at the present `destination` count, because no others can be restored.
@@ -136,11 +144,7 @@ fn of_pod(pod: &Pod) -> Vec<Row> {
     let row = |name: String| {
         let is_host_path = name.starts_with('/');
         let node = if is_host_path { node_of(pod) } else { None };
-        let reason = if is_host_path {
-            "a hostPath; for Compose, set RKUBE_COMPOSE_BINDS=upload"
-        } else {
-            "an NFS volume"
-        };
+        let reason = if is_host_path { "a hostPath" } else { "an NFS volume" };
         Row {
             namespace: pod.namespace().unwrap_or_default(),
             name,
@@ -149,5 +153,5 @@ fn of_pod(pod: &Pod) -> Vec<Row> {
             ..Row::default()
         }
     };
-    unclaimed_data(&serde_json::json!(pod.spec)).map(row).collect()
+    unclaimed_data(&serde_json::json!(pod)).map(row).collect()
 }

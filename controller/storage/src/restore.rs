@@ -18,7 +18,7 @@
 use crate::backup::shortened;
 use crate::catalog::Part;
 use crate::cluster::{ClaimId, Cluster, describe, update, wait_while};
-use crate::inventory::{Inventory, LocalClaim, backup_status, mode};
+use crate::inventory::{Inventory, LocalClaim, backup_status, mode, node_of};
 use crate::node::Node;
 use crate::operation::Outcome;
 use crate::selection::{Content, Selection, select};
@@ -336,8 +336,9 @@ impl Restore<'_> {
             }
             conditions.push(condition);
         }
-        // Pods that wait for lost data start by themselves.
-        let stops_pods = conditions.iter().any(|condition| *condition != Condition::Lost);
+        // Pods that wait for lost data start by themselves. Those under which it was deleted still run.
+        let has_data = conditions.iter().any(|condition| *condition != Condition::Lost);
+        let stops_pods = has_data || self.has_running_pods(&target.name);
         if stops_pods {
             // This fails before the download, if the pods cannot be stopped.
             self.switch.pods(self.inventory)?;
@@ -371,6 +372,14 @@ impl Restore<'_> {
             lines.push(format!("persistentvolumeclaim/{} {done}{remark}", item.local.name()));
         }
         Ok(lines)
+    }
+
+    fn has_running_pods(&self, node: &str) -> bool {
+        let claims = self.items.iter().map(|item| item.local.name().to_owned()).collect();
+        self.inventory.users(&claims).into_iter().any(|pod| {
+            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+            node_of(pod) == Some(node) && phase == Some("Running")
+        })
     }
 
     async fn condition(&self, local: LocalClaim<'_>, target: &mut Node<'_>) -> Result<Condition> {

@@ -1,4 +1,4 @@
-//! Reads and publishes the Secret with the settings of volume backups.
+//! Reads and writes the Secret with the settings of volume backups.
 //!
 //! A restored cluster inherits the Secret. It can read the repositories, but writes to them only once one of its members
 //! has published the settings again, and then under a host name of its own.
@@ -12,17 +12,14 @@ use kube::api::{Api, ListParams, Patch, PatchParams};
 use rkube_api::generation::REVISIONS_SKIPPED;
 use rkube_process::file;
 use rkube_wire::volumes::SECRET;
-use rkube_wire::volumes::settings::{FIELD, Settings, first_lineage};
+use rkube_wire::volumes::settings::{FIELD, Settings, Suspension, first_lineage};
 use serde_json::json;
 use std::path::Path;
-use std::time::Duration;
 
 /// No namespace has such a name.
 const MARKER_PREFIX: &str = "location_";
 /// Stands for an ancestor that did not record its ID.
 const UNKNOWN_CLUSTER: &str = "0000000000000000";
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The Secret, as a cluster has it at a revision.
 struct Stored {
@@ -75,7 +72,7 @@ impl Stored {
 pub fn parse(secret: &Secret) -> Result<Settings> {
     let json = secret.data.as_ref().and_then(|data| data.get(FIELD));
     json.and_then(|json| Settings::parse(&json.0)).with_context(|| {
-        format!("the Secret {} is invalid; restart the member that has --backup-volumes", SECRET.1)
+        format!("the Secret {} is invalid; restart a member with --backup-volumes", SECRET.1)
     })
 }
 
@@ -102,25 +99,8 @@ pub async fn list(cluster: &Cluster, settings: &Settings, path: &[&str]) -> Resu
     cluster.member.list(&location, &settings.credentials).await
 }
 
-/// Publishes the settings of the member with this name, or ends the schedule that it published earlier. Retries until
-/// that succeeds, because the first attempts may precede the election of a leader.
-pub async fn publish(cluster: Cluster, member: String, settings: Option<Settings>) {
-    let mut delay = MIN_RETRY_DELAY;
-    loop {
-        let result = match &settings {
-            Some(settings) => enable(&cluster, settings.clone()).await,
-            None => end_schedule(&cluster, &member).await,
-        };
-        let Err(error) = result else { return };
-        if settings.is_some() {
-            tracing::warn!("failed to enable backups of volumes, will retry: {error:#}");
-        }
-        tokio::time::sleep(delay).await;
-        delay = MAX_RETRY_DELAY.min(delay * 2);
-    }
-}
-
-async fn enable(cluster: &Cluster, mut settings: Settings) -> Result<()> {
+/// Publishes the settings of a member of this cluster.
+pub async fn publish(cluster: &Cluster, mut settings: Settings) -> Result<()> {
     let stored = Stored::read(cluster).await?;
     // Publishing is the remedy for an invalid Secret.
     let old = stored.settings().unwrap_or_default();
@@ -167,16 +147,19 @@ async fn find_or_create_marker(cluster: &Cluster, settings: &Settings) -> Result
     tokio::task::spawn_blocking(create).await?
 }
 
-async fn end_schedule(cluster: &Cluster, member: &str) -> Result<()> {
+/// Ends the schedule that this member has published, if any. Without a suspension, only `--backup-volumes` resumes it.
+pub async fn end_schedule(
+    cluster: &Cluster,
+    member: &str,
+    suspension: Option<Suspension>,
+) -> Result<()> {
     let Some(old) = read(cluster).await? else { return Ok(()) };
-    let has_published_schedule = old.member == member && old.schedule.is_some();
+    let has_published_schedule = old.member == member && old.is_enabled();
     if !has_published_schedule {
         return Ok(());
     }
-    tracing::warn!(
-        "volumes are no longer backed up, because --backup-volumes is not set or the location is rejected"
-    );
-    write(cluster, &Settings { schedule: None, ..old }).await
+    tracing::warn!(?suspension, "volumes are no longer backed up");
+    write(cluster, &Settings { schedule: None, suspension, ..old }).await
 }
 
 async fn write(cluster: &Cluster, settings: &Settings) -> Result<()> {

@@ -137,6 +137,50 @@ volumes: {data: {}}' >compose.yaml
     k compose down -v
 }
 
+bind_claim() { k get pvc -n blog -o name | sed -n "s,.*/\(bind-$1-\),\1,p"; }
+blog() { k compose --project-directory /run/blog "$@"; }
+
+# Only the machine a has the project's directory.
+bind_mounts() {
+    mkdir -p /run/blog
+    echo 'services:
+      db: {image: "registry.rkube.local/web:1", restart: always, stop_grace_period: 1s, volumes: [./data:/data]}
+      web: {image: "registry.rkube.local/web:1", restart: always, stop_grace_period: 1s,
+        volumes: [cache:/cache, ./posts.db:/posts.db, ./compose.yaml:/compose.yaml:ro]}
+volumes: {cache: {}}' >/run/blog/compose.yaml
+    echo first >/run/blog/posts.db
+    blog up -d --wait
+    blog exec -T db sh -c 'echo first >/data/text'
+    data=$(bind_claim data) posts=$(bind_claim posts-db)
+    volume backup -n blog "$data"
+    volume backup -n blog cache
+    retry '[ "$(volume list -n blog | grep -c " covered$")" = 3 ]'
+    is 4 "$(volume list -n blog | wc -l)"
+    k why -n blog --exit-code
+
+    echo second | tee /run/blog/data/text /run/blog/posts.db
+    rejects "add .--with $posts" volume restore -n blog cache --yes
+    volume restore -n blog cache --with "$posts" --yes
+    is 'first second' "$(blog exec -T web cat /posts.db) $(cat /run/blog/data/text)"
+    prints 'has its data' volume restore -n blog "$data" --lost
+    volume restore -n blog "$data" --yes
+    is first "$(blog exec -T db cat /data/text)"
+    volume restore -n blog "$data" --previous --yes
+    is second "$(cat /run/blog/data/text)"
+
+    rm -r /run/blog/data
+    prints "^$data .* lost" volume list -n blog
+    volume restore -n blog --lost
+    is first "$(blog exec -T db cat /data/text)"
+
+    k annotate pvc -n blog "$data" rkube.dev/backup=none
+    blog up -d --wait
+    prints "^$data .*rkube.dev/backup is none" volume list -n blog
+    blog down -v
+    k delete namespace blog
+    is first "$(cat /run/blog/data/text)"
+}
+
 import_files() {
     mkdir -p original/sub original/empty
     (cd original; echo text >sub/file; ln sub/file hard; ln -s /etc link; mkfifo fifo; truncate -s 50M sparse; echo end >>sparse

@@ -9,9 +9,11 @@ use rkube_testing::machines::Machines;
 use std::path::Path;
 
 pub const IN_A_DIRECTORY: MachinesTests = MachinesTests {
-    start: || start(1, ""),
+    // The volumes are included by default.
+    start: || start(1, "unset RKUBE_BACKUP_VOLUMES"),
     tests: &[
         ("docker_volumes_are_imported_and_moved", |machines| on_a(machines, "from_docker")),
+        ("bind_mounts_on_a_node_are_backed_up", |machines| on_a(machines, "bind_mounts")),
         ("files_keep_their_attributes", |machines| on_a(machines, "files")),
         ("tenants_reach_only_their_own_backups", |machines| on_a(machines, "tenants")),
         ("busy_sqlite_is_copied_consistently", |machines| on_a(machines, "sqlite")),

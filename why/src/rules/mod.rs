@@ -34,7 +34,7 @@ use pods::pod;
 use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{is_ready, name};
 use serde_json::Value;
-use storage::claim;
+use storage::{claim, unprotected};
 
 /// The kinds that a survey examines. Of two findings for one fault, that of the earlier kind is shown.
 pub const SURVEYED: &[Kind] = &[
@@ -88,7 +88,8 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
                     finding.code.starts_with("Backup")
                         || matches!(
                             &*finding.code,
-                            "VolumeUnprotected"
+                            "NoBackup"
+                                | "VolumeUnprotected"
                                 | "VolumeFailedOver"
                                 | "VolumeDiverged"
                                 | "VolumeAlmostFull"
@@ -131,6 +132,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagnosis {
             diagnosis.absorb(front::of_workload(cluster, object));
             diagnosis.findings.extend(autoscaler::of_workload(cluster, object));
             diagnosis.findings.extend(helm::of_workload(cluster, object));
+            diagnosis.findings.extend(unprotected::of_workload(cluster, object));
             diagnosis
         }
         _ => generic::diagnose(cluster, object),

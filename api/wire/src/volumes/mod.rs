@@ -10,10 +10,12 @@ pub mod standby;
 pub mod tasks;
 
 use jiff::Timestamp;
+use rkube_api::extensions::linked_paths;
 use rkube_api::object::{list, text, uid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 pub use backup::{Backup, Counterpart, Template, Unclaimed};
 pub use rkube_api::claims::{BACKUP_COMMAND as COMMAND, BACKUP_MODE as MODE};
@@ -287,21 +289,36 @@ pub struct Row {
     pub standby: Option<standby::Status>,
 }
 
-/// The host paths and the NFS exports (`SERVER:PATH`) in which the containers of a pod spec can store data.
-pub fn unclaimed_data(spec: &Value) -> impl Iterator<Item = String> {
+/// Paths of a node that hold its own state, and none of an application.
+const SYSTEM_PATHS: [&str; 9] = [
+    "/dev",
+    "/etc/localtime",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/share/zoneinfo",
+    "/var/run",
+];
+
+/// The host paths and the NFS exports (`SERVER:PATH`) in which the containers of a pod or a pod template can store data,
+/// and for which no claim stands.
+pub fn unclaimed_data(pod: &Value) -> impl Iterator<Item = String> {
+    let spec = &pod["spec"];
+    let linked = linked_paths::paths(pod);
     let mounts =
         list(&spec["containers"]).iter().flat_map(|container| list(&container["volumeMounts"]));
-    mounts.filter(|mount| mount["readOnly"] != true).filter_map(|mount| {
+    mounts.filter(|mount| mount["readOnly"] != true).filter_map(move |mount| {
         let volume =
             list(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
         if let Some(server) = volume["nfs"]["server"].as_str() {
             return Some(format!("{server}:{}", text(&volume["nfs"]["path"])));
         }
         let path = volume["hostPath"]["path"].as_str()?;
-        let is_volatile = ["/dev/", "/proc/", "/run/", "/sys/", "/var/run/"]
-            .iter()
-            .any(|dir| format!("{path}/").starts_with(dir));
-        (!is_volatile).then(|| path.to_owned())
+        let mut exempt = SYSTEM_PATHS.iter().chain(&linked);
+        let is_exempt = exempt.any(|parent| Path::new(path).starts_with(parent));
+        (!is_exempt).then(|| path.to_owned())
     })
 }
 

@@ -1,6 +1,6 @@
 //! Where the data of volumes is backed up: one restic repository for each claim UID.
 //!
-//! The member with `--backup-volumes` publishes its settings in the Secret [`super::SECRET`], so that backups continue
+//! A member with `--backup-to` publishes its settings in the Secret [`super::SECRET`], so that backups continue
 //! without it. The Secret has a key that is derived from the passphrase. A node gets only the passwords of the
 //! repositories that it uses.
 
@@ -55,8 +55,11 @@ pub struct Settings {
     pub credentials: BTreeMap<String, String>,
     /// For a directory: a file in `root` by which machines recognize that the directory is mounted.
     pub marker: Option<String>,
-    /// `None` after the member has dropped the flag. Existing backups can then still be restored.
+    /// `None` while the member has disabled or suspended the backups. Existing ones can then still be restored.
     pub schedule: Option<String>,
+    /// Why there is no schedule, although the member has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspension: Option<Suspension>,
     pub keep: usize,
     /// The period in which all data of each repository is read once. `None` if that is disabled.
     #[serde(default)]
@@ -64,6 +67,15 @@ pub struct Settings {
     /// The `root` before the last change of the location or the passphrase.
     #[serde(default)]
     pub former_root: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Suspension {
+    /// Not all nodes have shown that they reach the location. The text has the result of the last check.
+    Unconfirmed(String),
+    /// The location has the backups of another cluster, so nothing may be written there.
+    Rejected,
 }
 
 /// The lineage of a cluster that was never restored.
@@ -81,6 +93,11 @@ impl Settings {
     /// Whether an ancestor of the cluster with this ID published them.
     pub fn is_inherited_by(&self, cluster: &str) -> bool {
         self.cluster.as_deref() != Some(cluster)
+    }
+
+    /// Whether their member wants scheduled backups, even if these are suspended.
+    pub fn is_enabled(&self) -> bool {
+        self.schedule.is_some() || self.suspension.is_some()
     }
 
     pub fn is_directory(&self) -> bool {

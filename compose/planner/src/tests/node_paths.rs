@@ -55,3 +55,31 @@ fn group_requires_its_node_as_if_the_client_ran_there() {
     assert_eq!(hash(&plan, "web"), hash(&local, "web"));
     assert_eq!(hash(&plan, "free"), hash(&draft, "free"));
 }
+
+#[test]
+fn writable_sources_of_the_project_get_one_claim_each() {
+    let text = "services:
+  db: {image: a, volumes: ['./data:/d', './data/wal:/wal', './db.conf:/c:ro', '/srv/media:/m']}
+  export: {image: a, volumes: ['./data/dumps:/d:ro']}
+  web: {image: a, volumes: ['./site:/site:ro']}";
+    let mut inputs =
+        Inputs { binds: Binds::Nodes(vec!["a".into()]), links_binds: true, ..Inputs::default() };
+    let claims = |plan: &Plan| {
+        let claims =
+            plan.all_objects().into_iter().filter(|o| o["kind"] == "PersistentVolumeClaim");
+        Vec::from_iter(claims.map(|claim| rkube_api::object::name(claim).to_owned()))
+    };
+    let plan = planned_with(text, &inputs);
+    let linked = |service| rkube_api::extensions::linked_paths::paths(template(&plan, service));
+    assert_eq!(linked("db"), ["/home/me/shop/data"]);
+    assert_eq!(linked("export"), ["/home/me/shop/data"]);
+    assert!(linked("web").is_empty());
+    let [first] = &claims(&plan)[..] else { panic!("expected one claim") };
+    assert!(first.starts_with("bind-data-"), "{first}");
+
+    // The claim of another node stays as it is.
+    inputs.claims.insert(first.clone(), None);
+    assert_ne!(claims(&planned_with(text, &inputs)), claims(&plan));
+    inputs.links_binds = false;
+    assert!(claims(&planned_with(text, &inputs)).is_empty());
+}

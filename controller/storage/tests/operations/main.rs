@@ -6,6 +6,7 @@ mod deletion;
 mod disk;
 mod faults;
 mod nodes;
+mod publication;
 mod random;
 mod replication;
 #[path = "../../../../kubelet/src/storage/transfers/retention.rs"]

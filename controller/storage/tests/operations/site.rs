@@ -16,7 +16,7 @@ use rkube_api::claims::{LOCAL_FREE, LOCAL_NODE, LOCAL_PROVISIONER, PROVISIONED_B
 use rkube_api::extensions::standby::{NODE_LABEL, Policy, ROLES, Roles};
 use rkube_apiserver::{ApiServer, ApiServerConfig, HexId};
 use rkube_runtime::{Caches, Metrics};
-use rkube_storage::{ClaimMetrics, Cluster, Session};
+use rkube_storage::{ClaimMetrics, Cluster, Intent, Session};
 use rkube_streaming::link::{Frame, Receiver, Sender};
 use rkube_wire::volumes::settings::{Key, Settings, first_lineage};
 use rkube_wire::volumes::standby::{Assignment, Checkpoint};
@@ -63,6 +63,7 @@ pub fn settings(location: &str) -> Settings {
         credentials: BTreeMap::new(),
         marker: None,
         schedule: Some("0 0 29 2 *".into()),
+        suspension: None,
         keep: 2,
         verify_interval_seconds: None,
         former_root: None,
@@ -111,7 +112,7 @@ impl Site {
     }
 
     pub async fn publish_settings(&self, settings: Settings) {
-        rkube_storage::publish(self.cluster.clone(), "a".into(), Some(settings)).await;
+        rkube_storage::publish(&self.cluster, "a", &Intent::Enabled(settings)).await;
     }
 
     pub fn volumes(&self) -> Api<PersistentVolume> {

@@ -51,11 +51,12 @@ use super::tracker::Tracker;
 use super::{binds, mounted_volumes, own_settings, ports, volume_names};
 use data::SUPERSEDED;
 use decide::{Action, Recreate, Step, config_hash, counterpart};
+use rkube_api::claims::SELECTED_NODE;
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, uid};
 use rkube_compose_planner::model::{BindSource, Mount};
-use rkube_compose_planner::{Binds, Inputs, OneOff, Upload, labels};
+use rkube_compose_planner::{Binds, Inputs, OneOff, Upload, labels, names};
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,6 +159,7 @@ impl<'a> Rollout<'a> {
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         let has_objects = !live.is_empty() || !existing.is_empty();
         namespace.check(session, has_objects).await?;
+        inputs.links_binds = !request.is_addition && backups::links_binds(session, &binds).await?;
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;
         inputs.taken_ports = holders.keys().copied().collect();
@@ -508,10 +510,18 @@ fn add_existing<'a>(
 ) {
     inputs.keeps_containers = true;
     for claim in objects.iter().filter(|object| object["kind"] == kinds::CLAIM.name) {
-        // A dangling claim keeps its annotation, but must not be mounted again.
-        let is_anonymous = label(claim, labels::VOLUME) == Some(labels::ANONYMOUS);
-        let origin = if is_anonymous { find_annotation(claim, labels::NAME) } else { None };
-        inputs.claims.insert(name(claim).into(), origin.map(Into::into));
+        let is_on_clients_node = match (&inputs.binds, find_annotation(claim, SELECTED_NODE)) {
+            (Binds::Nodes(nodes), Some(node)) => nodes.iter().any(|local| local == node),
+            _ => true,
+        };
+        let given = find_annotation(claim, labels::NAME);
+        let origin = match label(claim, labels::VOLUME) {
+            Some(labels::ANONYMOUS) => given.map(String::from),
+            Some(labels::BIND) if is_on_clients_node => given.map(names::bind_origin),
+            // A dangling claim keeps its annotation, but must not be mounted again.
+            _ => None,
+        };
+        inputs.claims.insert(name(claim).into(), origin);
     }
     let Binds::Nodes(nodes) = &inputs.binds else { return };
     for workload in workloads.filter(|workload| !workload.is_global()) {

@@ -118,8 +118,10 @@ pub async fn extend_to(login: &Login, site: &mut Site, added: &[String]) -> Resu
 pub async fn hand_over(site: &mut Site, from: &Machine, to: &Machine) -> Result<()> {
     let access = Access::of(from).await?;
     let mut setup = Setup { access, flags: schedule_flags(&from.facts.settings) };
-    if from.facts.settings["backup-volumes"] == true {
-        setup.flags.push(VOLUMES_FLAG.into());
+    match from.facts.settings["backup-volumes"].as_bool() {
+        Some(true) => setup.flags.push(VOLUMES_FLAG.into()),
+        Some(false) => setup.flags.push(format!("{VOLUMES_FLAG}=false")),
+        None => {}
     }
     // A directory that only `from` has would be created again on `to`, without the backups.
     let location = &setup.access.location;

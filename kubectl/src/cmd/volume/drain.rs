@@ -2,6 +2,7 @@
 
 use super::call::perform;
 use rkube_api::claims::LOCAL_NODE;
+use rkube_api::extensions::linked_paths;
 use rkube_api::extensions::standby::ROLES;
 use rkube_api::object::{list, text};
 use rkube_kubectl_core::context::Context;
@@ -53,6 +54,9 @@ pub async fn move_away(
     pods: &[Info],
     (all, is_dry_run): (bool, bool),
 ) -> Result<bool> {
+    // A path of the node keeps such a pod here, wherever its volumes are.
+    let movable = pods.iter().filter(|pod| linked_paths::paths(&pod.object).is_empty());
+    let pods = &Vec::from_iter(movable.cloned());
     let claims = match claims_on(ctx, node, pods).await {
         // A user who may not read volumes can still drain.
         Err(error) if error.is_forbidden() && !all => BTreeMap::new(),

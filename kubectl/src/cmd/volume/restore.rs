@@ -4,7 +4,9 @@ use super::call::{call, call_if_known, perform, switch, switch_without_waiting};
 use super::{claim_name, deleted, effect, get};
 use crate::cmd::undo::confirm;
 use futures::future::join_all;
+use rkube_api::extensions::compose;
 use rkube_api::kinds::CLAIM;
+use rkube_api::object;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result, found};
 use rkube_wire::volumes::deleted::{Deleted, Listing};
@@ -25,6 +27,9 @@ pub struct RestoreArgs {
     /// Restore only this claim, although the other volumes of its pods then have data of another moment
     #[arg(long, conflicts_with_all = ["into", "previous"])]
     only: bool,
+    /// Claim of a bind mount whose files are replaced as well, because it is part of the same backup; can be repeated
+    #[arg(long, value_name = "CLAIM", conflicts_with_all = ["into", "only", "previous", "lost"])]
+    with: Vec<String>,
     /// Return to the data that the last restore, import or move replaced, which stays for a day
     #[arg(long, conflicts_with_all = ["from", "into"])]
     previous: bool,
@@ -67,8 +72,9 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         missing.push((name, backup.template.as_ref()));
     }
     for other in &backup.with {
-        if find(ctx, namespace, &other.claim).await?.is_none() {
-            missing.push((&other.claim, other.template.as_ref()));
+        match find(ctx, namespace, &other.claim).await? {
+            Some(other) => check_is_named(&other, &args)?,
+            None => missing.push((&other.claim, other.template.as_ref())),
         }
     }
     let with = backup.companions();
@@ -92,6 +98,20 @@ pub async fn run(ctx: &Context, namespace: &str, args: RestoreArgs) -> Result<()
         Source::BackupSet { id, with }
     };
     switch(ctx, namespace, name, Action::Replace(source)).await
+}
+
+/// The files of a bind mount are in the user's own directory, so a restore replaces them only by name.
+fn check_is_named(companion: &Value, args: &RestoreArgs) -> Result<()> {
+    let is_bind = companion["metadata"]["labels"][compose::VOLUME] == compose::BIND;
+    let claim = object::name(companion);
+    if !is_bind || args.with.iter().any(|named| named == claim) {
+        return Ok(());
+    }
+    Err(Error::msg(format!(
+        "nothing was changed: the bind mount of {:?} is part of the same backup; add `--with {claim}` to replace its \
+         files too, or --only to leave all other volumes as they are",
+        object::annotation(companion, compose::NAME)
+    )))
 }
 
 async fn find(ctx: &Context, namespace: &str, claim: &str) -> Result<Option<Value>> {

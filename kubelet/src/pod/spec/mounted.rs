@@ -5,10 +5,11 @@ use k8s_openapi::api::core::v1::{
     Container, ImageVolumeSource, ImageVolumeStatus, Pod, Volume, VolumeMount, VolumeMountStatus,
     VolumeStatus,
 };
+use rkube_api::extensions::linked_paths;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The volumes that a container of the pod mounts or uses as a device. As upstream, the node ignores the
-/// others, so the objects that they name need not exist.
+/// The volumes that a container of the pod mounts or uses as a device, and the claims of its linked paths. As upstream,
+/// the node ignores the others, so the objects that they name need not exist.
 pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let regular = specs(pod).map(|(c, _)| (&c.volume_mounts, &c.volume_devices));
     let ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
@@ -19,7 +20,10 @@ pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
         used.extend(devices.iter().flatten().map(|device| device.name.as_str()));
     }
     let declared = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    declared.filter(move |volume| used.contains(volume.name.as_str()))
+    let linked = linked_paths::of_pod(pod);
+    declared.filter(move |volume| {
+        used.contains(volume.name.as_str()) || linked.contains_key(&volume.name)
+    })
 }
 
 /// The image volumes that a container mounts, by name.

@@ -5,7 +5,7 @@ use super::nfs::Export;
 use super::source::Source;
 use super::{Sources, in_background};
 use crate::pods::objects::Objects;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,
 };
@@ -67,11 +67,15 @@ fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str> {
 }
 
 impl Bound {
-    /// The location of the volume's data on this node.
+    /// The location of the volume's data on this node. A built-in volume is first linked to `linked_path`.
     ///
     /// # Errors
     /// The volume's type is unsupported, or its data is missing.
-    pub async fn source(&self, sources: &Sources<'_>) -> Result<Source> {
+    pub async fn source(
+        &self,
+        sources: &Sources<'_>,
+        linked_path: Option<PathBuf>,
+    ) -> Result<Source> {
         let spec = self.volume.spec.as_ref().context("the volume has no spec")?;
         let name = self.volume.name_any();
         let is_block = spec.volume_mode.as_deref() == Some("Block");
@@ -85,6 +89,11 @@ impl Bound {
             if !node.is_empty() && node != sources.place.node {
                 bail!("volume {name} is not on this node, but on {node}");
             }
+            let is_plain = !is_block && annotation(standby::ROLES).is_empty();
+            ensure!(
+                is_plain || linked_path.is_none(),
+                "a block volume or one with a standby copy cannot stand for a path"
+            );
             if is_block {
                 return Ok(Source::LocalDevice(name));
             }
@@ -94,8 +103,11 @@ impl Bound {
                     .with_context(|| format!("cannot use volume {name}"))?;
             }
             let local_volumes = Arc::clone(sources.local);
-            let path = in_background(move || local_volumes.open(&name)).await?;
-            return Ok(Source::Provisioned(path));
+            let open = move || match linked_path {
+                Some(path) => local_volumes.link(&name, &path),
+                None => local_volumes.open(&name),
+            };
+            return Ok(Source::Provisioned(in_background(open).await?));
         }
         if let Some(nfs) = spec.nfs.as_ref()
             && !is_block

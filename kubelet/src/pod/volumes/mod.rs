@@ -35,6 +35,7 @@ use nfs::Export;
 use nix::mount::{MsFlags, mount};
 use ownership::Group;
 use rkube_api::claims::claim_name;
+use rkube_api::extensions::linked_paths;
 use source::{Source, is_mounted_for_pod};
 use std::collections::BTreeSet;
 use std::fs;
@@ -123,7 +124,10 @@ impl Sources<'_> {
                     Source::Files { path, takes_group }
                 }))
             }
-            (None, Some(bound)) => bound.source(self).await.map(Some),
+            (None, Some(bound)) => {
+                let linked_path = linked_paths::of_pod(self.pod).remove(&volume.name);
+                bound.source(self, linked_path.map(PathBuf::from)).await.map(Some)
+            }
             (None, None) => Ok(None),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The commit is a file that lists the renames. An agent that finds that file completes them before it uses any volume.
 
+use super::link::Link;
 use super::record::VolumeMetadata;
 use super::replace::{Replacement, previous_name};
 use super::{Volumes, data, device};
@@ -39,9 +40,18 @@ impl Volumes {
     /// Puts replacements in place durably. Their data must have been synced.
     pub fn activate(&self, replacements: &[Replacement]) -> Result<Vec<Activated>> {
         self.complete_activation()?;
-        let _changing = self.changing.lock();
-        let activated = self.commit_activation(replacements)?;
+        let saved = replacements.iter().map(|replacement| self.save_linked(&replacement.volume));
+        let had_data = saved.collect::<Result<Vec<bool>>>()?;
+        let changing = self.changing.lock();
+        let mut activated = self.commit_activation(replacements)?;
         self.apply_activation()?;
+        drop(changing);
+        for (activated, had_data) in activated.iter_mut().zip(had_data) {
+            activated.replaced &= had_data;
+        }
+        for replacement in replacements {
+            self.settled_path(&replacement.volume)?;
+        }
         Ok(activated)
     }
 
@@ -82,6 +92,7 @@ impl Volumes {
             if is_done {
                 continue;
             }
+            Link::transfer(&home, &replacement)?;
             if home.try_exists()? {
                 fs::rename(&home, self.dir.join(previous_name(volume, activation.time)))?;
             }

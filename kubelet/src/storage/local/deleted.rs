@@ -61,6 +61,10 @@ impl Volumes {
             return Ok(());
         }
         let home = self.dir.join(name);
+        // The data stays at its path. A volume whose link cannot be read or completed is kept like any other.
+        if self.settled_path(name).is_ok_and(|path| path.is_some()) {
+            return Ok(self.remove(name)?);
+        }
         let record = Record { version: VERSION, used_bytes: self.occupied_bytes(&home), claim };
         match file::write(&home.join(FILE), &serde_json::to_vec(&record)?, file::PUBLIC) {
             // On a full disk, the data would be the first to go anyway.

@@ -7,6 +7,7 @@
 //! - `mount/data`: the directory that pods mount
 //! - `disk`: the backing file of a raw block volume
 //! - `uploads`: the state of uploads to the volume, if there were any
+//! - `link.json`: the path of the node that has the data, if the volume is [linked](link)
 //! - `deleted.json`: the claim that the volume had, if that was ever deleted
 //!
 //! The data directory is inside the mount, so an empty directory never replaces lost data. Volumes are created and
@@ -21,6 +22,7 @@ mod device;
 mod directory;
 mod error;
 mod image;
+mod link;
 mod loop_devices;
 mod quota;
 mod record;
@@ -39,21 +41,24 @@ use capacity::Capacity;
 use device::Device;
 use directory::PlainDirectory;
 use image::Image;
+use link::Link;
 use parking_lot::Mutex;
 use quota::Quota;
 use record::{BackendKind, VolumeMetadata};
 use rkube_process::file::sync_directory;
 use serde::Serialize;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 pub use btrfs::{Reading, Subvolumes, check_btrfs};
 pub use device::detach_below;
 pub use error::VolumeError;
+pub use link::Files;
 pub use replace::{Replacement, Scratch};
 
 /// Holds volumes that are being created, or whose creation was interrupted.
@@ -113,6 +118,8 @@ pub struct Volumes {
     changed: watch::Sender<()>,
     /// Replacements and scratch directories that are in use.
     temporary: Mutex<HashSet<PathBuf>>,
+    /// By volume: held while its link changes, which may include a long copy.
+    linking: Mutex<HashMap<String, Arc<Mutex<()>>>>,
 }
 
 impl Volumes {
@@ -127,7 +134,14 @@ impl Volumes {
             changing: Mutex::default(),
             changed: watch::Sender::new(()),
             temporary: Mutex::default(),
+            linking: Mutex::default(),
         }
+    }
+
+    fn lock_link(&self, name: &str) -> Arc<Mutex<()>> {
+        let mut locks = self.linking.lock();
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        locks.entry(name.into()).or_default().clone()
     }
 
     /// Signals whenever a volume is created, expanded or removed.
@@ -224,6 +238,18 @@ impl Volumes {
     /// # Errors
     /// Names what is missing. An empty directory is never substituted for lost data.
     pub fn open(&self, name: &str) -> Result<PathBuf> {
+        let own_data = self.open_own(name)?;
+        match Link::read(&self.dir.join(name))? {
+            Some(link) => bail!(
+                "volume {name} stands for the path {} of its node, and can be neither mounted nor moved",
+                link.path.display()
+            ),
+            None => Ok(own_data),
+        }
+    }
+
+    /// Like [`Self::open`], but ignores a link.
+    fn open_own(&self, name: &str) -> Result<PathBuf> {
         check_name(name)?;
         self.complete_activation()?;
         let _changing = self.changing.lock();

@@ -84,7 +84,7 @@ impl Volumes {
 
     /// Fails if the volume's data is missing or cannot be opened.
     pub fn inspect(&self, name: &str) -> Result<Inspection> {
-        let block_bytes = nix::sys::statvfs::statvfs(&self.open(name)?)?.fragment_size();
+        let block_bytes = nix::sys::statvfs::statvfs(&self.files(name)?.source)?.fragment_size();
         Ok(Inspection { has_small_blocks: block_bytes == super::image::SMALL_BLOCK_BYTES })
     }
 
@@ -95,7 +95,7 @@ impl Volumes {
 
     /// The space that a volume's files occupy.
     pub fn used_bytes(&self, name: &str) -> Option<u64> {
-        let data = self.open(name).ok()?;
+        let data = self.files(name).ok()?.source;
         match VolumeMetadata::read(&self.dir.join(name)).ok()??.kept {
             BackendKind::Directory => Some(disk_usage(&data).bytes),
             BackendKind::Image | BackendKind::Quota | BackendKind::Btrfs => {

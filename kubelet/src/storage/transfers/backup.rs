@@ -182,7 +182,7 @@ fn defect(session: &Session, subject: &Subject, created: &Created) -> Result<Opt
 impl<'a> Destination<'a> {
     /// Creates the repository if it does not exist, and repairs it if it is damaged.
     fn open(session: &'a Session, target: &'a Target) -> Result<Self> {
-        session.context.volumes.open(&target.subject.volume)?;
+        session.context.volumes.files(&target.subject.volume)?;
         let restic = Restic::new(session, &target.repository)?;
         // restic does not upload data that its index lists, so a new snapshot would also lack what the repository has lost.
         // The check runs beside the listing, because each of them first derives the key, which takes most of their time.
@@ -237,7 +237,7 @@ impl<'a> Destination<'a> {
             tags.push(Snapshot::SMALL_BLOCKS.into());
         }
         // restic skips the files whose timestamps match the parent's. Those of a staged copy prove nothing.
-        let may_skip_files = subject.live && !self.was_damaged;
+        let may_skip_files = subject.live && stage.view().is_some() && !self.was_damaged;
         let parent = match self.newest() {
             Some(parent) if may_skip_files => format!("--parent={}", parent.id),
             _ => "--force".into(),

@@ -6,7 +6,7 @@ use super::session::Session;
 use crate::context::Context;
 use crate::host::cgroup::Freezer;
 use crate::host::rooted::Handle;
-use crate::storage::local::{Reading, Scratch, Subvolumes};
+use crate::storage::local::{Files, Reading, Scratch, Subvolumes};
 use crate::storage::pause::Pause;
 use crate::storage::standby::fence;
 use crate::storage::tree::{Change, Mirror, Pass, Walker};
@@ -16,7 +16,6 @@ use rkube_wire::volumes::size_text;
 use rkube_wire::volumes::tasks::Subject;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// The directory in [`Stage::dir`] that has the volume's files.
@@ -24,7 +23,7 @@ pub const DATA: &str = "data";
 
 pub struct Stage<'a> {
     subject: &'a Subject,
-    source: PathBuf,
+    files: Files,
     root: Handle,
     walker: Walker,
     pub dir: Scratch<'a>,
@@ -44,23 +43,32 @@ impl<'a> Stage<'a> {
 
     fn new(session: &'a Session, subject: &'a Subject, snapshot: Option<Reading>) -> Result<Self> {
         let volumes = &session.context.volumes;
-        let source = match &snapshot {
-            Some(Reading(path)) => path.clone(),
-            None => volumes.open(&subject.volume)?,
+        let files = match &snapshot {
+            Some(Reading(path)) => Files::directory(path.clone()),
+            None => volumes.files(&subject.volume)?,
         };
         let dir = volumes.scratch()?;
         std::fs::create_dir(dir.path.join(DATA))?;
-        let root = Handle::open(&source)?;
+        let root = Handle::open(&files.source)?;
         let mut walker = Walker::default();
         walker.sync(&root)?;
-        let pass = examine(session, &walker, &root)?;
-        Ok(Stage { subject, source, root, walker, dir, pass, snapshot })
+        let mut stage =
+            Stage { subject, files, root, walker, dir, pass: Pass::default(), snapshot };
+        stage.pass = stage.examine(session)?;
+        Ok(stage)
+    }
+
+    /// What the next pass would find. The walker itself does not advance.
+    fn examine(&self, session: &Session) -> Result<Pass> {
+        let mut walker = self.walker.clone();
+        Ok(walker.pass_as(&self.root, self.files.path_in_copy, &mut |_, _| session.check())?)
     }
 
     /// Whether the files are copied into [`Self::dir`]. Programs read a live volume or a snapshot in place instead, through
     /// [`Self::view`].
     fn is_copied(&self) -> bool {
-        !self.subject.live && self.snapshot.is_none()
+        let is_read_in_place = self.subject.live && self.files.is_directory();
+        !is_read_in_place && self.snapshot.is_none()
     }
 
     /// How a program sees a live volume or a snapshot in place of the copy.
@@ -69,7 +77,7 @@ impl<'a> Stage<'a> {
             return None;
         }
         Some(View {
-            source: self.source.clone(),
+            source: self.files.source.clone(),
             target: self.dir.path.join(DATA),
             writable: false,
         })
@@ -78,19 +86,15 @@ impl<'a> Stage<'a> {
     /// Copies what has changed since the previous update. `check` can end that.
     fn update(&mut self, mut check: impl FnMut(&Change) -> io::Result<()>) -> Result<()> {
         let mut mirror = Mirror::new(Handle::open(&self.dir.path.join(DATA))?);
-        let pass = self.walker.pass(&self.root, &mut |change, content| {
-            check(&change)?;
-            mirror.apply(change, content)
-        });
+        let pass =
+            self.walker.pass_as(&self.root, self.files.path_in_copy, &mut |change, content| {
+                check(&change)?;
+                mirror.apply(change, content)
+            });
         self.pass = pass.with_context(|| format!("failed to copy claim {}", self.subject.claim))?;
         ensure!(!mirror.lacks_attributes, "the node's disk cannot store the extended attributes");
         Ok(())
     }
-}
-
-/// What a walker's next pass would find. The walker itself does not advance.
-fn examine(session: &Session, walker: &Walker, root: &Handle) -> Result<Pass> {
-    Ok(walker.clone().pass(root, &mut |_, _| session.check())?)
 }
 
 /// A snapshot of each volume, or none unless all of them allow that.
@@ -153,7 +157,7 @@ pub fn copy(session: &Session, stages: &mut [Stage]) -> Result<Option<Timestamp>
     let end_of_copies = Timestamp::now();
     let mut has_changed = false;
     for stage in &stages {
-        has_changed |= examine(session, &stage.walker, &stage.root)?.has_changed;
+        has_changed |= stage.examine(session)?.has_changed;
     }
     if !has_changed {
         return Ok(Some(end_of_copies));

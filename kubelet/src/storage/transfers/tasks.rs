@@ -56,7 +56,7 @@ impl<'a> Tasks<'a> {
         let session = self.session;
         let volumes = &session.context.volumes;
         Ok(match task {
-            Task::Find { volume } => json!(volumes.exists(&volume)?),
+            Task::Find { volume } => json!(volumes.has_data(&volume)?),
             Task::Measure { volume } => json!(volumes.used_bytes(&volume)),
             Task::Inspect { volume } => json!(volumes.inspect(&volume).ok()),
             Task::ListPrevious { volumes: names } => {

@@ -51,10 +51,20 @@ impl Walker {
 
     /// Reports the changes since the previous pass. A mirror of them is exact if the tree was at rest during this one.
     pub fn pass(&mut self, root: &Handle, sink: &mut Sink<'_>) -> io::Result<Pass> {
+        self.pass_as(root, Path::new(""), sink)
+    }
+
+    /// Like [`Self::pass`], for an entry of any type that has this path in the mirror.
+    pub fn pass_as(
+        &mut self,
+        entry: &Handle,
+        path: &Path,
+        sink: &mut Sink<'_>,
+    ) -> io::Result<Pass> {
         let previous = std::mem::take(&mut self.known);
         let found = Pass { fingerprint: Some(0), ..Pass::default() };
         let mut walk = Walk { walker: self, previous, linked: HashMap::new(), found, sink };
-        walk.found.has_changed = walk.visit(root, Path::new(""))?;
+        walk.found.has_changed = walk.visit(entry, path)?;
         Ok(walk.found)
     }
 }

@@ -45,6 +45,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
         diagnosis.findings.extend(almost_full(cluster, claim));
         standby::examine(cluster, claim, &mut diagnosis);
         super::backup::examine(cluster, claim, &mut diagnosis);
+        diagnosis.findings.extend(super::unprotected::of_claim(cluster, claim));
     } else if let Some(finding) = unbound(cluster, claim) {
         diagnosis.findings.push(finding);
     } else {

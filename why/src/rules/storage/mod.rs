@@ -3,3 +3,4 @@
 pub mod backup;
 pub mod claim;
 pub mod standby;
+pub mod unprotected;

@@ -260,3 +260,48 @@ fn verdict_about_a_deleted_or_invented_node_gives_no_command_for_nodes() {
         assert!(!text.contains("taint node --all"), "{text}");
     }
 }
+
+#[test]
+fn data_without_backups_is_a_finding_until_it_is_marked() {
+    let claim = |metadata: Value| {
+        let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": metadata, "status": {"phase": "Bound"}});
+        claim["metadata"]["name"] = "data".into();
+        claim
+    };
+    let explain = |objects: Vec<Value>| {
+        Fake::new(objects).installed().explain("PersistentVolumeClaim", "data")
+    };
+    assert_finds(
+        &explain(vec![claim(json!({}))]),
+        "NoBackup",
+        &["cluster backup", "rkube.dev/backup"],
+    );
+
+    let scheduled = json!({"uid": "data", "due": ago(-60)}).to_string();
+    let trial = json!({"kind": "ConfigMap", "metadata": {"namespace": "kube-public", "name": "localhost-ports"}});
+    for objects in [
+        vec![claim(json!({"annotations": {"rkube.dev/backup": "none"}}))],
+        vec![claim(json!({"annotations": {"rkube.dev/backup-status.v1": scheduled}}))],
+        vec![claim(json!({"labels": {"compose.rkube.dev/volume": "upload"}}))],
+        vec![claim(json!({})), trial],
+    ] {
+        assert!(!explain(objects.clone()).has_faults(), "{objects:?}");
+    }
+}
+
+#[test]
+fn written_path_of_a_node_is_a_finding_unless_a_claim_stands_for_it() {
+    let explain = |path: &str, annotations: Value| {
+        let spec = json!({"containers": [{"name": "c", "volumeMounts": [{"name": "d", "mountPath": "/d"}]}],
+            "volumes": [{"name": "d", "hostPath": {"path": path}}]});
+        let template = json!({"metadata": {"annotations": annotations}, "spec": spec});
+        let workload = json!({"kind": "Deployment", "metadata": {"name": "db"},
+            "spec": {"replicas": 0, "template": template}});
+        Fake::new([workload]).installed().explain("Deployment", "db")
+    };
+    let has_finding = |report: Report| report.findings.iter().any(|found| found.code == "NoBackup");
+    assert!(has_finding(explain("/srv/pg", json!({}))));
+    assert!(!has_finding(explain("/etc/localtime", json!({}))));
+    assert!(!has_finding(explain("/srv/pg", json!({"rkube.dev/backup": "none"}))));
+    assert!(!has_finding(explain("/srv/pg", json!({"rkube.dev/linked-paths": r#"{"c": "d"}"#}))));
+}
