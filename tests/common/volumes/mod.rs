@@ -5,7 +5,8 @@
 //! - No pod has seen other data than the model allows.
 //! - A claim that says `covered` restores to the version of its backup.
 //! - A pod runs unless its node is off or its data is lost, and no data is lost without a cause.
-//! - A deleted namespace comes back with its data, and the loss of backups is reported; see [`Accidents`].
+//! - A deleted namespace comes back with its data, and the loss of backups is reported. Neither a second cluster on
+//!   the location nor a failed read changes any data; see [`Accidents`].
 //!
 //! `controller/storage/tests` runs it with fake nodes, and `tests/e2e` with real ones.
 

@@ -155,6 +155,13 @@ impl<'a> Operator<'a> {
             Step::Rehearse { has_backup_flags } => self.rehearse(has_backup_flags),
             Step::DeleteNamespace(index) => self.delete_namespace(index),
             Step::EmptyBucket { waits_an_hour } => self.empty_bucket(waits_an_hour),
+            Step::StartSecondCluster => {
+                assert!(
+                    !self.accidents().start_second_cluster(),
+                    "another cluster has written backups"
+                );
+            }
+            Step::FailRead(index, to) => self.fail_read(index, to),
         }
     }
 
@@ -449,6 +456,23 @@ impl<'a> Operator<'a> {
             self.accidents().accept_loss(index);
         }
         self.execute(&Step::BackUpObjects);
+    }
+
+    /// A node that cannot tell whether a volume is in use must not switch it. So the model stays as it is.
+    fn fail_read(&mut self, index: usize, to: Option<Machine>) {
+        self.accidents().fail_next_read(true);
+        let result = self.command(|world| match to {
+            Some(to) => world.relocate(index, to),
+            None => world.restore(index, Source::Newest),
+        });
+        self.accidents().fail_next_read(false);
+        assert!(result.is_err(), "a volume has switched although a read failed");
+        let application = &mut self.model.applications[index];
+        if is_rejected_by_later_role(application, &result) {
+            application.meet_later_role();
+        }
+        // The attempt may have recorded another node for `--previous`.
+        application.previous = None;
     }
 
     /// The copy creates as many backups as a claim keeps, which must displace none of production's.

@@ -51,6 +51,10 @@ pub enum Step {
     EmptyBucket {
         waits_an_hour: bool,
     },
+    /// A second cluster starts on the backup location.
+    StartSecondCluster,
+    /// A read of `/proc` fails during a move to that machine, or else during a restore.
+    FailRead(usize, Option<Machine>),
 }
 
 /// The class and the first node of each application.
@@ -107,6 +111,9 @@ fn any(random: &mut StdRng, model: &Model, has_accidents: bool) -> Step {
         (of_accident(8), Step::DeleteNamespace(application)),
         (of_accident(2), Step::EmptyBucket { waits_an_hour: true }),
         (of_accident(2), Step::EmptyBucket { waits_an_hour: false }),
+        (of_accident(3), Step::StartSecondCluster),
+        (of_accident(3), Step::FailRead(application, None)),
+        (of_accident(8), Step::FailRead(application, Some(machine))),
     ];
     weighted.choose_weighted(random, |(weight, _)| *weight).expect("weights").1.clone()
 }
@@ -156,6 +163,10 @@ impl Step {
                 applications[index].is_running && model.are_all_nodes_on()
             }
             Step::EmptyBucket { .. } => applications.iter().all(|one| one.is_running),
+            Step::FailRead(index, to) => {
+                let can_move = to.is_none_or(|to| Step::Move(index, to).is_possible(model));
+                applications[index].is_running && can_move
+            }
             _ => true,
         }
     }

@@ -139,7 +139,7 @@ pub trait World {
     }
 }
 
-/// The deletions that only a world with fake nodes executes, because it controls the time.
+/// The accidents that only a world with fake nodes has, because it controls the time and the nodes' reads.
 pub trait Accidents {
     /// Deletes an application's namespace, and gives its name to another tenant.
     fn delete_namespace(&mut self, application: usize);
@@ -154,4 +154,10 @@ pub trait Accidents {
     /// Whether each claim reports that it has lost backups.
     fn reports_loss(&mut self, application: usize) -> [bool; 2];
     fn accept_loss(&mut self, application: usize);
+
+    /// Starts an unrelated cluster with the same location, passphrase and claims, and lets it try a backup. Returns whether
+    /// the location has changed.
+    fn start_second_cluster(&mut self) -> bool;
+    /// Makes the next read of a node's mounts fail, or withdraws that.
+    fn fail_next_read(&mut self, fails: bool);
 }

@@ -53,6 +53,8 @@ pub struct State {
     pub problem: Option<String>,
     /// Whether the bucket rejects the key.
     pub is_key_revoked: bool,
+    /// Whether the next read of a node's mounts fails.
+    pub fails_next_read: bool,
     /// What verifications find.
     pub damage: Option<String>,
     /// The tasks that the nodes reject, as earlier agents do.
@@ -133,6 +135,8 @@ impl Nodes {
 
     /// Data may be activated, and copied for the last time, only while its volume is held and has no pods.
     async fn check_unused(&self, node: &str, name: &str) -> Result<()> {
+        let has_failed = std::mem::take(&mut self.state.lock().fails_next_read);
+        ensure!(!has_failed, "failed to read /proc/self/mountinfo: Too many open files");
         let volume = Api::<PersistentVolume>::all(self.client.clone()).get(name).await?;
         let claim = json!(volume.spec)["claimRef"].take();
         let pods =

@@ -1,5 +1,6 @@
-//! Deletes namespaces and backups in the fake world.
+//! Deletes namespaces and backups in the fake world, starts a second cluster, and fails reads.
 
+use super::second_cluster;
 use super::world::FakeWorld;
 use crate::coverage::has_recovered;
 use crate::site::{CLAIMS, User};
@@ -78,5 +79,13 @@ impl Accidents for FakeWorld {
                 cluster.perform(application, claim, Action::AcceptLoss).await.unwrap();
             }
         });
+    }
+
+    fn start_second_cluster(&mut self) -> bool {
+        self.run(async |cluster| second_cluster::writes_beside(&cluster.site).await)
+    }
+
+    fn fail_next_read(&mut self, fails: bool) {
+        self.run(async |cluster| cluster.site.nodes.state.lock().fails_next_read = fails);
     }
 }

@@ -3,6 +3,7 @@
 mod accidents;
 mod objects;
 mod pods;
+mod second_cluster;
 mod world;
 
 use parking_lot::Mutex;
