@@ -276,6 +276,11 @@ impl KubeletConfig {
         self.data_dir.join("pods")
     }
 
+    /// The directory with the FIFOs of the processes that clients have started in containers.
+    pub fn execs_dir(&self) -> PathBuf {
+        self.data_dir.join("execs")
+    }
+
     /// The directory of one pod.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         self.pods_dir().join(uid)

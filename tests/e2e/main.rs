@@ -25,8 +25,8 @@ use network::{
     pod_network, policies, pool, subnets,
 };
 use nodes::{
-    containers, devices, diagnostics, hosts, node, pod_fields, runtime, small_machine, usage,
-    user_namespaces,
+    containers, devices, diagnostics, hosts, node, pod_fields, runtime, small_machine, streams,
+    usage, user_namespaces,
 };
 use objects::{control_plane, custom, kinds, shop, workloads};
 use outages::{failover, failures, lost_nodes};
@@ -75,6 +75,7 @@ const SHARDS: &[Shard] = &[
             ("kinds", OnCluster(kinds::TESTS)),
             ("node", OnCluster(node::TESTS)),
             ("containers", OnCluster(containers::TESTS)),
+            ("streams", OnCluster(streams::TESTS)),
             ("diagnostics", OnCluster(diagnostics::TESTS)),
             ("pod_fields", OnCluster(pod_fields::TESTS)),
             ("user_namespaces", OnCluster(user_namespaces::TESTS)),
@@ -167,6 +168,7 @@ const SHARDS: &[Shard] = &[
             ("lost_nodes", OnCluster(lost_nodes::TESTS)),
             ("compose_faults", OnCluster(compose_faults::TESTS)),
             ("docker_commands", OnCluster(docker_commands::FAULTS)),
+            ("streams", OnCluster(streams::FAULTS)),
             ("compose_sites", OnCluster(compose_sites::TESTS)),
             ("compose_routes", OnCluster(compose_routes::TESTS)),
             ("failures", OnCluster(failures::TESTS)),

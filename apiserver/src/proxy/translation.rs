@@ -1,7 +1,7 @@
 //! Translates the newest WebSocket streaming protocols for kubelets and runtimes that support only SPDY.
 //!
 //! As in upstream (KEP-4006), the client's WebSocket is terminated here and the backend connection uses SPDY. Older
-//! WebSocket protocols are left to the runtime.
+//! WebSocket protocols are left to the node.
 
 use crate::context::Cx;
 use crate::http::body::Body;
@@ -9,11 +9,11 @@ use crate::http::forward::{self, Stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
+use rkube_streaming::session::STREAM_PROTOCOL;
 use rkube_streaming::spdy::{self, StreamOptions};
 use rkube_streaming::websocket;
 use tokio_util::sync::CancellationToken;
 
-const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const WEBSOCKET_HEADERS: [HeaderName; 4] = [
     header::SEC_WEBSOCKET_KEY,
     header::SEC_WEBSOCKET_VERSION,

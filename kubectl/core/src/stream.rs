@@ -9,9 +9,11 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use rkube_api::object::{list, text};
+use rkube_streaming::CHUNK_BYTES;
 use rkube_streaming::spdy::{self, Process, StreamOptions};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use std::io;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
 /// The container and the streams to connect.
@@ -88,25 +90,40 @@ pub async fn join(ctx: &Context, mut process: Process, streams: &Streams) -> Res
     if let Some(sizes) = process.sizes.take() {
         helpers.spawn(follow_size(sizes));
     }
-    if let Some(mut stdin) = process.stdin.take() {
-        helpers.spawn(async move {
-            // EOF on the local stdin closes the process's stdin. Copying also stops when the process stops reading.
-            let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut stdin).await;
-            let _ = stdin.shutdown().await;
-        });
-    }
+    let mut stdin = process.stdin.take();
     let stdout = process.stdout.take();
     let stderr = process.stderr.take();
     let out = copy_out(stdout, |bytes| ctx.io.print_raw(bytes));
     let err = copy_out(stderr, |bytes| ctx.io.print_err_raw(bytes));
-    let ((), (), status) = tokio::join!(out, err, process.status());
+    let status = tokio::select! {
+        ((), (), status) = async { tokio::join!(out, err, process.status()) } => Ok(status),
+        Err(error) = copy_in(stdin.as_mut()) => Err(error),
+    };
+    // In the other order, the process would take the input before an error for complete.
+    drop(process);
+    drop(stdin);
     drop(raw);
+    let status = status.map_err(|error| Error::msg(format!("failed to read stdin: {error}")))?;
     outcome(ctx, &status, streams.quiet)
+}
+
+/// Sends the local stdin, and then its end. Only reading it can fail: the status reports a broken connection.
+async fn copy_in(to: Option<&mut DuplexStream>) -> io::Result<()> {
+    let Some(to) = to else { return Ok(()) };
+    let mut from = tokio::io::stdin();
+    let mut buffer = vec![0; CHUNK_BYTES];
+    while let count @ 1.. = from.read(&mut buffer).await? {
+        if to.write_all(&buffer[..count]).await.is_err() {
+            return Ok(());
+        }
+    }
+    let _ = to.shutdown().await;
+    Ok(())
 }
 
 async fn copy_out(from: Option<impl AsyncRead + Unpin>, to: impl Fn(&[u8])) {
     let Some(mut from) = from else { return };
-    let mut buffer = vec![0; 16 << 10];
+    let mut buffer = vec![0; CHUNK_BYTES];
     // A read error is ignored, since the status reports the cause.
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         to(&buffer[..n]);

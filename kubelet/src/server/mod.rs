@@ -7,6 +7,7 @@
 mod access;
 mod build;
 mod diagnostics;
+mod exec;
 mod files;
 mod handler;
 mod images;
@@ -54,6 +55,7 @@ pub struct Served {
     /// The listen address.
     pub address: SocketAddr,
     _task: AbortOnDropHandle<()>,
+    _adopted_execs: AbortOnDropHandle<()>,
 }
 
 /// Starts the server if a certificate is configured.
@@ -68,6 +70,7 @@ pub(crate) async fn start(
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
+    let adopted_execs = AbortOnDropHandle::new(tokio::spawn(exec::adopt(&context)));
     let shared = Shared { day, context, workers, rates: Arc::default() };
     let limited_listener = Arc::new(LimitedListener::new(
         listener,
@@ -86,7 +89,7 @@ pub(crate) async fn start(
             tokio::join!(serve, files.follow());
         }
     });
-    Ok(Some(Served { address, _task: task }))
+    Ok(Some(Served { address, _task: task, _adopted_execs: adopted_execs }))
 }
 
 async fn accept(
@@ -185,10 +188,7 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             diagnostics::test_route(&shared, namespace, &Query::of(&request)).await
         }
         ["exec", namespace, pod, container] | ["exec", namespace, pod, _, container] => {
-            let namespace = *namespace;
-            let pod = *pod;
-            let container = *container;
-            stream::exec(&shared, namespace, pod, container, request).await
+            exec::serve(&shared, [*namespace, *pod, *container], request).await
         }
         ["attach", namespace, pod, container] | ["attach", namespace, pod, _, container] => {
             let namespace = *namespace;

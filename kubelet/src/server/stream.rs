@@ -1,4 +1,4 @@
-//! exec, attach and port-forward: the runtime serves the streams and the kubelet proxies them.
+//! attach and port-forward: the runtime serves the streams and the kubelet proxies them.
 //!
 //! The runtime returns a single-use URL. The client's upgrade request is forwarded there with only the address changed,
 //! and once both sides have switched protocols, bytes are copied both ways. The exception is the output of an attached
@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use rkube_cri::{AttachOptions, Container, ContainerState, ExecOptions};
+use rkube_cri::{AttachOptions, Container, ContainerState};
 use rkube_streaming::spdy::{self, StreamOptions};
 use rkube_transport::http::handshake;
 use std::net::{IpAddr, SocketAddr};
@@ -32,36 +32,10 @@ type ErrorResponse = Response<Body>;
 /// The streams of an attached client, and [`missing_output`].
 type Completion = (StreamOptions, BoxFuture<'static, Output>);
 
-/// The size of the buffer for the output of an attached container.
-const RELAY_BYTES: usize = 64 << 10;
 /// The upgrade protocol of a connection that carries raw bytes.
 const RAW_PROTOCOL: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub async fn exec(
-    shared: &Shared,
-    namespace: &str,
-    pod: &str,
-    container: &str,
-    request: Request<Incoming>,
-) -> Response<Body> {
-    let query = Query::of(&request);
-    let options = async {
-        let id = running(shared, namespace, pod, container).await?.id;
-        let command = query.all("command");
-        if command.is_empty() {
-            return Err(text(StatusCode::BAD_REQUEST, "you must specify at least 1 of command\n"));
-        }
-        let (tty, stdin, stdout, stderr) = streams(&query);
-        let options = ExecOptions { container: id, command, tty, stdin, stdout, stderr };
-        shared.context.runtime.exec_url(&options).await.map_err(runtime_error)
-    };
-    match options.await {
-        Ok(url) => proxy_upgrade(&url, request, None).await,
-        Err(rejection) => rejection,
-    }
-}
 
 pub async fn attach(
     shared: &Shared,
@@ -70,7 +44,8 @@ pub async fn attach(
     container: &str,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    let (tty, stdin, stdout, stderr) = streams(&Query::of(&request));
+    let streams = streams(&Query::of(&request));
+    let StreamOptions { stdin, stdout, stderr, tty } = streams;
     let is_spdy = is_spdy(&request);
     let prepared = async {
         let id = running(shared, namespace, pod, container).await?.id;
@@ -86,8 +61,7 @@ pub async fn attach(
     };
     match prepared.await {
         Ok((url, missing)) => {
-            let options = StreamOptions { stdin, stdout, stderr, tty };
-            proxy_upgrade(&url, request, missing.map(|missing| (options, missing))).await
+            proxy_upgrade(&url, request, missing.map(|missing| (streams, missing))).await
         }
         Err(rejection) => rejection,
     }
@@ -162,7 +136,7 @@ pub async fn dial(
     switching_to(RAW_PROTOCOL)
 }
 
-pub(super) fn is_spdy(request: &Request<Incoming>) -> bool {
+fn is_spdy(request: &Request<Incoming>) -> bool {
     request.headers().get(UPGRADE).is_some_and(|protocol| protocol == spdy::UPGRADE)
 }
 
@@ -200,10 +174,15 @@ async fn connect_to_pod(
 }
 
 /// The requested streams, under the kubelet API's parameter names or the API server's.
-pub(super) fn streams(query: &Query) -> (bool, bool, bool, bool) {
+pub(super) fn streams(query: &Query) -> StreamOptions {
     let either = |one, other| query.flag(one) || query.flag(other);
     let tty = query.flag("tty");
-    (tty, either("input", "stdin"), either("output", "stdout"), either("error", "stderr") && !tty)
+    StreamOptions {
+        stdin: either("input", "stdin"),
+        stdout: either("output", "stdout"),
+        stderr: either("error", "stderr") && !tty,
+        tty,
+    }
 }
 
 pub(super) fn find(shared: &Shared, namespace: &str, pod: &str) -> Result<Arc<Pod>, ErrorResponse> {
@@ -291,7 +270,7 @@ fn switch(
             return rkube_streaming::join(client, runtime).await;
         };
         let (from, to) = tokio::io::split(runtime);
-        let (reader, writer) = tokio::io::duplex(RELAY_BYTES);
+        let (reader, writer) = tokio::io::duplex(rkube_streaming::CHUNK_BYTES);
         let completing = spdy::server::complete(BufReader::new(from), writer, options, missing);
         // If either side fails, the client sees that the streams have not ended.
         let _ =

@@ -6,9 +6,9 @@ use crate::config::{
 };
 use crate::socket::channel;
 use crate::{
-    Amendments, AttachOptions, Code, Container, CriError, Event, ExecOptions, ExecOutput, Features,
-    FsUsage, HandlerFeatures, Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox,
-    Stats, Version, View,
+    Amendments, AttachOptions, Code, Container, CriError, Event, ExecOutput, Features, FsUsage,
+    HandlerFeatures, Image, Map, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats,
+    Version, View,
 };
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
@@ -517,19 +517,6 @@ impl Runtime for Containerd {
             stdout: response.stdout,
             stderr: response.stderr,
         })
-    }
-
-    async fn exec_url(&self, options: &ExecOptions) -> Result<String> {
-        let message = wire::ExecRequest {
-            container_id: options.container.clone(),
-            cmd: options.command.clone(),
-            tty: options.tty,
-            stdin: options.stdin,
-            stdout: options.stdout,
-            stderr: options.stderr,
-        };
-        call!(self.runtime, exec, "Exec", &options.container, QUERY_TIMEOUT, message)
-            .map(|response| response.url)
     }
 
     async fn attach_url(&self, options: &AttachOptions) -> Result<String> {

@@ -6,9 +6,9 @@
 
 use crate::config::{AuthConfig, ContainerConfig, LinuxContainerResources, PodSandboxConfig};
 use crate::{
-    AttachOptions, Code, Container, ContainerState, CriError, Event, ExecOptions, ExecOutput,
-    Features, FsUsage, HandlerFeatures, Image, Readiness, Result, Runtime, RuntimeStatus, Sandbox,
-    Stats, Version, View,
+    AttachOptions, Code, Container, ContainerState, CriError, Event, ExecOutput, Features, FsUsage,
+    HandlerFeatures, Image, Readiness, Result, Runtime, RuntimeStatus, Sandbox, Stats, Version,
+    View,
 };
 use async_trait::async_trait;
 use futures::{StreamExt, stream::BoxStream};
@@ -521,11 +521,6 @@ impl Runtime for FakeRuntime {
         let first = command.first().map(String::as_str).unwrap_or_default();
         let exit_code = self.lock().script.exec_codes.get(first).copied().unwrap_or_default();
         Ok(ExecOutput { exit_code, ..ExecOutput::default() })
-    }
-
-    async fn exec_url(&self, options: &ExecOptions) -> Result<String> {
-        self.enter("Exec", None).await?;
-        Ok(format!("http://127.0.0.1:1/exec/{}", options.container))
     }
 
     async fn attach_url(&self, options: &AttachOptions) -> Result<String> {

@@ -107,8 +107,6 @@ pub trait Runtime: Send + Sync + 'static {
         command: &[String],
         timeout: Duration,
     ) -> Result<ExecOutput>;
-    /// A single-use streaming URL for running a command in a container.
-    async fn exec_url(&self, options: &ExecOptions) -> Result<String>;
     /// A single-use streaming URL for attaching to a container's main process.
     async fn attach_url(&self, options: &AttachOptions) -> Result<String>;
     /// A single-use streaming URL for forwarding a sandbox's ports.

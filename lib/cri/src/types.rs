@@ -217,21 +217,6 @@ pub struct ExecOutput {
     pub stderr: Vec<u8>,
 }
 
-/// The parameters of a streaming exec.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ExecOptions {
-    /// The container ID.
-    pub container: String,
-    /// Command and arguments.
-    pub command: Vec<String>,
-    /// Whether to allocate a TTY.
-    pub tty: bool,
-    pub stdin: bool,
-    pub stdout: bool,
-    /// Must be false if `tty` is set.
-    pub stderr: bool,
-}
-
 /// The parameters for attaching to a container's main process.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AttachOptions {

@@ -1,6 +1,7 @@
-//! Upgraded connections for exec, attach and port-forward, from a client through the API server and the kubelet to the
-//! container runtime. [`join`] proxies a connection byte for byte. [`websocket`] translates the newest protocols, which
-//! runtimes do not support yet, to [`spdy`], which all of them support.
+//! Upgraded connections for exec, attach and port-forward, from a client through the API server to the kubelet. The
+//! kubelet serves exec with a [`session`], and passes the others on to the container runtime. [`join`] proxies a
+//! connection byte for byte. [`websocket`] translates the newest protocols, which runtimes do not support yet, to
+//! [`spdy`], which all of them support.
 //!
 //! The runtime sends a process's exit status and closes immediately, often while the client is still sending. That
 //! status must still reach the client, so a write error towards the runtime must not end the opposite direction.
@@ -8,17 +9,38 @@
 
 pub mod fuzzing;
 pub mod link;
+pub mod session;
 pub mod spdy;
 pub mod websocket;
 
 use futures::future::{Either, select};
+use std::io;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, sink};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, sink};
 
+/// The most that one read, frame or message of a stream has. Larger pieces save system calls.
+pub const CHUNK_BYTES: usize = 64 << 10;
+/// How long a client may take to read the last output, and to close its connection. Closing it earlier would discard
+/// that output if the client still sends anything, such as a ping.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for the client to close after all output was sent. Closing with unread input would reset the
 /// connection and discard output that the client has not read yet.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Like [`tokio::io::copy`], in pieces of [`CHUNK_BYTES`].
+pub async fn copy(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    let mut buffer = Vec::with_capacity(CHUNK_BYTES);
+    while from.read_buf(&mut buffer).await? > 0 {
+        to.write_all(&buffer).await?;
+        to.flush().await?;
+        buffer.clear();
+    }
+    Ok(())
+}
 
 /// Copies bytes in both directions until the server closes its side. EOF or an error from the client is forwarded as
 /// EOF to the server.
@@ -48,9 +70,8 @@ pub async fn join(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io;
     use std::task::{Context, Poll};
-    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use tokio::io::{DuplexStream, duplex};
 
     /// Rejects all writes, like a socket whose peer has closed.
     struct Closed;

@@ -31,6 +31,13 @@ const WRITE_QUEUE_CAPACITY: usize = 16;
 /// Larger frames are rejected. Peers send at most a few tens of KiB.
 const MAX_FRAME: usize = 16 << 20;
 const FIN: u8 = 1;
+// The kinds of control frames.
+const SYN_STREAM: u16 = 1;
+const SYN_REPLY: u16 = 2;
+const RST_STREAM: u16 = 3;
+const PING: u16 = 6;
+const GOAWAY: u16 = 7;
+const HEADERS: u16 = 8;
 
 /// The streams to open. They must match those requested from the runtime.
 #[derive(Clone, Copy, Debug, Default)]
@@ -123,7 +130,7 @@ fn syn_stream(id: u32, kind: &str, first: bool) -> Vec<u8> {
     // No associated stream, priority 0, no slot.
     body.extend([0; 6]);
     body.extend(stored(&headers, first));
-    control(1, 0, &body)
+    control(SYN_STREAM, 0, &body)
 }
 
 /// Encodes `bytes` as a stored zlib block, followed by an empty block that flushes it. All header blocks of a
@@ -161,7 +168,7 @@ fn flags_and_length(flags: u8, length: usize) -> [u8; 4] {
 
 /// Forwards stdin, then sends FIN.
 async fn pump(mut from: DuplexStream, id: u32, frames: mpsc::Sender<Vec<u8>>) {
-    let mut buffer = vec![0; 16 << 10];
+    let mut buffer = vec![0; crate::CHUNK_BYTES];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         if frames.send(data(id, 0, &buffer[..n])).await.is_err() {
             return;
@@ -289,14 +296,13 @@ async fn read_frame(
         return Ok(true);
     }
     match u16::from_be_bytes([third, fourth]) {
-        // SYN_REPLY and HEADERS may end a stream too, RST_STREAM always does.
-        2 | 8 if flags & FIN != 0 => streams.end(number(0)),
-        3 => streams.end(number(0)),
+        SYN_REPLY | HEADERS if flags & FIN != 0 => streams.end(number(0)),
+        RST_STREAM => streams.end(number(0)),
         // A ping with an even ID comes from the peer and must be echoed.
-        6 if number(0).is_multiple_of(2) => {
-            let _ = frames.send(control(6, 0, &body)).await;
+        PING if number(0).is_multiple_of(2) => {
+            let _ = frames.send(control(PING, 0, &body)).await;
         }
-        7 => return Ok(false),
+        GOAWAY => return Ok(false),
         _ => {}
     }
     Ok(true)

@@ -4,9 +4,14 @@
 //!   lets a client close stdin separately. It is translated to [`spdy`](crate::spdy), because no current runtime
 //!   supports it.
 //! - `SPDY/3.1+portforward.k8s.io` (KEP-4006): SPDY tunnelled in binary messages.
+//! - The earlier versions of the first, which the kubelet serves in a [`session`](crate::session).
 //! - Read-only streams (logs, watches): one message per chunk.
 
+pub(crate) mod channels;
+
+use crate::session::terminal_size;
 use crate::spdy::Process;
+use crate::{CHUNK_BYTES, CLOSE_TIMEOUT};
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, Stream, StreamExt};
 use serde_json::{Value, json};
@@ -32,13 +37,9 @@ const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// The maximum payload of an outgoing message, in bytes.
-const MAX_CHUNK_BYTES: usize = 16 << 10;
 /// Larger messages are rejected. Clients send at most a few tens of KiB.
 const MAX_MESSAGE: usize = 16 << 20;
 const PING_INTERVAL: Duration = Duration::from_secs(30);
-/// How long to wait for the client to close after all output was sent.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a process may take to read its remaining input and exit, after the client has closed the WebSocket.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -68,7 +69,7 @@ where
     let (messages, queue) = mpsc::channel(1);
     let writer = send_all(sink, queue);
     let has_piped_input = process.stdin.is_some() && process.sizes.is_none();
-    let stdin = process.stdin.take();
+    let mut stdin = process.stdin.take();
     let sizes = process.sizes.take();
     let mut has_exited = false;
     let output = async {
@@ -86,16 +87,20 @@ where
     };
     // The stream is only borrowed, so that the client's connection stays open while the process reads its remaining input.
     let end = tokio::select! {
-        end = read_channels(&mut stream, stdin, sizes) => end,
+        end = read_channels(&mut stream, &mut stdin, sizes) => end,
         () = writer => End::Broken,
         never = async { tokio::join!(output, ping(&messages)).1 } => match never {},
     };
     if end == End::Closed && has_piped_input && !has_exited {
-        // Stdin is closed by now, but its last part may be in a buffer. Unread output would block the process.
+        // The last part of stdin may be in a buffer. Unread output would block the process.
+        stdin = None;
         process.stdout = None;
         process.stderr = None;
         let _ = tokio::time::timeout(INPUT_TIMEOUT, process.status()).await;
     }
+    // In the other order, the process would take the input of a broken connection for complete.
+    drop(process);
+    drop(stdin);
 }
 
 /// A close frame with a code. Clients treat a close without a code as a broken connection.
@@ -123,7 +128,7 @@ fn framed(channel: u8, bytes: &[u8]) -> Message {
 
 async fn copy_out(channel: u8, from: Option<&mut DuplexStream>, to: mpsc::Sender<Message>) {
     let Some(from) = from else { return };
-    let mut buffer = vec![0; MAX_CHUNK_BYTES];
+    let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         if to.send(framed(channel, &buffer[..n])).await.is_err() {
             return;
@@ -140,7 +145,7 @@ where
         let last = message.is_close();
         if sink.send(message).await.is_err() || last {
             // The client responds to a `Close` by disconnecting, which ends the reader.
-            return tokio::time::sleep(LINGER_TIMEOUT).await;
+            return tokio::time::sleep(CLOSE_TIMEOUT).await;
         }
     }
 }
@@ -156,7 +161,7 @@ async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
 /// Dispatches the client's messages by channel until it disconnects.
 async fn read_channels<S>(
     stream: &mut SplitStream<Socket<S>>,
-    mut stdin: Option<DuplexStream>,
+    stdin: &mut Option<DuplexStream>,
     sizes: Option<mpsc::Sender<(u16, u16)>>,
 ) -> End
 where
@@ -171,15 +176,15 @@ where
         };
         match bytes.split_first() {
             Some((&STDIN, typed)) => {
-                if let Some(to) = &mut stdin
+                if let Some(to) = stdin
                     && to.write_all(typed).await.is_err()
                 {
                     // The process closed its stdin.
-                    stdin = None;
+                    *stdin = None;
                 }
             }
             Some((&RESIZE, text)) => {
-                if let (Some(sizes), Some(size)) = (&sizes, size(text)) {
+                if let (Some(sizes), Some(size)) = (&sizes, terminal_size(text)) {
                     let _ = sizes.send(size).await;
                 }
             }
@@ -192,13 +197,6 @@ where
         }
     }
     End::Broken
-}
-
-/// Parses a resize message into columns and rows.
-fn size(text: &[u8]) -> Option<(u16, u16)> {
-    let value: Value = serde_json::from_slice(text).ok()?;
-    let number = |name: &str| u16::try_from(value[name].as_u64()?).ok();
-    Some((number("Width")?, number("Height")?))
 }
 
 /// Tunnels bytes between a client's binary messages and `server` ([`PORT_FORWARD`]) until either side closes.
@@ -219,7 +217,7 @@ where
         }
     };
     let down = async {
-        let mut buffer = vec![0; MAX_CHUNK_BYTES];
+        let mut buffer = vec![0; CHUNK_BYTES];
         while let Ok(n @ 1..) = from_server.read(&mut buffer).await {
             if messages.send(Message::binary(buffer[..n].to_vec())).await.is_err() {
                 return;

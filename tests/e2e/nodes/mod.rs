@@ -8,5 +8,6 @@ pub mod node;
 pub mod pod_fields;
 pub mod runtime;
 pub mod small_machine;
+pub mod streams;
 pub mod usage;
 pub mod user_namespaces;

@@ -13,7 +13,7 @@ fn root() -> &'static Path {
 }
 
 /// The path of something that `make clients` installed.
-fn installed(name: &str) -> PathBuf {
+pub fn installed(name: &str) -> PathBuf {
     let path = root().join("target/clients").join(name);
     assert!(path.exists(), "{} is missing: `make clients` installs it", path.display());
     path

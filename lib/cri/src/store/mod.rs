@@ -14,7 +14,7 @@ pub use containers::ContainerRecord;
 pub use content::Blob;
 pub use images::{ImageRecord, PlatformImage};
 pub use leases::{Lease, Resource};
-pub use processes::{Process, ProcessOptions};
+pub use processes::{Process, ProcessOptions, ProcessUser};
 
 use crate::containerd::in_namespace;
 use crate::{Code, CriError, Result};

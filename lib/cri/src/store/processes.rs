@@ -1,4 +1,5 @@
-//! Additional processes in a running container. Unlike the CRI's, they can have another user than the container.
+//! Additional processes in a running container, through containerd's task API. The CRI's streaming server is no
+//! alternative, because it ends a process's input together with its output.
 
 use super::{Store, call};
 use crate::{Code, CriError, Result};
@@ -12,12 +13,18 @@ const PROCESS_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Pr
 #[derive(Debug)]
 pub struct ProcessOptions<'a> {
     pub command: &'a [String],
-    pub uid: u32,
-    pub gid: u32,
-    pub groups: &'a [u32],
+    /// By default that of the container.
+    pub user: Option<ProcessUser<'a>>,
     pub tty: bool,
     /// The FIFOs for stdin, stdout and stderr.
     pub fifos: [Option<&'a Path>; 3],
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessUser<'a> {
+    pub uid: u32,
+    pub gid: u32,
+    pub groups: &'a [u32],
 }
 
 /// A process that containerd knows until [`Process::delete`].
@@ -28,6 +35,11 @@ pub struct Process {
 }
 
 impl Store {
+    /// A process that [`Self::exec`] has started under this name.
+    pub fn process(&self, id: &str, name: &str) -> Process {
+        Process { store: self.clone(), container_id: id.into(), exec_id: name.into() }
+    }
+
     /// Starts a process with the environment and the confinement of a container's main process.
     pub async fn exec(
         &self,
@@ -35,13 +47,15 @@ impl Store {
         name: &str,
         options: &ProcessOptions<'_>,
     ) -> Result<Process> {
-        let ProcessOptions { command, uid, gid, groups, tty, fifos } = *options;
+        let ProcessOptions { command, user, tty, fifos } = *options;
         let mut spec: Value = serde_json::from_slice(&self.container(id).await?.spec.value)
             .map_err(|error| CriError::new("GetContainer", id, Code::Other, error.to_string()))?;
         let spec = &mut spec["process"];
         spec["args"] = json!(command);
         spec["terminal"] = json!(tty);
-        spec["user"] = json!({"uid": uid, "gid": gid, "additionalGids": groups});
+        if let Some(ProcessUser { uid, gid, groups }) = user {
+            spec["user"] = json!({"uid": uid, "gid": gid, "additionalGids": groups});
+        }
         if let Some(variables) = spec["env"].as_array_mut()
             && tty
         {
@@ -51,8 +65,7 @@ impl Store {
             prost_types::Any { type_url: PROCESS_TYPE.into(), value: spec.to_string().into() };
         let [stdin, stdout, stderr] =
             fifos.map(|path| path.map(|path| path.display().to_string()).unwrap_or_default());
-        let process =
-            Process { store: self.clone(), container_id: id.into(), exec_id: name.into() };
+        let process = self.process(id, name);
         let wire::ProcessRequest { container_id, exec_id } = process.request();
         let terminal = tty;
         let spec = Some(spec);
