@@ -29,6 +29,36 @@ pub const ALMOST_FULL_INTERVAL: std::time::Duration = std::time::Duration::from_
 /// The query parameter of `pods/log` that requests the logs of the most recently deleted pod of that name.
 pub const DELETED_POD_PARAMETER: &str = "deleted";
 
+/// A value of the query parameter `stream` of `pods/log`. Each line of the response is then one record of the log, which
+/// starts with its [`LogRecord::label`].
+pub const RECORDS_STREAM: &str = "Records";
+
+/// Where a piece of a container's output belongs.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct LogRecord {
+    pub is_stderr: bool,
+    /// Whether the container has written no line break after it.
+    pub is_partial: bool,
+}
+
+impl LogRecord {
+    pub fn label(self) -> &'static str {
+        match self {
+            LogRecord { is_stderr: false, is_partial: false } => "stdout F ",
+            LogRecord { is_stderr: false, is_partial: true } => "stdout P ",
+            LogRecord { is_stderr: true, is_partial: false } => "stderr F ",
+            LogRecord { is_stderr: true, is_partial: true } => "stderr P ",
+        }
+    }
+
+    /// The record whose label starts a line.
+    pub fn of_line(line: &[u8]) -> Option<Self> {
+        let is_stderr = line.starts_with(b"stderr");
+        let records = [false, true].map(|is_partial| LogRecord { is_stderr, is_partial });
+        records.into_iter().find(|record| line.starts_with(record.label().as_bytes()))
+    }
+}
+
 /// The path segment after `pods/NAME/log` that lists a pod's containers, also those of a deleted pod.
 /// The response is a pod with only its name, its default container and the names of its containers.
 pub const CONTAINERS_SEGMENT: &str = "containers";

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use jiff::Timestamp;
 use rkube_api::kinds::POD;
-use rkube_wire::diagnostics::DELETED_POD_PARAMETER;
+use rkube_wire::diagnostics::{DELETED_POD_PARAMETER, LogRecord, RECORDS_STREAM};
 
 /// The length of a timestamp in RFC 3339 format with nanoseconds and an offset, and of the space after it.
 const MAX_TIMESTAMP_BYTES: usize = 36;
@@ -27,6 +27,8 @@ pub struct Request<'a> {
     pub since: Option<Timestamp>,
     pub tail: Option<u64>,
     pub long_lines: LongLines,
+    /// Whether each [`Line`] is one record of the log, which may be a part of a line.
+    pub has_records: bool,
 }
 
 /// What happens to a line of more than this many bytes.
@@ -43,6 +45,7 @@ pub struct Line {
     /// `None` for the rest of a long line, and for an error that the node wrote into the response.
     pub time: Option<Timestamp>,
     pub text: Vec<u8>,
+    pub record: LogRecord,
     pub dropped_bytes: usize,
     pub novelty: Novelty,
 }
@@ -67,6 +70,7 @@ impl Request<'_> {
             (self.instance.0, self.instance.1.to_string()),
         ];
         pairs.extend(is_deleted.then(|| (DELETED_POD_PARAMETER, "true".into())));
+        pairs.extend(self.has_records.then(|| ("stream", RECORDS_STREAM.into())));
         let since = self.position.map(|position| position.last).or(self.since);
         pairs.extend(since.map(|time| ("sinceTime", time.strftime("%FT%TZ").to_string())));
         pairs.extend(self.tail.map(|lines| ("tailLines", lines.to_string())));
@@ -138,6 +142,8 @@ impl Splitter {
         let mut text = std::mem::take(&mut self.line);
         let mut dropped_bytes = std::mem::take(&mut self.dropped_bytes);
         let starts_line = self.continues.is_none();
+        let record = if starts_line { LogRecord::of_line(&text) } else { None };
+        text.drain(..record.map_or(0, |record| record.label().len()));
         let space = if starts_line { text.iter().position(|byte| *byte == b' ') } else { None };
         let time = space.and_then(|at| {
             let time = str::from_utf8(&text[..at]).ok()?.parse().ok()?;
@@ -154,7 +160,7 @@ impl Splitter {
         }
         let novelty =
             time.map(|time| self.seek.classify(time)).or(self.continues).unwrap_or(Novelty::New);
-        Line { time, text, dropped_bytes, novelty }
+        Line { time, text, record: record.unwrap_or_default(), dropped_bytes, novelty }
     }
 }
 

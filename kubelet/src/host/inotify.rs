@@ -35,8 +35,17 @@ impl DirWatcher {
     /// # Errors
     /// The directory does not exist, or the inotify limit is reached.
     pub fn new(dir: &Path) -> io::Result<Self> {
+        Self::of_events(dir, CHANGES)
+    }
+
+    /// Like [`Self::new`], but watches for a writer closing a file in `dir`.
+    pub fn of_closes(dir: &Path) -> io::Result<Self> {
+        Self::of_events(dir, AddWatchFlags::IN_CLOSE_WRITE)
+    }
+
+    fn of_events(dir: &Path, events: AddWatchFlags) -> io::Result<Self> {
         let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
-        inotify.add_watch(dir, CHANGES)?;
+        inotify.add_watch(dir, events)?;
         // The replacement of `AsyncFd::new` is unsafe. `Watch` owns its descriptor and always returns the same one.
         #[expect(deprecated)]
         AsyncFd::new(Watch(inotify)).map(Self)

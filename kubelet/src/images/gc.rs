@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::host::files;
 use crate::images::pull::is_collectable;
-use crate::logs::{log_files, var_log};
+use crate::logs::{log_files, rotation, var_log};
 use crate::node::machine::storage;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
 use crate::pod::volumes::image;
@@ -132,18 +132,18 @@ async fn maintain_logs(context: &Context) {
         let Some(log) = log_of(context, container) else { continue };
         match fs::metadata(&log) {
             Ok(meta) if meta.len() > context.config.container_log_max_size => {
-                let keep = context.config.container_log_max_files;
-                if let Err(error) = log_files::rotate(&log, Timestamp::now(), keep) {
-                    tracing::warn!(%error, log = %log.display(), "failed to rotate container log");
-                    continue;
+                if let Err(error) = rotation::rotate(context, &container.id, &log).await {
+                    let error = format!("{error:#}");
+                    tracing::warn!(error, log = %log.display(), "failed to rotate container log");
                 }
             }
             // A rotation was interrupted: the runtime still writes to the renamed file.
-            Err(_) if !log_files::files(&log).is_empty() => {}
-            _ => continue,
-        }
-        if let Err(error) = context.runtime.reopen_log(&container.id).await {
-            tracing::warn!(%error, "failed to reopen container log");
+            Err(_) if !log_files::files(&log).is_empty() => {
+                if let Err(error) = context.runtime.reopen_log(&container.id).await {
+                    tracing::warn!(%error, "failed to reopen container log");
+                }
+            }
+            _ => {}
         }
     }
 }

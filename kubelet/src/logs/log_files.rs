@@ -17,6 +17,7 @@ const TAIL_CHUNK_BYTES: u64 = 64 << 10;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     pub time: &'a str,
+    pub is_stderr: bool,
     pub is_whole: bool,
     pub text: &'a [u8],
 }
@@ -26,9 +27,9 @@ impl<'a> Line<'a> {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
         let mut fields = line.splitn(4, |byte| *byte == b' ');
         let time = std::str::from_utf8(fields.next()?).ok()?;
-        let _stream = fields.next()?;
+        let is_stderr = fields.next()? == b"stderr";
         let is_whole = !fields.next()?.starts_with(b"P");
-        Some(Self { time, is_whole, text: fields.next().unwrap_or_default() })
+        Some(Self { time, is_stderr, is_whole, text: fields.next().unwrap_or_default() })
     }
 }
 

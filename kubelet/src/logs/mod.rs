@@ -3,5 +3,6 @@
 
 pub(crate) mod deleted_logs;
 pub(crate) mod log_files;
+pub(crate) mod rotation;
 pub(crate) mod tails;
 pub mod var_log;

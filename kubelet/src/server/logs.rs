@@ -5,16 +5,19 @@
 
 use super::handler::{Body, Query, Shared, streamed, text, with_type};
 use crate::host::inotify::DirWatcher;
+use crate::host::rooted::if_exists;
 use crate::logs::deleted_logs::DeletedLogs;
 use crate::logs::log_files::{self, Line, Segment};
+use crate::logs::rotation;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{Response, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use rkube_cri::ContainerState;
+use rkube_wire::diagnostics::{LogRecord, RECORDS_STREAM};
 use std::collections::VecDeque;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -31,12 +34,24 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// How often a follower checks whether the container still runs. This delays only the end of the stream.
 const RUNNING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The parameter `stream`.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+enum Stream {
+    #[default]
+    All,
+    Stdout,
+    Stderr,
+    /// See [`RECORDS_STREAM`].
+    Records,
+}
+
 /// The options of a log request.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Options {
     follow: bool,
     previous: bool,
     timestamps: bool,
+    stream: Stream,
     since: Option<Timestamp>,
     tail: Option<usize>,
     limit_bytes: Option<usize>,
@@ -57,13 +72,24 @@ impl Options {
             }
             (None, None) => None,
         };
+        let stream = match query.get("stream").unwrap_or_default() {
+            "" | "All" => Stream::All,
+            "Stdout" => Stream::Stdout,
+            "Stderr" => Stream::Stderr,
+            RECORDS_STREAM => Stream::Records,
+            other => bail!("stream: unsupported value {other:?}; use All, Stdout or Stderr"),
+        };
+        let tail = number(query, "tailLines")?;
+        let is_one_stream = matches!(stream, Stream::Stdout | Stream::Stderr);
+        ensure!(tail.is_none() || !is_one_stream, "tailLines cannot be combined with one stream");
         let positive = |value: Option<i64>| value.and_then(|value| usize::try_from(value).ok());
         Ok(Self {
             follow: query.flag("follow"),
             previous: query.flag("previous"),
             timestamps: query.flag("timestamps"),
+            stream,
             since,
-            tail: positive(number(query, "tailLines")?),
+            tail: positive(tail),
             limit_bytes: positive(number(query, "limitBytes")?),
         })
     }
@@ -210,19 +236,25 @@ impl Filter {
 
     fn add(&mut self, raw: &[u8]) {
         let Some(line) = Line::parse(raw) else { return };
-        if !self.is_after_since(&line) {
+        let stream = self.options.stream;
+        let other_stream = if line.is_stderr { Stream::Stdout } else { Stream::Stderr };
+        if stream == other_stream || !self.is_after_since(&line) {
             return;
         }
         let start = self.out.len();
+        if stream == Stream::Records {
+            let record = LogRecord { is_stderr: line.is_stderr, is_partial: !line.is_whole };
+            self.out.extend(record.label().as_bytes());
+        }
         if self.options.timestamps && !self.in_line {
             self.out.extend(line.time.as_bytes());
             self.out.push(b' ');
         }
         self.out.extend(line.text);
-        if line.is_whole {
+        self.in_line = !line.is_whole && stream != Stream::Records;
+        if !self.in_line {
             self.out.push(b'\n');
         }
-        self.in_line = !line.is_whole;
         let added = (self.out.len() - start).min(self.left);
         self.out.truncate(start + added);
         self.left -= added;
@@ -307,7 +339,12 @@ where
 
 async fn open(log: &Path, tail: Option<usize>) -> io::Result<VecDeque<Segment>> {
     let log = log.to_owned();
-    let opened = tokio::task::spawn_blocking(move || log_files::open(&log, tail)).await;
+    let open_between_rotations = move || {
+        // A directory that has been removed has no files to open either.
+        let _lock = if_exists(rotation::hold_off(&log))?;
+        log_files::open(&log, tail)
+    };
+    let opened = tokio::task::spawn_blocking(open_between_rotations).await;
     Ok(opened.map_err(io::Error::other)??.into())
 }
 
@@ -368,6 +405,12 @@ mod tests {
             (Options { tail: Some(2), ..none() }, "two\nthree\n"),
             (Options { tail: Some(0), ..none() }, ""),
             (Options { since, ..none() }, "two\nthree\n"),
+            (Options { stream: Stream::Stdout, ..none() }, "one\nthree\n"),
+            (Options { stream: Stream::Stderr, ..none() }, "two\n"),
+            (
+                Options { stream: Stream::Records, since, ..none() },
+                "stderr P tw\nstderr F o\nstdout F three\n",
+            ),
             (Options { limit_bytes: Some(5), ..none() }, "one\nt"),
             (
                 Options { timestamps: true, tail: Some(2), ..none() },

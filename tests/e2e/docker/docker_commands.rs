@@ -171,6 +171,10 @@ fn tutorial(cluster: &Cluster) {
     assert!(session.code == 4 && session.stdout.contains("42"), "{session:?}");
     assert_eq!(shell.ok("docker ps -aq"), id);
 
+    shell.ok("docker run -d --name talk shell sh -c 'echo out; echo err >&2; printf end'");
+    shell.ok("docker logs -f talk >out 2>err; docker rm talk");
+    assert_eq!(shell.ok("cat out; echo '|'; cat err"), "out\nend|\nerr");
+
     assert_eq!(shell.ok("docker network create todo-app").len(), 64);
     let database = shell.ok(&format!(
         "docker run -d --network todo-app --network-alias mysql -v todo-mysql-data:/www -e GREETING=todos {WEB}"

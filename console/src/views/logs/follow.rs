@@ -189,6 +189,7 @@ impl Follower {
             since: None,
             tail: needs_tail.then(|| self.shared.share.get() as u64),
             long_lines: LongLines::Shorten(MAX_LINE_BYTES),
+            has_records: false,
         };
         let mut response = request.send(&self.shared.http).await.map_err(Interruption::Failed)?;
         self.report_problem(None).await;

@@ -360,6 +360,7 @@ impl<'a> Printer<'a> {
             since: self.since,
             tail,
             long_lines: LongLines::Split(MAX_LINE_BYTES),
+            has_records: false,
         }
     }
 
@@ -380,7 +381,9 @@ impl<'a> Printer<'a> {
         instance: (&str, bool),
         tail: Option<u64>,
     ) -> Result<()> {
-        let request = self.request(source, instance, tail);
+        // `docker logs` has no prefixes, and reproduces both streams.
+        let has_records = self.session.flags.is_docker;
+        let request = logs::Request { has_records, ..self.request(source, instance, tail) };
         let mut response = request.send(self.session.http).await?;
         let mut is_shown = true;
         let mut is_at_gate = source.has_gate && tail.is_none();
@@ -393,9 +396,17 @@ impl<'a> Printer<'a> {
                         && self.until.is_none_or(|until| time <= until);
                 }
                 is_at_gate &= line.text.trim_ascii().is_empty();
-                if is_shown && !is_at_gate {
-                    let prefix = self.prefix(&source.label, source.color, line.time);
-                    output.extend([prefix.as_bytes(), &line.text, b"\n"].concat());
+                if !is_shown || is_at_gate {
+                    continue;
+                }
+                let prefix = self.prefix(&source.label, source.color, line.time);
+                let end: &[u8] = if line.record.is_partial { b"" } else { b"\n" };
+                let text = [prefix.as_bytes(), &line.text, end].concat();
+                if line.record.is_stderr {
+                    self.session.ctx.io.print_raw(std::mem::take(&mut output));
+                    self.session.ctx.io.print_err_raw(text);
+                } else {
+                    output.extend(text);
                 }
             }
             self.session.ctx.io.print_raw(output);

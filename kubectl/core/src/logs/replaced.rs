@@ -195,6 +195,7 @@ impl Reader<'_> {
             since: self.since,
             tail: self.tail,
             long_lines: self.long_lines,
+            has_records: false,
         };
         let mut response = match request.send_for(self.http, log.is_deleted).await {
             // The pod was deleted after it was listed.
@@ -239,7 +240,13 @@ mod tests {
 
     fn line(second: Option<i64>, text: &str) -> Line {
         let time = second.map(|second| Timestamp::from_second(second).unwrap());
-        Line { time, text: text.into(), dropped_bytes: 0, novelty: Novelty::New }
+        Line {
+            time,
+            text: text.into(),
+            record: Default::default(),
+            dropped_bytes: 0,
+            novelty: Novelty::New,
+        }
     }
 
     #[test]

@@ -137,6 +137,7 @@ async fn follow(
         since: reader.since,
         tail: if position.is_none() { reader.tail } else { None },
         long_lines: WHOLE_LINES,
+        has_records: false,
     };
     let mut response = match request.send(reader.http).await {
         // The pod of a rolling update has ended meanwhile.
