@@ -8,7 +8,14 @@ use std::path::Path;
 
 /// Held for the lifetime of the store. The kernel releases it however the process exits.
 pub(crate) struct DirLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirLock {
+    /// Closing is not enough, because a child process shares the lock until it has run `exec`.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
 }
 
 impl DirLock {
@@ -31,6 +38,6 @@ impl DirLock {
         // The pid is only for error messages, so a failure to write it is ignored.
         let written = file.set_len(0).and_then(|()| file.rewind());
         let _ = written.and_then(|()| writeln!(file, "{}", std::process::id()));
-        Ok(Self { _file: file })
+        Ok(Self { file })
     }
 }

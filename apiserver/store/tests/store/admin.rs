@@ -251,7 +251,9 @@ async fn recovery_rejects_running_missing_and_damaged_members() {
     store.shutdown().await.unwrap();
     drop(store);
     // A damaged member is not recovered, because the content of its log is unknown.
-    let log = fs::read_dir(dir.join("wal")).unwrap().next().unwrap().unwrap().path();
+    let logs = fs::read_dir(dir.join("wal")).unwrap().map(|entry| entry.unwrap().path());
+    // The last file may be an empty one that was created ahead of time.
+    let log = logs.min().unwrap();
     let mut bytes = fs::read(&log).unwrap();
     bytes[40] ^= 1;
     fs::write(&log, bytes).unwrap();
