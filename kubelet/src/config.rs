@@ -281,6 +281,11 @@ impl KubeletConfig {
         self.data_dir.join("execs")
     }
 
+    /// The directory with the FIFOs of the containers whose output the agent relays.
+    pub fn attached_runs_dir(&self) -> PathBuf {
+        self.data_dir.join("attached")
+    }
+
     /// The directory of one pod.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         self.pods_dir().join(uid)

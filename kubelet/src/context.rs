@@ -25,6 +25,7 @@ use crate::storage::csi::Csi;
 use crate::storage::local::Volumes;
 use crate::storage::pause::Pauses;
 use crate::storage::standby::state::Replicas;
+use crate::streams::attached::AttachedRuns;
 use crate::user_namespaces::UserNamespaces;
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
@@ -152,6 +153,7 @@ pub struct Context {
     pub addresses: Addresses,
     /// The output of containers that the runtime may leave unread.
     pub tails: Tails,
+    pub attached_runs: AttachedRuns,
     /// Runs probes and lifecycle hooks.
     pub prober: Prober,
     /// Results of probes, for `/metrics/probes`.
@@ -171,6 +173,12 @@ pub struct Context {
 }
 
 impl Context {
+    /// Waits until the log of a container that the runtime reports as exited is complete.
+    pub async fn finish_log(&self, container_id: &str) {
+        self.tails.finish(container_id).await;
+        self.attached_runs.finish_log(container_id).await;
+    }
+
     /// # Errors
     /// The state of the host, or of the previous agent, cannot be read.
     pub fn new(
@@ -214,6 +222,7 @@ impl Context {
             allocations: Allocations::default(),
             addresses: Addresses::new(&config),
             tails: Tails::default(),
+            attached_runs: AttachedRuns::default(),
             owners: Mutex::default(),
             probe_results: ProbeResults::default(),
             diagnostics: Diagnostics::default(),

@@ -26,6 +26,7 @@ mod recorder;
 pub mod server;
 pub mod shutdown;
 pub mod storage;
+mod streams;
 mod tenants;
 mod usage;
 mod user_namespaces;

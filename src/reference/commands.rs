@@ -115,9 +115,6 @@ fn flag_row(arg: &Arg) -> String {
         Some(long) if !arg.is_require_equals_set() => {
             format!("{short}--{long} {}", value_name(arg))
         }
-        Some(long) if is_boolean && arg.get_default_values().is_empty() => {
-            format!("{short}--{long}[=false]")
-        }
         Some(long) if is_boolean => format!("{short}--{long}"),
         Some(long) => format!("{short}--{long}[={}]", value_name(arg)),
     };

@@ -39,8 +39,8 @@ pub struct BackupSchedule {
     #[arg(long, env = "RKUBE_BACKUP_KEEP", value_name = "N", default_value = "14")]
     #[arg(help_heading = "Backups")]
     pub backup_keep: NonZeroUsize,
-    /// Whether to back up volumes, for which every node needs restic and access to the location; by default, a new
-    /// configuration does once all nodes have shown that
+    /// Back up the data of built-in volumes, or with =false not; every node needs restic and access to the location. By
+    /// default, a new configuration includes them once all nodes have shown that
     #[arg(long, env = "RKUBE_BACKUP_VOLUMES", requires = "backup_to", value_name = "BOOL")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(help_heading = "Backups")]

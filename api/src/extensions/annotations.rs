@@ -106,6 +106,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("rkube.dev/expires",                "Secret",                                  &[Rkubectl],          Setting),
     // Docker's behavior
     row("container.rkube.dev/*",            "Pod, workload",                           &[User, Rkubectl],    Setting),
+    row("rkube.dev/attached-run",           "Pod",                                     &[Rkubectl],          Status),
     row("rkube.dev/container-options",      "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/host-gateway",           "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/networks",               "Pod",                                     &[User, Rkubectl],    Setting),
@@ -116,7 +117,6 @@ pub const ANNOTATIONS: &[Annotation] = &[
     row("compose.rkube.dev/config-hash",    "Pod, workload",                           &[Rkubectl],          Setting),
     row("compose.rkube.dev/record",         "Pod, workload",                           &[Rkubectl],          Setting),
     row("compose.rkube.dev/definition",     "workload",                                &[Rkubectl],          Setting),
-    row("compose.rkube.dev/gate",           "Pod",                                     &[Rkubectl],          Status),
     row("compose.rkube.dev/http-probe",     "Pod",                                     &[Rkubectl],          Setting),
     row("compose.rkube.dev/name",           "Namespace, PersistentVolumeClaim",        &[Rkubectl],          Setting),
     row("compose.rkube.dev/requested",      "PersistentVolumeClaim",                   &[Rkubectl],          Setting),

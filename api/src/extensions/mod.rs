@@ -3,6 +3,7 @@
 
 pub mod acme;
 pub mod annotations;
+pub mod attached_run;
 pub mod balancer;
 pub mod compose;
 pub mod coredns;

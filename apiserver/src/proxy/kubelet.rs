@@ -22,6 +22,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::upgrade::OnUpgrade;
 use rkube_api::ApiError;
+use rkube_api::extensions::attached_run::RUN_PARAMETER;
 use rkube_api::object;
 use rkube_api::uri::escape;
 use rkube_store::Key;
@@ -238,6 +239,7 @@ fn kubelet_query(cx: &Cx, subresource: &str) -> Result<String, ApiError> {
                 pairs.push((renamed.into(), "1".into()));
             }
         }
+        pairs.extend(cx.query.text(RUN_PARAMETER).map(|run| (RUN_PARAMETER.into(), run.into())));
         pairs.extend(cx.query.all("command").map(|c| ("command".into(), c.into())));
     }
     let text: Vec<String> = pairs.iter().map(|(k, v)| format!("{k}={}", escape(v))).collect();

@@ -10,11 +10,13 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use rkube_api::object::{list, text};
 use rkube_streaming::CHUNK_BYTES;
-use rkube_streaming::spdy::{self, Process, StreamOptions};
+use rkube_streaming::spdy::{self, StreamOptions};
 use serde_json::Value;
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
+
+pub use rkube_streaming::spdy::Process;
 
 /// The container and the streams to connect.
 #[derive(Clone, Debug, Default)]

@@ -6,6 +6,7 @@
 use crate::host::files::names;
 use jiff::Timestamp;
 use nix::fcntl::OFlag;
+use std::io::Write;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -118,6 +119,26 @@ pub fn last_lines(log: &Path, lines: usize) -> io::Result<Vec<u8>> {
         }
     }
     Ok(text)
+}
+
+/// Adds output of `stdout` or `stderr` to a log, as the runtime would.
+pub fn append(log: &Path, stream: &str, output: &[u8]) -> io::Result<()> {
+    let now = Timestamp::now();
+    let [whole_prefix, partial_prefix] = ['F', 'P'].map(|tag| format!("{now:.9} {stream} {tag} "));
+    let mut text = Vec::new();
+    for line in output.split_inclusive(|byte| *byte == b'\n') {
+        let whole = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n"));
+        let prefix = if whole.is_some() { &whole_prefix } else { &partial_prefix };
+        text.extend_from_slice(prefix.as_bytes());
+        text.extend_from_slice(whole.unwrap_or(line));
+        text.push(b'\n');
+    }
+    open_to_append(log)?.write_all(&text)
+}
+
+pub fn open_to_append(log: &Path) -> io::Result<fs::File> {
+    let flags = OFlag::O_NOFOLLOW.bits();
+    fs::OpenOptions::new().append(true).create(true).mode(0o640).custom_flags(flags).open(log)
 }
 
 /// The attempts that have a log in a container's directory, in ascending order.

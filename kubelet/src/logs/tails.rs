@@ -5,13 +5,13 @@
 //! agent therefore keeps the FIFOs open, and reads them once containerd reports the exit. With a containerd that does not
 //! have this bug, they are empty by then.
 
+use super::log_files;
 use crate::context::Context;
-use jiff::Timestamp;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -40,13 +40,14 @@ pub struct Tails(Mutex<HashMap<String, Arc<Tail>>>);
 
 /// Opens the FIFOs of a created or running container.
 pub async fn hold(context: &Context, pod_uid: String, id: &str, log: PathBuf) {
-    let found = context.runtime.output_fifos(id).await;
+    let found = context.runtime.stream_fifos(id).await;
     let found =
         found.inspect_err(|error| tracing::warn!(%error, "failed to find a container's output"));
     let flags = OFlag::O_NONBLOCK.bits();
     let open =
         |path: Option<PathBuf>| OpenOptions::new().read(true).custom_flags(flags).open(path?).ok();
-    let fifos = found.unwrap_or_default().map(open);
+    let [_, outputs @ ..] = found.unwrap_or_default();
+    let fifos = outputs.map(open);
     if fifos.iter().any(Option::is_some) {
         let tail = Tail { pod_uid, fifos, log, unread: OnceLock::new() };
         context.tails.0.lock().entry(id.to_owned()).or_insert(Arc::new(tail));
@@ -106,21 +107,11 @@ impl Tail {
 }
 
 fn append(log: &Path, output: &Output) -> io::Result<()> {
-    let flags = OFlag::O_NOFOLLOW.bits();
-    let mut file =
-        OpenOptions::new().append(true).create(true).mode(0o640).custom_flags(flags).open(log)?;
+    let file = log_files::open_to_append(log)?;
     let mut length = None;
     while length.replace(file.metadata()?.len()) != length {
         std::thread::sleep(SETTLE_DELAY);
     }
-    let now = Timestamp::now();
-    let mut text = Vec::new();
-    for (stream, bytes) in ["stdout", "stderr"].iter().zip(output) {
-        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let whole = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n"));
-            write!(text, "{now:.9} {stream} {} ", if whole.is_some() { 'F' } else { 'P' })?;
-            text.extend(whole.unwrap_or(line).iter().chain(b"\n"));
-        }
-    }
-    file.write_all(&text)
+    let mut streams = ["stdout", "stderr"].into_iter().zip(output);
+    streams.try_for_each(|(stream, bytes)| log_files::append(log, stream, bytes))
 }

@@ -200,7 +200,7 @@ async fn runs(shared: &Shared, uid: &str, container: &str, attempt: u32) -> bool
             && c.labels.get(CONTAINER_NAME).is_some_and(|label| label == container)
     });
     if let Some(exited) = found.filter(|c| c.state == ContainerState::Exited) {
-        shared.context.tails.finish(&exited.id).await;
+        shared.context.finish_log(&exited.id).await;
     }
     found.is_some_and(|c| c.state == ContainerState::Running)
 }

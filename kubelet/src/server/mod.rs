@@ -7,7 +7,6 @@
 mod access;
 mod build;
 mod diagnostics;
-mod exec;
 mod files;
 mod handler;
 mod images;
@@ -15,6 +14,7 @@ mod logs;
 mod metrics;
 mod node_logs;
 mod processes;
+mod sessions;
 mod sharing;
 mod stream;
 mod tenants;
@@ -25,6 +25,7 @@ use crate::KubeletError;
 use crate::caller::Caller;
 use crate::context::Context;
 use crate::pod::worker::WorkerMessage;
+use crate::streams::{attached, exec};
 use crate::tenants::Tenant;
 use crate::usage::day::Day;
 use handler::{Body, Query, Shared, decode, streamed, text, with_type};
@@ -70,6 +71,7 @@ pub(crate) async fn start(
     let io = |source| KubeletError::Io { what: format!("listen on {address}"), source };
     let listener = TcpListener::bind(address).await.map_err(io)?;
     let address = listener.local_addr().map_err(io)?;
+    attached::adopt(&context);
     let adopted_execs = AbortOnDropHandle::new(tokio::spawn(exec::adopt(&context)));
     let shared = Shared { day, context, workers, rates: Arc::default() };
     let limited_listener = Arc::new(LimitedListener::new(
@@ -188,13 +190,14 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             diagnostics::test_route(&shared, namespace, &Query::of(&request)).await
         }
         ["exec", namespace, pod, container] | ["exec", namespace, pod, _, container] => {
-            exec::serve(&shared, [*namespace, *pod, *container], request).await
+            sessions::exec(&shared, [*namespace, *pod, *container], request)
+                .await
+                .unwrap_or_else(|error| error)
         }
         ["attach", namespace, pod, container] | ["attach", namespace, pod, _, container] => {
-            let namespace = *namespace;
-            let pod = *pod;
-            let container = *container;
-            stream::attach(&shared, namespace, pod, container, request).await
+            sessions::attach(&shared, [*namespace, *pod, *container], request)
+                .await
+                .unwrap_or_else(|error| error)
         }
         ["portForward", namespace, pod] | ["portForward", namespace, pod, _] => {
             stream::port_forward(&shared, namespace, pod, request).await

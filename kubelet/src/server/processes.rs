@@ -6,8 +6,8 @@
 //! | `POST /signal?number=N` | Sends a signal to the main one. |
 //! | `POST /exec?user=USER` | Like the subresource `exec`, as another user. |
 
-use super::exec;
 use super::handler::{Body, Query, Shared, json, text};
+use super::sessions;
 use super::stream::{find, running, runtime_error};
 use crate::host::cgroup::names;
 use crate::pod::spec::containers::find_any;
@@ -58,7 +58,7 @@ pub async fn serve(
             let user = resolve(shared, &pod, container, &id, &named).await;
             let user =
                 user.map_err(|error| text(StatusCode::BAD_REQUEST, format!("{error:#}\n")))?;
-            Ok(exec::start(shared, id, Some(user), request))
+            sessions::exec_as(shared, id, Some(user), request)
         }
         _ => Err(text(StatusCode::NOT_FOUND, "404 page not found\n")),
     }

@@ -37,34 +37,24 @@ const RAW_PROTOCOL: &str = "rkube-raw";
 /// How long a pod may take to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// `id` is that of the container's running instance.
 pub async fn attach(
     shared: &Shared,
-    namespace: &str,
-    pod: &str,
-    container: &str,
+    [namespace, pod, container]: [&str; 3],
+    id: String,
     request: Request<Incoming>,
-) -> Response<Body> {
+) -> Result<Response<Body>, ErrorResponse> {
     let streams = streams(&Query::of(&request));
     let StreamOptions { stdin, stdout, stderr, tty } = streams;
-    let is_spdy = is_spdy(&request);
-    let prepared = async {
-        let id = running(shared, namespace, pod, container).await?.id;
-        let found = find(shared, namespace, pod)?;
-        let is_once = find_any(&found, container).is_some_and(|(c, _)| c.stdin_once == Some(true));
-        // Otherwise containerd may detach the client early, and the tail would follow a gap.
-        let is_contiguous = !stdin || tty || is_once;
-        let missing =
-            if is_spdy && is_contiguous { missing_output(shared, &id).await } else { None };
-        let options = AttachOptions { container: id, tty, stdin, stdout, stderr };
-        let url = shared.context.runtime.attach_url(&options).await.map_err(runtime_error)?;
-        Ok((url, missing))
-    };
-    match prepared.await {
-        Ok((url, missing)) => {
-            proxy_upgrade(&url, request, missing.map(|missing| (streams, missing))).await
-        }
-        Err(rejection) => rejection,
-    }
+    let found = find(shared, namespace, pod)?;
+    let is_once = find_any(&found, container).is_some_and(|(c, _)| c.stdin_once == Some(true));
+    // Otherwise containerd may detach the client early, and the tail would follow a gap.
+    let is_contiguous = !stdin || tty || is_once;
+    let missing =
+        if is_spdy(&request) && is_contiguous { missing_output(shared, &id).await } else { None };
+    let options = AttachOptions { container: id, tty, stdin, stdout, stderr };
+    let url = shared.context.runtime.attach_url(&options).await.map_err(runtime_error)?;
+    Ok(proxy_upgrade(&url, request, missing.map(|missing| (streams, missing))).await)
 }
 
 /// The output that the runtime has omitted, to be awaited when it has ended the streams of a running container.

@@ -413,7 +413,7 @@ impl Runtime for Containerd {
         ignore_not_found(sent.map_err(|status| CriError::from_status("Kill", id, &status)))
     }
 
-    async fn output_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 2]> {
+    async fn stream_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 3]> {
         let state_dir = self.state_dir.get_or_try_init(async || {
             let config = configuration(&self.runtime_info().await?);
             Ok::<_, CriError>(config["stateDir"].as_str().map(PathBuf::from))
@@ -421,7 +421,8 @@ impl Runtime for Containerd {
         let io = state_dir.await?.iter().map(|dir| dir.join("containers").join(id).join("io"));
         // The FIFOs are in the only subdirectory, whose name is random.
         let dir = io.flat_map(std::fs::read_dir).flatten().flatten().next();
-        Ok(["stdout", "stderr"].map(|name| Some(dir.as_ref()?.path().join(format!("{id}-{name}")))))
+        Ok(["stdin", "stdout", "stderr"]
+            .map(|name| Some(dir.as_ref()?.path().join(format!("{id}-{name}")))))
     }
 
     async fn stop_container(

@@ -483,8 +483,8 @@ impl Runtime for FakeRuntime {
         Err(CriError::new("ContainerStatus", id, Code::Other, "a fake container has no process"))
     }
 
-    async fn output_fifos(&self, _id: &str) -> Result<[Option<std::path::PathBuf>; 2]> {
-        Ok([None, None])
+    async fn stream_fifos(&self, _id: &str) -> Result<[Option<std::path::PathBuf>; 3]> {
+        Ok([None, None, None])
     }
 
     async fn signal(&self, _id: &str, _signal: u32) -> Result<()> {

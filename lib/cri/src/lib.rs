@@ -72,8 +72,8 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Changes what the CRI has no field for in a created container.
     async fn amend_container(&self, id: &str, amendments: &Amendments<'_>) -> Result<()>;
-    /// The FIFOs through which the runtime reads the stdout and the stderr of a created or running container.
-    async fn output_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 2]>;
+    /// The paths that the runtime uses for the FIFOs of a created or running container's stdin, stdout and stderr.
+    async fn stream_fifos(&self, id: &str) -> Result<[Option<PathBuf>; 3]>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
     /// Updates the CPU and memory of a running container.

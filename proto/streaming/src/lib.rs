@@ -1,5 +1,5 @@
 //! Upgraded connections for exec, attach and port-forward, from a client through the API server to the kubelet. The
-//! kubelet serves exec with a [`session`], and passes the others on to the container runtime. [`join`] proxies a
+//! kubelet serves a process with a [`session`], or passes the connection on to the container runtime. [`join`] proxies a
 //! connection byte for byte. [`websocket`] translates the newest protocols, which runtimes do not support yet, to
 //! [`spdy`], which all of them support.
 //!

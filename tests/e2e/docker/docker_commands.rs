@@ -15,6 +15,7 @@ pub const TESTS: &[Test] = &[
     ("the commands of a first tutorial work as typed", tutorial),
     ("images are tagged, pushed after a login, and removed", images),
     ("an attached container has its own streams and exit code", attached),
+    ("an attached container gets and sends every byte", attached_bytes),
     ("containers share volumes and networks, and only those", volumes_and_networks),
     ("commands may follow at once, or run at the same time", sequences),
     ("a Compose file takes over the containers with their data", takeover),
@@ -252,13 +253,12 @@ fn images(cluster: &Cluster) {
 
 fn attached(cluster: &Cluster) {
     let shell = Shell::new(cluster, "docker-attached");
-    let script =
-        r#"printf "a\r\n$RKUBE_GATE"; cat; echo error >&2; echo run >>/runs; exit $(wc -l </runs)"#;
+    let script = r#"printf "a\r\n"; cat; echo error >&2; echo run >>/runs; exit $(wc -l </runs)"#;
     let first = shell.run(&format!("docker run --name again shell sh -c '{script}'"));
     assert_eq!((first.code, &*first.stdout, &*first.stderr), (1, "a\r\n", "error\n"));
     let second = shell.run("docker start -a again");
     assert_eq!((second.code, &*second.stdout, &*second.stderr), (2, "a\r\n", "error\n"));
-    // Without a client, the container must neither wait at the gate nor for its stdin.
+    // Without a client, the container must wait neither for one nor for its stdin.
     shell.ok("docker start again");
     eventually("the third run", 60, || {
         (shell.ok("docker inspect -f '{{.State.ExitCode}}' again") == "3").then_some(())
@@ -283,6 +283,58 @@ fn attached(cluster: &Cluster) {
     let output = interrupted.wait_with_output().unwrap();
     assert_eq!((output.status.code(), &*output.stdout), (Some(3), &b"bye\n"[..]));
     assert_eq!(shell.ok("docker ps -a --format '{{.Names}}'"), "again");
+}
+
+/// The image has no shell, and a variable has a name that a shell would drop.
+fn attached_bytes(cluster: &Cluster) {
+    let shell = Shell::new(cluster, "docker-bytes");
+    shell.write(
+        "Dockerfile",
+        &format!(
+            "FROM scratch\nCOPY --from={WEB} /bin/busybox /busybox\nENTRYPOINT [\"/busybox\"]"
+        ),
+    );
+    shell.write("compose.yaml", "services: {tool: {image: tool, environment: {a.b: c}}}");
+    shell.ok(
+        "docker build -q -t tool .; head -c 5000000 /dev/urandom >data; printf 'a\\r\\n' >>data",
+    );
+    let compose = format!("{RKUBECTL} compose -n docker-bytes -p bytes run --rm -T tool");
+    for run in ["docker run --rm -i -e a.b=c tool", &compose] {
+        shell.ok(&format!("{run} cat <data >copy; cmp data copy"));
+        // The container exits long before its output is read.
+        shell.ok(&format!(
+            "head -c 1000000 data >part; {run} cat <part | (sleep 3; cat) >copy; cmp part copy"
+        ));
+        let redirected = "sh -c 'exec 2>&- 3>&1 >/f; /busybox cat; /busybox cat /f >&3'";
+        shell.ok(&format!("{run} {redirected} <data >copy; cmp data copy"));
+    }
+    let both = shell.run("docker run --name both tool sh -c 'echo data; echo warning >&2; exit 3'");
+    assert_eq!((both.code, &*both.stdout, &*both.stderr), (3, "data\n", "warning\n"));
+    let log = shell.run("docker logs both");
+    assert_eq!((&*log.stdout, &*log.stderr), ("data\n", "warning\n"));
+
+    // A client that disappears leaves nothing waiting, and a part of the input does not count as all of it.
+    let exit_code = |name: &str| {
+        let state = || {
+            shell.ok(&format!(
+                "docker inspect -f '{{{{.State.Status}}}} {{{{.State.ExitCode}}}}' {name}"
+            ))
+        };
+        eventually("the container exits", 60, || state().strip_prefix("exited ").map(String::from))
+    };
+    for (name, input, expected) in [("cut", "part\n", "137"), ("unused", "", "0")] {
+        shell.ok("rm -f input; mkfifo input");
+        shell.write("start", input);
+        let first = if input.is_empty() { "echo ready" } else { "read -r line; echo ready" };
+        let script = format!(
+            "exec 9<>input; cat start >&9; exec docker run -i --name {name} tool sh -c '{first}; /busybox cat; echo end' <input"
+        );
+        let (mut client, _) = shell.spawn(&format!("sh -c \"{script}\""));
+        run("pkill", &["-KILL", "-P", &client.id().to_string()]).ok();
+        client.wait().unwrap();
+        assert_eq!(exit_code(name), expected);
+    }
+    assert_eq!(shell.ok("docker logs unused"), "ready\nend");
 }
 
 fn volumes_and_networks(cluster: &Cluster) {
@@ -410,7 +462,7 @@ fn takeover(cluster: &Cluster) {
 
 fn lost_node(cluster: &Cluster) {
     let shell = Shell::new(cluster, "docker-lost-node");
-    // An attached container has the gate, at which its new pod must not wait.
+    // The new pod of an attached container must not wait for a client.
     let start = "sh -c 'echo started; exec web'";
     let (mut client, _) =
         shell.spawn(&format!("docker run --name web --restart always -p 4003:8080 shell {start}"));

@@ -315,7 +315,7 @@ async fn serve_tls(listener: TcpListener) {
 /// An authentication service that admits the requests with an `authorization` header.
 async fn serve_authentication(listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
-        let check = service_fn(async |request: Request<Incoming>| {
+        let check = service_fn(|request: Request<Incoming>| async move {
             let status = if request.headers().contains_key("authorization") { 200 } else { 401 };
             Response::builder().status(status).body(String::new())
         });

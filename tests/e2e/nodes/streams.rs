@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::run::{eventually, finish, run};
 use crate::tools::clients::installed;
 use rkube_testing::process::{KillOnDrop, with_parent_death_signal};
+use std::io::Write;
 use std::process::{Command, Stdio};
 
 pub const TESTS: &[Test] = &[("exec_delivers_every_byte", every_byte)];
@@ -48,7 +49,9 @@ fn restarted_agent(cluster: &Cluster) {
             || cluster.rkubectl(&["-n", ns, "exec", "box", "--", "sh", "-ec", script]).code == 0;
         eventually(script, 60, || succeeds().then_some(()));
     };
-    let mut importer = start(&["-i"], "echo $$ >/tmp/importer; cat; touch /tmp/committed");
+    let mut importer =
+        start(&["-i"], "read -r line; echo $$ >/tmp/importer; cat; touch /tmp/committed");
+    importer.stdin.as_mut().unwrap().write_all(b"a part\n").unwrap();
     let mut job = start(
         &[],
         "touch /tmp/job; until rm /tmp/go; do sleep 0.1; done; seq 100000; touch /tmp/done",

@@ -2,7 +2,6 @@
 
 mod replaced;
 
-use super::attach;
 use super::control::services_of;
 use crate::args::{LogsArgs, PrefixFlags, ProjectFlags};
 use crate::project::Deployed;
@@ -159,8 +158,6 @@ struct Source {
     color: u8,
     start: Start,
     restarts: i64,
-    /// Whether the log of a run may start with the blank lines that the gate of [`attach`] has echoed.
-    has_gate: bool,
     position: Option<Position>,
 }
 
@@ -232,11 +229,10 @@ impl<'a> Printer<'a> {
                 return None;
             }
             let (label, color) = self.label(&container.name(&self.session.project));
-            let has_gate = attach::has_gate(pod);
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
             let position = self.printed.get(&key).copied();
-            Some(Source { key, pod, label, color, start, restarts, has_gate, position })
+            Some(Source { key, pod, label, color, start, restarts, position })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
     }
@@ -386,7 +382,6 @@ impl<'a> Printer<'a> {
         let request = logs::Request { has_records, ..self.request(source, instance, tail) };
         let mut response = request.send(self.session.http).await?;
         let mut is_shown = true;
-        let mut is_at_gate = source.has_gate && tail.is_none();
         while let Some(lines) = response.next().await? {
             let mut output = Vec::new();
             for line in lines.into_iter().filter(|line| line.novelty != Novelty::Repeated) {
@@ -395,8 +390,7 @@ impl<'a> Printer<'a> {
                     is_shown = self.since.is_none_or(|since| time >= since)
                         && self.until.is_none_or(|until| time <= until);
                 }
-                is_at_gate &= line.text.trim_ascii().is_empty();
-                if !is_shown || is_at_gate {
+                if !is_shown {
                     continue;
                 }
                 let prefix = self.prefix(&source.label, source.color, line.time);

@@ -9,8 +9,11 @@ use crate::ports;
 use crate::project::{self, Checked};
 use crate::rollout::{Request, Rollout};
 use crate::session::Session;
-use crate::state::{OwnedWorkload, Workload, container_status, is_terminal, last_exit};
+use crate::state::{
+    OwnedWorkload, Workload, container_status, is_scheduled, is_terminal, last_exit,
+};
 use crate::wait::wait;
+use rkube_api::extensions::attached_run::ATTACHED_RUN;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
 use rkube_api::object::{name, text, uid};
@@ -20,8 +23,7 @@ use rkube_compose_planner::model::{MountKind, Service};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
 use rkube_kubectl_core::platform::interrupted;
-use rkube_kubectl_core::resource;
-use rkube_kubectl_core::stream::Streams;
+use rkube_kubectl_core::stream::{self, Streams};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -52,7 +54,7 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
         services: checked.model.select(dependencies, true),
         images: args.images,
         remove_orphans: args.remove_orphans,
-        one_off: Some(one_off.clone()),
+        one_off: Some(one_off),
         ..Request::default()
     };
     let session = Session::new(ctx, flags, &checked.project.name).await?;
@@ -61,23 +63,16 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     if session.get(kinds::POD, pod.name()).await?.is_some() {
         return Err(Error::msg(format!("the container name {:?} is already in use", pod.name())));
     }
+    if !args.process.detach {
+        attach::check_nodes(&session, &rollout.tracker).await?;
+    }
     rollout.execute(WaitFlags::default()).await?;
     rollout.lifecycle().await_dependencies(pod, &rollout.planned.workloads).await?;
 
-    let image = rollout
-        .images
-        .by_service
-        .get(&service)
-        .map_or(&Value::Null, |image| &image.config["config"]);
-    let names =
-        checked.model.services[&service].environment.keys().chain(one_off.environment.keys());
-    let gated =
-        attach::gated(&pod.value()["spec"]["containers"][0], image, names.map(String::as_str));
-    let gated = if args.process.detach { None } else { gated };
     let streams = Streams { container: pod.owner().container.clone(), ..streams };
     let mut run = Run { session: &session, rollout: &rollout, pod: None, owned: Vec::new() };
     let result = tokio::select! {
-        result = run.execute(pod, owned, gated, args, &streams) => Some(result),
+        result = run.execute(pod, owned, args, &streams) => Some(result),
         () = interrupted() => None,
     };
     let result = match result {
@@ -161,7 +156,6 @@ impl Run<'_> {
         &mut self,
         planned: &OwnedWorkload,
         owned: &[Value],
-        gated: Option<Value>,
         args: &RunArgs,
         streams: &Streams,
     ) -> Result<()> {
@@ -171,23 +165,31 @@ impl Run<'_> {
             self.owned.push(session.create(object).await?);
         }
         ports::await_balancers(session, tracker, &self.owned).await?;
-        let (pod, is_gated) = self.start_gated(planned, gated).await?;
-        // The garbage collector cleans up if this process does not.
-        let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": uid(pod.value())}]);
-        for object in &self.owned {
-            session.patch(object, json!({"metadata": {"ownerReferences": owner}})).await?;
+        let mut object = planned.value().clone();
+        let is_attached = !args.process.detach;
+        if is_attached {
+            object["metadata"]["annotations"][ATTACHED_RUN] =
+                attach::run_of(streams, 0).encode().into();
         }
+        let pod = Workload::new(session.create(&object).await?).map_err(Error::msg)?;
+        self.pod = Some(pod.clone());
+        let connection = async {
+            if !is_attached {
+                return Ok(None);
+            }
+            tracker
+                .wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_some_and(is_scheduled))
+                .await?;
+            attach::connect(session, pod.name(), 0, streams).await.map(Some)
+        };
+        let (process, (), ()) =
+            tokio::try_join!(connection, self.adopt_owned(&pod), self.await_start(&pod))?;
         ports::report(session, tracker, std::slice::from_ref(&pod)).await?;
-        if args.process.detach {
+        let Some(process) = process else {
             session.ctx.io.line(pod.name());
             return Ok(());
-        }
-        let info = resource::from_item(&session.ctx.resource("pods").await?, pod.value().clone());
-        if is_gated {
-            attach::through_gate(session, &info, streams).await?;
-        } else {
-            attach::through_log(session, &info, streams).await?;
-        }
+        };
+        stream::join(session.ctx, process, streams).await?;
         tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_none_or(is_terminal)).await?;
         match self.exit(&pod)?["exitCode"].as_i64() {
             Some(0) => Ok(()),
@@ -199,37 +201,19 @@ impl Run<'_> {
         }
     }
 
-    /// Starts the pod with the gated container, or as planned if that is absent or the image has no shell. Also returns
-    /// whether the pod has the gate.
-    async fn start_gated(
-        &mut self,
-        planned: &OwnedWorkload,
-        gated: Option<Value>,
-    ) -> Result<(OwnedWorkload, bool)> {
-        if let Some(container) = gated {
-            let mut object = planned.value().clone();
-            object["spec"]["containers"][0] = container;
-            let error = match self.start(&object).await {
-                Ok(pod) => return Ok((pod, true)),
-                Err(error) => error,
-            };
-            match &self.pod {
-                Some(pod) if self.exit(pod)?["reason"] == "StartError" => {
-                    self.rollout.lifecycle().remove(pod).await?
-                }
-                _ => return Err(error),
-            }
+    /// The garbage collector then cleans up if this process does not.
+    async fn adopt_owned(&self, pod: &OwnedWorkload) -> Result<()> {
+        let owner = json!([{"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": uid(pod.value())}]);
+        for object in &self.owned {
+            self.session.patch(object, json!({"metadata": {"ownerReferences": owner}})).await?;
         }
-        Ok((self.start(planned.value()).await?, false))
+        Ok(())
     }
 
-    async fn start(&mut self, object: &Value) -> Result<OwnedWorkload> {
+    async fn await_start(&self, pod: &OwnedWorkload) -> Result<()> {
         let tracker = &self.rollout.tracker;
-        let pod = Workload::new(self.session.create(object).await?).map_err(Error::msg)?;
-        self.pod = Some(pod.clone());
         tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_some()).await?;
-        wait(self.session, tracker, &pod, &pod.owner().name, Goal::Started).await?;
-        Ok(pod)
+        wait(self.session, tracker, pod, &pod.owner().name, Goal::Started).await
     }
 
     /// The record of the container's exit; null if there is none.

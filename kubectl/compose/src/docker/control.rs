@@ -128,7 +128,7 @@ pub async fn restart(host: &Host, selection: &Selection, args: &StopArgs) -> Res
     let restart = async |selected: &[Known]| {
         start::obtain_ports(&containers, selected).await?;
         for known in selected {
-            start::set_gate(&containers, known, false).await?;
+            start::forget_client(&containers, known).await?;
         }
         let services = Services { names: names_of(selected) };
         let args = compose::RestartArgs {

@@ -11,7 +11,6 @@ use super::start::{self, DOCKER_FAILED};
 use super::translate::{Directories, add_mounts, push, translate};
 use super::{images, networks, volumes};
 use crate::args::{ImageFlags, Pull, WaitFlags};
-use crate::commands::attach;
 use crate::names::check_name;
 use crate::names::{random_id, random_name};
 use crate::project::Checked;
@@ -42,29 +41,19 @@ async fn create_and_start(home: &Host, args: &RunArgs) -> Result<()> {
     if let Some(path) = &args.cidfile {
         write_id(path, &planned.definition.id)?;
     }
-    let mut tries_gate = !args.detach;
-    loop {
-        let has_gate = create(host, &planned, tries_gate).await?;
-        let containers = Containers::read(host).await?;
-        let known = containers.get(&planned.definition.id)?;
-        let outcome = if args.detach {
-            start::detached(&containers, std::slice::from_ref(known)).await
-        } else {
-            start::attached(&containers, known, args.flags.has("interactive")).await
-        };
-        match outcome {
-            Ok(()) if args.detach => {
-                host.ctx.io.line(&planned.definition.id);
-                return Ok(());
-            }
-            // The image has no shell for the gate.
-            Err(_) if has_gate && start::start_error(&containers, known)?.is_some() => {
-                containers.remove(std::slice::from_ref(known), true).await?;
-                tries_gate = false;
-            }
-            outcome => return start::finish(&containers, known, outcome).await,
-        }
+    create(host, &planned).await?;
+    let containers = Containers::read(host).await?;
+    let known = containers.get(&planned.definition.id)?;
+    let outcome = if args.detach {
+        start::detached(&containers, std::slice::from_ref(known)).await
+    } else {
+        start::attached(&containers, known, args.flags.has("interactive")).await
+    };
+    if outcome.is_ok() && args.detach {
+        host.ctx.io.line(&planned.definition.id);
+        return Ok(());
     }
+    start::finish(&containers, known, outcome).await
 }
 
 fn check_flags(ctx: &Context, args: &RunArgs) -> Result<()> {
@@ -225,8 +214,8 @@ fn with_existing(containers: &Containers<'_>, new: &Fragment, name: &str) -> Val
     document
 }
 
-/// Creates the container without starting it, or leaves nothing. Returns whether it has a gate.
-async fn create(host: &Host, planned: &Planned, tries_gate: bool) -> Result<bool> {
+/// Creates the container without starting it, or leaves nothing.
+async fn create(host: &Host, planned: &Planned) -> Result<()> {
     let Planned { name, definition, checked } = planned;
     let session = host.session().await?;
     let request = Request {
@@ -247,16 +236,6 @@ async fn create(host: &Host, planned: &Planned, tries_gate: bool) -> Result<bool
     if let Some(home) = &host.home {
         step.workload.object["metadata"]["labels"][HOME] = json!(home);
     }
-    let image =
-        rollout.images.by_service.get(name).map_or(&Value::Null, |image| &image.config["config"]);
-    let variables = checked.model.services[name].environment.keys().map(String::as_str);
-    let container = &mut step.workload.object["spec"]["template"]["spec"]["containers"][0];
-    let gated =
-        if tries_gate { attach::gated_on_request(container, image, variables) } else { None };
-    let has_gate = gated.is_some();
-    if let Some(gated) = gated {
-        *container = gated;
-    }
     let created = Known { workload: step.workload.clone(), definition: definition.clone() };
     if let Err(error) = rollout.execute(WaitFlags::default()).await {
         if let Err(failure) = undo(host, &created).await {
@@ -266,7 +245,7 @@ async fn create(host: &Host, planned: &Planned, tries_gate: bool) -> Result<bool
         }
         return Err(error);
     }
-    Ok(has_gate)
+    Ok(())
 }
 
 /// Removes a container whose creation has failed, unless the name belongs to that of a concurrent command.

@@ -10,14 +10,15 @@ use crate::commands::{attach, control, up};
 use crate::lifecycle::Lifecycle;
 use crate::ports;
 use crate::project::Deployed;
-use crate::state::{Container, State};
-use rkube_api::object::{find_annotation, text, uid};
+use crate::state::{Container, State, is_scheduled};
+use rkube_api::extensions::attached_run::ATTACHED_RUN;
+use rkube_api::kinds;
+use rkube_api::object::{find_annotation, name, text};
 use rkube_compose_planner::PublishedPort;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::platform::interrupted;
-use rkube_kubectl_core::resource;
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_kubectl_core::stream::{self, Process, Streams};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 
@@ -63,7 +64,7 @@ pub fn check_terminal(ctx: &Context, stdin: bool, tty: bool) -> Result<()> {
 /// Starts containers, and reports their published ports.
 pub async fn detached(containers: &Containers<'_>, selected: &[Known]) -> Result<()> {
     for known in selected {
-        set_gate(containers, known, false).await?;
+        forget_client(containers, known).await?;
     }
     launch(containers, selected).await
 }
@@ -119,20 +120,40 @@ pub async fn obtain_ports(containers: &Containers<'_>, selected: &[Known]) -> Re
     Ok(())
 }
 
-/// Closes or opens the gate for the container's next run. Returns the UID of the pod whose gate is closed.
-pub async fn set_gate(
-    containers: &Containers<'_>,
-    known: &Known,
-    is_closed: bool,
-) -> Result<Option<String>> {
+/// Keeps the container's next run from waiting for a client that has failed before the start.
+pub async fn forget_client(containers: &Containers<'_>, known: &Known) -> Result<()> {
     let pod = containers.examine(known, |container| container.active_pod().cloned())?.flatten();
-    let Some(pod) = pod.filter(attach::has_gate) else { return Ok(None) };
-    let may_be_closed = find_annotation(&pod, attach::GATE_REQUEST).is_some();
-    if is_closed || may_be_closed {
-        let patch = json!({"metadata": {"annotations": {attach::GATE_REQUEST: is_closed.then_some("closed")}}});
+    if let Some(pod) = pod.filter(|pod| find_annotation(pod, ATTACHED_RUN).is_some()) {
+        let patch = json!({"metadata": {"annotations": {ATTACHED_RUN: null}}});
         containers.deployed.session.patch(&pod, patch).await?;
     }
-    Ok(is_closed.then(|| uid(&pod).to_owned()))
+    Ok(())
+}
+
+/// Connects to the next run of a container that does not run.
+async fn connect_to_next_run(
+    containers: &Containers<'_>,
+    known: &Known,
+    streams: &Streams,
+) -> Result<Process> {
+    let Deployed { session, tracker, .. } = &containers.deployed;
+    attach::check_nodes(session, tracker).await?;
+    let next_run = |container: &Container<'_>| {
+        let pod = container.active_pod().filter(|pod| is_scheduled(pod))?;
+        let attempt = container.attempt() + i64::from(container.id().is_some());
+        Some((pod.clone(), u32::try_from(attempt).ok()?))
+    };
+    let Some((pod, attempt)) = containers.examine(known, next_run)?.flatten() else {
+        return Err(Error::msg(format!(
+            "the container {} has no pod on a node; start it without --attach, or remove it and run it again",
+            known.name()
+        )));
+    };
+    let run = attach::run_of(streams, attempt).encode();
+    let annotated = session.patch(&pod, json!({"metadata": {"annotations": {ATTACHED_RUN: run}}}));
+    let (process, _) =
+        tokio::try_join!(attach::connect(session, name(&pod), attempt, streams), annotated)?;
+    Ok(process)
 }
 
 /// Starts a container, and copies its streams until it exits. The error has its exit code. An interrupt stops it.
@@ -154,34 +175,19 @@ async fn start_and_copy(containers: &Containers<'_>, known: &Known, stdin: bool)
     let Deployed { session, tracker, .. } = &containers.deployed;
     let was_running =
         containers.examine(known, |container| container.state())? == Some(State::Running);
-    let mut gated_pod = None;
-    if !was_running {
-        gated_pod = set_gate(containers, known, true).await?;
-        let launched = launch(containers, std::slice::from_ref(known)).await;
-        // Only this run waits for a client. A restart must not.
-        let opened = set_gate(containers, known, false).await;
-        launched.and(opened)?;
-    }
-    let pod = containers.examine(known, |container| container.pod.cloned())?.flatten();
-    let pod = pod.ok_or_else(|| exit_unknown(known))?;
-    let is_at_gate = gated_pod.as_deref() == Some(uid(&pod));
-    let pod = resource::from_item(&session.ctx.resource("pods").await?, pod);
     let container = known.workload.owner().container.clone();
     let streams = Streams { container, stdin, tty: has_terminal(known), quiet: true };
-    let copy = async {
-        if is_at_gate {
-            attach::through_gate(session, &pod, &streams).await
-        } else if was_running {
-            stream::join(
-                session.ctx,
-                stream::start(session.ctx, &pod, None, &streams).await?,
-                &streams,
-            )
-            .await
-        } else {
-            attach::through_log(session, &pod, &streams).await
-        }
+    let process = if was_running {
+        let pod =
+            containers.examine(known, |container| container.pod.map(|pod| name(pod).to_owned()))?;
+        let pod = pod.flatten().ok_or_else(|| exit_unknown(known))?;
+        stream::open(session.http, &session.path(kinds::POD, &pod), None, &streams).await?
+    } else {
+        let process = connect_to_next_run(containers, known, &streams).await?;
+        launch(containers, std::slice::from_ref(known)).await?;
+        process
     };
+    let copy = stream::join(session.ctx, process, &streams);
     // The exit is awaited meanwhile, because another command may remove the container right after it.
     let exit = tracker.until(|snapshot| match known.find_in(snapshot) {
         Some(container) => exit_of_run(&container, was_running),
@@ -214,7 +220,7 @@ fn exit_unknown(known: &Known) -> Error {
 }
 
 /// The runtime's message, if it has failed to start the container's process.
-pub fn start_error(containers: &Containers<'_>, known: &Known) -> Result<Option<String>> {
+fn start_error(containers: &Containers<'_>, known: &Known) -> Result<Option<String>> {
     let exit =
         containers.examine(known, |container| container.exit().clone())?.unwrap_or(Value::Null);
     Ok((exit["reason"] == "StartError").then(|| text(&exit["message"]).to_owned()))

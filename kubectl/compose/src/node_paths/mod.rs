@@ -83,7 +83,10 @@ impl Project<'_> {
         if has_nothing_to_place || shares_one_file_system {
             return Ok(placement);
         }
-        let (nodes, recorded) = tokio::try_join!(self.nodes(), record::read(self.session))?;
+        let (nodes, recorded) = tokio::try_join!(
+            visible_nodes(self.session, self.tracker),
+            record::read(self.session)
+        )?;
         let live = self.tracker.read(writers::of_project)?;
         let of_other_projects = OnceCell::new();
         for group in &draft.path_groups {
@@ -147,19 +150,6 @@ impl Project<'_> {
                 }
             }
         }
-    }
-
-    /// Empty if the user may not see any.
-    async fn nodes(&self) -> Result<Vec<Node>> {
-        let tracked = self
-            .tracker
-            .read(|snapshot| Vec::from_iter(snapshot.nodes.iter().copied().cloned()))?;
-        if !tracked.is_empty() {
-            return tracked.into_iter().map(typed).collect();
-        }
-        let ctx = self.session.images();
-        let nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await;
-        Ok(unless_denied(nodes)?.unwrap_or_default())
     }
 
     /// What is known about a group besides the writers of its paths.
@@ -273,6 +263,18 @@ impl Project<'_> {
         let entries = planned.iter().flat_map(|workload| writers::of_workload(workload, node));
         entries.map(|writer| record::entry(self.session, writer)).collect()
     }
+}
+
+/// The cluster's nodes; empty if the user may not see any.
+pub async fn visible_nodes(session: &Session<'_>, tracker: &Tracker) -> Result<Vec<Node>> {
+    let tracked =
+        tracker.read(|snapshot| Vec::from_iter(snapshot.nodes.iter().copied().cloned()))?;
+    if !tracked.is_empty() {
+        return tracked.into_iter().map(typed).collect();
+    }
+    let ctx = session.images();
+    let nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await;
+    Ok(unless_denied(nodes)?.unwrap_or_default())
 }
 
 /// Records where workloads have written that no `up` has placed, such as those of release 0.3.0. Their pods are the only

@@ -29,6 +29,7 @@ pub async fn clean(
     context.objects.track(&uid, &Default::default());
     context.disown(&uid);
     context.tails.forget_pod(&uid);
+    context.attached_runs.forget_pod(&uid);
     context.network.stop_dns(&uid);
     context.probe_results.forget(&uid);
     release(&context, &uid).await?;

@@ -58,7 +58,7 @@ impl Job {
         let mut container =
             retry_until_response(|| self.context.runtime.container_status(id)).await?;
         if container.state == ContainerState::Exited {
-            self.context.tails.finish(id).await;
+            self.context.finish_log(id).await;
         }
         if container.state == ContainerState::Exited && container.message.is_empty() {
             let log = self.log_of(&spec.name, container.attempt);

@@ -12,9 +12,11 @@ use crate::pod::spec::start::{ConfigInputs, container_config};
 use crate::pod::spec::{labels, mounted, resources};
 use crate::pod::state::after;
 use crate::pod::volumes;
+use crate::streams::attached::{self, Created};
 use anyhow::{Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
+use rkube_api::extensions::attached_run::AttachedRun;
 use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 use rkube_cri::{self as cri, ContainerState};
 use rkube_runtime::EventType;
@@ -66,6 +68,11 @@ impl Job {
         let volumes = volumes.map_err(|error| fail("CreateContainerError", error))?;
         let images = volumes::image::mount(context.runtime.as_ref(), &dir, &uid, &volumes).await;
         let images = images.map_err(|error| fail("CreateContainerError", error))?;
+        if AttachedRun::of(&self.pod.metadata, &spec.name, attempt).is_some() {
+            let key = (uid.clone(), spec.name.clone());
+            let connected = context.attached_runs.await_client(&key, attempt);
+            self.terminating.run_until_cancelled(connected).await;
+        }
         self.prepare_restart(spec).await;
         let config = self.config(spec, attempt, image, &sandbox.handler, &images).await;
         let mut config = config.map_err(|error| fail("CreateContainerConfigError", error))?;
@@ -124,9 +131,8 @@ impl Job {
             retry_until_response(|| context.runtime.remove_container(&id)).await;
             return Err(self.start_failed(spec, "CreateContainerError", format!("{why:#}")));
         }
-        crate::logs::tails::hold(context, self.uid(), &id, self.log_of(&spec.name, attempt)).await;
-        if let Err(error) = self.start_created(&id, spec).await {
-            let mut failure = self.start_failed(spec, "RunContainerError", error.message);
+        if let Err(error) = self.connect_and_start(&id, spec, attempt).await {
+            let mut failure = self.start_failed(spec, "RunContainerError", format!("{error:#}"));
             failure.container = self.inspect(&id, spec).await.map(|mut container| {
                 container.sandbox = sandbox.to_owned();
                 if container.message.is_empty() {
@@ -139,6 +145,23 @@ impl Job {
         crate::logs::var_log::link(&context.config, &id, &self.log_of(&spec.name, attempt));
         event("Started", format!("Container started: {}", spec.name));
         Ok(id)
+    }
+
+    /// Starts a created container once its output has a reader besides the runtime.
+    async fn connect_and_start(&self, id: &str, spec: &Container, attempt: u32) -> Result<()> {
+        let context = &self.context;
+        let pod_uid = self.uid();
+        let log = self.log_of(&spec.name, attempt);
+        let start =
+            async { self.start_created(id, spec).await.map_err(|error| anyhow!(error.message)) };
+        if let Some(run) = AttachedRun::of(&self.pod.metadata, &spec.name, attempt) {
+            let run = AttachedRun { stdin: run.stdin && spec.stdin == Some(true), ..run };
+            let created = Created { pod_uid, id, has_terminal: spec.tty == Some(true), log };
+            return attached::start(context, &run, created, start).await;
+        }
+        context.attached_runs.begin_detached((pod_uid.clone(), spec.name.clone()), attempt);
+        crate::logs::tails::hold(context, pod_uid, id, log).await;
+        start.await
     }
 
     /// Starts a created container. If the runtime does not respond, the container may be running anyway.

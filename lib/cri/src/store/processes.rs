@@ -40,6 +40,11 @@ impl Store {
         Process { store: self.clone(), container_id: id.into(), exec_id: name.into() }
     }
 
+    /// The process that a container has started with.
+    pub fn main_process(&self, id: &str) -> Process {
+        self.process(id, "")
+    }
+
     /// Starts a process with the environment and the confinement of a container's main process.
     pub async fn exec(
         &self,

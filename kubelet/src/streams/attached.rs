@@ -1,0 +1,352 @@
+//! [Attached runs](rkube_api::extensions::attached_run): the agent takes the place of the CRI as the reader of a container's
+//! output, and passes it to the log and to the clients.
+//!
+//! The CRI attaches only to a running container, and drops output. So during the start, links to the agent's
+//! [FIFOs](super::process) in `<data dir>/attached/<container ID>` stand in for the CRI's, which then never get a writer.
+//!
+//! # Guarantees
+//!
+//! - The client gets the output from its first byte, or an error. Success follows the exit and all output.
+//! - A slow client slows the container down. After the exit, the agent reads the rest at once, because the shim discards it
+//!   after two seconds.
+//! - The run and its log continue without the client. While the agent is down, the container blocks once the FIFOs are full.
+//!
+//! # Assumptions
+//!
+//! - The shim resolves the paths of the FIFOs before the container has started.
+
+use super::process::{ConnectedProcess, OutputFifo, OutputFifos};
+use crate::context::Context;
+use crate::host::files::names;
+use crate::logs::log_files;
+use crate::logs::rotation;
+use crate::pod::execution::runtime_queries::PollDelays;
+use anyhow::{Context as _, Result, anyhow, bail};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkube_api::extensions::attached_run::{AttachedRun, CLIENT_TIMEOUT};
+use rkube_cri::{ContainerState, Store};
+use rkube_streaming::session::{Client, Input, Output};
+use std::collections::HashMap;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio_util::sync::CancellationToken;
+
+/// A link to the container's log.
+const LOG: &str = "log";
+/// The extension of the CRI's FIFOs during the start.
+const SET_ASIDE: &str = "set-aside";
+/// How much output may wait for the clients while the container runs.
+const MAX_QUEUED_CHUNKS: usize = 4;
+/// How long the shim may take to pass on the rest of the output after the exit.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A pod's UID and a container's name.
+type ContainerKey = (String, String);
+
+enum Slot {
+    /// A client waits for the run of this attempt.
+    Waiting(u32, Client),
+    Begun(u32),
+}
+
+#[derive(Default)]
+pub struct AttachedRuns {
+    slots: Mutex<HashMap<ContainerKey, Slot>>,
+    client_added: Notify,
+    /// By container ID, until the output has ended.
+    relays: Mutex<HashMap<String, Relay>>,
+}
+
+struct Relay {
+    clients: Vec<mpsc::Sender<Output>>,
+    is_logged: CancellationToken,
+}
+
+/// The queue of a client is empty before its run.
+fn dismiss(client: &Client, reason: &str) {
+    let _ = client.outputs.try_send(Output::Exit(Err(anyhow!("{reason}"))));
+}
+
+impl AttachedRuns {
+    /// Reserves a run for a client, or dismisses the client.
+    pub fn register(&self, key: ContainerKey, attempt: u32, client: Client) {
+        let mut slots = self.slots.lock();
+        match slots.get(&key) {
+            Some(Slot::Begun(begun)) if *begun >= attempt => {
+                return dismiss(&client, "the container has already started");
+            }
+            Some(Slot::Waiting(_, earlier)) => dismiss(earlier, "another client has attached"),
+            _ => {}
+        }
+        slots.insert(key, Slot::Waiting(attempt, client));
+        self.client_added.notify_waiters();
+    }
+
+    /// Returns once the run has a client, or must start without one.
+    pub async fn await_client(&self, key: &ContainerKey, attempt: u32) {
+        let has_client = || matches!(self.slots.lock().get(key), Some(Slot::Waiting(awaited, _)) if *awaited == attempt);
+        let connected = async {
+            loop {
+                let added = self.client_added.notified();
+                if has_client() {
+                    return;
+                }
+                added.await;
+            }
+        };
+        let _ = tokio::time::timeout(CLIENT_TIMEOUT, connected).await;
+    }
+
+    /// Notes that a run begins, and returns its client.
+    fn begin(&self, key: ContainerKey, attempt: u32) -> Option<Client> {
+        match self.slots.lock().insert(key, Slot::Begun(attempt))? {
+            Slot::Waiting(awaited, client) if awaited == attempt => return Some(client),
+            Slot::Waiting(_, client) => dismiss(&client, "another run has started"),
+            Slot::Begun(_) => {}
+        }
+        None
+    }
+
+    /// Notes that an ordinary run begins.
+    pub fn begin_detached(&self, key: ContainerKey, attempt: u32) {
+        if let Some(client) = self.begin(key, attempt) {
+            dismiss(&client, "the container has started without its client");
+        }
+    }
+
+    pub fn is_relayed(&self, container_id: &str) -> bool {
+        self.relays.lock().contains_key(container_id)
+    }
+
+    /// Sends the further output of a relayed container to another client too.
+    pub fn observe(&self, container_id: &str, client: Client) {
+        match self.relays.lock().get_mut(container_id) {
+            Some(relay) => relay.clients.push(client.outputs),
+            None => dismiss(&client, "the container has exited"),
+        }
+    }
+
+    /// Waits until the log of a container that has exited is complete.
+    pub async fn finish_log(&self, container_id: &str) {
+        let is_logged = self.relays.lock().get(container_id).map(|relay| relay.is_logged.clone());
+        if let Some(is_logged) = is_logged {
+            is_logged.cancelled().await;
+        }
+    }
+
+    pub fn forget_pod(&self, uid: &str) {
+        for (_, slot) in self.slots.lock().extract_if(|(pod, _), _| pod == uid) {
+            if let Slot::Waiting(_, client) = slot {
+                dismiss(&client, "the pod was deleted");
+            }
+        }
+    }
+}
+
+/// The main process of a container.
+struct Run {
+    context: Arc<Context>,
+    container_id: String,
+    main: ConnectedProcess,
+}
+
+/// Output that waits for the clients. Its permit is absent after the exit.
+type Queued = (fn(Bytes) -> Output, Bytes, Option<OwnedSemaphorePermit>);
+
+/// What an attached run needs to know about its created container.
+pub struct Created<'a> {
+    pub pod_uid: String,
+    pub id: &'a str,
+    pub has_terminal: bool,
+    pub log: PathBuf,
+}
+
+/// Starts a created container with `start`, and relays its streams.
+pub async fn start(
+    context: &Arc<Context>,
+    request: &AttachedRun,
+    container: Created<'_>,
+    start: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    let key = (container.pod_uid.clone(), request.container.clone());
+    let client = context.attached_runs.begin(key, request.attempt);
+    let run = Run::of(context, container.id);
+    let started = async {
+        let paths = run.main.create_fifos(request.stdin, container.has_terminal)?;
+        symlink(&container.log, run.main.dir.join(LOG))?;
+        let fifos = run.main.open_output()?;
+        let originals = context.runtime.stream_fifos(container.id).await?;
+        let mut substitutions = Vec::new();
+        for (path, original) in paths.iter().zip(originals) {
+            let Some(path) = path else { continue };
+            let original =
+                original.context("the runtime does not reveal the container's streams")?;
+            substitutions.push(Substitution::new(original, path)?);
+        }
+        start.await.map(|()| fifos)
+    };
+    match started.await {
+        Ok(fifos) => {
+            let (inputs, outputs) = client.map(|client| (client.inputs, client.outputs)).unzip();
+            run.spawn(fifos, inputs, Vec::from_iter(outputs));
+            Ok(())
+        }
+        Err(error) => {
+            client.inspect(|client| dismiss(client, &format!("{error:#}")));
+            run.main.remove_fifos();
+            Err(error)
+        }
+    }
+}
+
+/// While it exists, a path of the CRI leads to another FIFO. Afterwards a restarted containerd finds its own again.
+struct Substitution(PathBuf);
+
+impl Substitution {
+    fn new(original: PathBuf, substitute: &Path) -> Result<Self> {
+        let failed = || format!("failed to replace {}", original.display());
+        fs::rename(&original, original.with_extension(SET_ASIDE)).with_context(failed)?;
+        let substitution = Substitution(original.clone());
+        symlink(substitute, &original).with_context(failed)?;
+        Ok(substitution)
+    }
+}
+
+impl Drop for Substitution {
+    fn drop(&mut self) {
+        // The CRI removes its FIFOs if the start fails, or if the container has already exited.
+        let _ = fs::rename(self.0.with_extension(SET_ASIDE), &self.0);
+    }
+}
+
+/// Continues the logs of the runs that an earlier agent has started. It must be called before any container starts.
+pub fn adopt(context: &Arc<Context>) {
+    for container_id in names(&context.config.attached_runs_dir()) {
+        let run = Run::of(context, &container_id);
+        match run.main.open_output() {
+            Ok(fifos) => run.spawn(fifos, None, Vec::new()),
+            Err(error) => {
+                tracing::warn!(%error, container_id, "failed to open the output of a container");
+                run.main.remove_fifos();
+            }
+        }
+    }
+}
+
+impl Run {
+    fn of(context: &Arc<Context>, container_id: &str) -> Self {
+        let store = Store::new(&context.config.container_runtime_endpoint);
+        let dir = context.config.attached_runs_dir().join(container_id);
+        let main = ConnectedProcess { process: store.main_process(container_id), dir };
+        Run { context: context.clone(), container_id: container_id.into(), main }
+    }
+
+    /// The task ends with the container.
+    fn spawn(
+        self,
+        fifos: OutputFifos,
+        inputs: Option<mpsc::Receiver<Input>>,
+        clients: Vec<mpsc::Sender<Output>>,
+    ) {
+        let is_logged = CancellationToken::new();
+        let relay = Relay { clients, is_logged: is_logged.clone() };
+        self.context.attached_runs.relays.lock().insert(self.container_id.clone(), relay);
+        tokio::spawn(async move {
+            let (queue, queued) = mpsc::unbounded_channel();
+            let reading = async {
+                let _is_logged = is_logged.drop_guard();
+                tokio::select! {
+                    read = self.read(fifos, queue) => read,
+                    never = self.main.forward(inputs) => match never {},
+                }
+            };
+            let (read, ()) = tokio::join!(reading, self.deliver(queued));
+            self.main.remove_fifos();
+            let relay = self.context.attached_runs.relays.lock().remove(&self.container_id);
+            for client in relay.into_iter().flat_map(|relay| relay.clients) {
+                // As upstream, the end of an attachment has no exit code.
+                let exit = read.as_ref().map(|()| 0).map_err(|error| anyhow!("{error:#}"));
+                let _ = client.send(Output::Exit(exit)).await;
+            }
+        });
+    }
+
+    /// Returns once the container has exited, and all its output is logged and queued.
+    async fn read(
+        &self,
+        [stdout, stderr]: OutputFifos,
+        queue: mpsc::UnboundedSender<Queued>,
+    ) -> Result<()> {
+        let permits = Arc::new(Semaphore::new(MAX_QUEUED_CHUNKS));
+        let log = fs::read_link(self.main.dir.join(LOG))?;
+        let read = async |fifo: Option<OutputFifo>, stream, output: fn(Bytes) -> Output| {
+            let Some(mut fifo) = fifo else { return Ok(()) };
+            let mut has_warned = false;
+            while let Some(bytes) = fifo.next().await? {
+                if let Err(error) = append(&log, stream, bytes.clone()).await
+                    && !std::mem::replace(&mut has_warned, true)
+                {
+                    tracing::warn!(%error, log = %log.display(), "failed to write a container's log");
+                }
+                let _ = queue.send((output, bytes, permits.clone().acquire_owned().await.ok()));
+            }
+            anyhow::Ok(())
+        };
+        let mut reading = std::pin::pin!(async {
+            let stdout = read(stdout, "stdout", Output::Stdout);
+            tokio::try_join!(stdout, read(stderr, "stderr", Output::Stderr)).map(drop)
+        });
+        let mut exit = std::pin::pin!(self.await_exit());
+        tokio::select! {
+            read = &mut reading => {
+                exit.await;
+                return read;
+            }
+            () = &mut exit => permits.close(),
+        }
+        match tokio::time::timeout(DRAIN_TIMEOUT, reading).await {
+            Ok(read) => read,
+            Err(_) => bail!("the output did not end after the container had exited"),
+        }
+    }
+
+    async fn await_exit(&self) {
+        let mut delays = PollDelays::default();
+        while self.main.process.wait().await.is_err() {
+            match self.context.runtime.container_status(&self.container_id).await {
+                Ok(container) if container.state == ContainerState::Exited => return,
+                Err(error) if error.is_not_found() => return,
+                _ => delays.next().await,
+            }
+        }
+    }
+
+    async fn deliver(&self, mut queued: mpsc::UnboundedReceiver<Queued>) {
+        while let Some((output, bytes, _permit)) = queued.recv().await {
+            for client in self.connected_clients() {
+                let _ = client.send(output(bytes.clone())).await;
+            }
+        }
+    }
+
+    fn connected_clients(&self) -> Vec<mpsc::Sender<Output>> {
+        let mut relays = self.context.attached_runs.relays.lock();
+        let Some(relay) = relays.get_mut(&self.container_id) else { return Vec::new() };
+        relay.clients.retain(|client| !client.is_closed());
+        relay.clients.clone()
+    }
+}
+
+async fn append(log: &Path, stream: &'static str, bytes: Bytes) -> std::io::Result<()> {
+    let log = log.to_owned();
+    let append = move || {
+        let _lock = rotation::hold_off(&log)?;
+        log_files::append(&log, stream, &bytes)
+    };
+    tokio::task::spawn_blocking(append).await?
+}
