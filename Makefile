@@ -30,7 +30,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker-client \
+	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker-client test-docker docker-engine \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -379,6 +379,15 @@ $(BUILDAH_DIR)/bin/buildah:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs buildah from conda-forge." >&2; exit 1; }
 	micromamba create --yes --prefix $(abspath $(BUILDAH_DIR)) --override-channels --channel conda-forge buildah=1.43 netavark
 
+## Unpack Docker Engine from Debian's packages into target/docker
+docker-engine:
+	tests/docker/fetch.sh target/docker
+
+## Confirm with Docker Engine what the tests of copies, streams and image archives expect. CASES and SEED are those of the streams
+test-docker: packages images docker-engine
+	RKUBE_DOCKER=$(abspath target/docker) RKUBE_STREAM_CASES=$(or $(CASES),60) RKUBE_STREAM_SEED=$(or $(SEED),1) \
+		cargo test --test e2e -- docker_files::
+
 DOCKER_CLIENT_DIR ?= target/docker-client
 
 ## Compare the flags of `rkubectl docker run` with the Docker client. RUN_LINES is a file with further command lines
@@ -488,7 +497,7 @@ fuzz:
 
 ## Run the benchmarks. Each result is shown with a lower bound or a comparable system measured in the same run
 bench: NEEDED += $(BENCH_NEEDED)
-bench: packages build images
+bench: packages build images docker-engine
 	cargo bench --bench figures
 
 clean:

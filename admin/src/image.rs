@@ -2,21 +2,21 @@
 //!
 //! An image that is loaded onto all nodes is also shared ([`rkube_api::extensions::images`]), so that later nodes get it too.
 
+mod archive;
 pub(crate) mod sharing;
 
 use crate::args::ImageCommand;
 use crate::{client, member};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+use archive::Archive;
 use bytes::Bytes;
 use http::Method;
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Api, ListParams};
+use kube::client::Body;
 use kube::{Client, ResourceExt};
 use rkube_api::uri::escape;
 use std::collections::BTreeMap;
-use std::io::{ErrorKind, Read};
-use std::path::Path;
-use tokio::process::Command;
 
 /// Runs a subcommand of `rkube image`.
 pub async fn run(command: ImageCommand) -> Result<()> {
@@ -36,15 +36,14 @@ pub async fn run(command: ImageCommand) -> Result<()> {
         ImageCommand::Load { files, .. } => {
             for file in files {
                 let name = file.display().to_string();
-                let archive = tokio::task::spawn_blocking(move || read(&file)).await?;
-                nodes
-                    .load(&name, archive.with_context(|| format!("failed to read {name}"))?)
-                    .await?;
+                let archive = tokio::task::spawn_blocking(move || Archive::open(&file)).await?;
+                let archive = archive.with_context(|| format!("failed to read {name}"))?;
+                nodes.load(&name, &archive).await?;
             }
         }
         ImageCommand::Push { images, .. } => {
             for image in images {
-                nodes.load(&image, export_image(&image).await?).await?;
+                nodes.load(&image, &Archive::export(&image).await?).await?;
             }
         }
         ImageCommand::Remove { images, .. } => {
@@ -73,14 +72,17 @@ impl Nodes {
         &mut self,
         method: Method,
         query: &str,
-        body: Bytes,
+        archive: Option<&Archive>,
     ) -> BTreeMap<String, Bytes> {
         let mut responses = BTreeMap::new();
         for name in &self.names {
             let response = async {
                 let path = format!("/api/v1/nodes/{}/proxy/images{query}", escape(name));
-                let request =
-                    http::Request::builder().method(&method).uri(path).body(body.clone().into())?;
+                let body = match archive {
+                    Some(archive) => archive.body().await?,
+                    None => Body::empty(),
+                };
+                let request = http::Request::builder().method(&method).uri(path).body(body)?;
                 anyhow::Ok(client::send(&self.client, request).await?.collect_bytes().await?)
             };
             match response.await {
@@ -94,11 +96,10 @@ impl Nodes {
         responses
     }
 
-    async fn load(&mut self, what: &str, archive: Vec<u8>) -> Result<()> {
+    async fn load(&mut self, what: &str, archive: &Archive) -> Result<()> {
         let query = if self.are_all { "?share=true" } else { "" };
-        let archive = Bytes::from(archive);
         let mut reports = BTreeMap::new();
-        for (node, response) in self.send_to_all(Method::POST, query, archive.clone()).await {
+        for (node, response) in self.send_to_all(Method::POST, query, Some(archive)).await {
             let loaded = sharing::parse(&response);
             let names = Vec::from_iter(loaded.names.iter().map(|(name, _)| name.as_str()));
             // Scripts read standard output, so the names go to standard error.
@@ -115,7 +116,7 @@ impl Nodes {
         }
         if withdrawn {
             // The agents may have reset the names while those were still shared.
-            self.send_to_all(Method::POST, "", archive).await;
+            self.send_to_all(Method::POST, "", Some(archive)).await;
         }
         Ok(())
     }
@@ -126,7 +127,7 @@ impl Nodes {
         let before =
             sharing::edit(&self.client, |catalog| sharing::forget(catalog, image, nodes)).await?;
         let query = format!("?name={}", escape(image));
-        let responses = self.send_to_all(Method::DELETE, &query, Bytes::new()).await;
+        let responses = self.send_to_all(Method::DELETE, &query, None).await;
         for (node, response) in &responses {
             match image_names(response) {
                 Some(names) => println!("{node}: removed {names}"),
@@ -140,7 +141,7 @@ impl Nodes {
 
     async fn list(&mut self) -> Result<()> {
         let mut images: BTreeMap<(String, u64), Vec<String>> = BTreeMap::new();
-        for (node, response) in self.send_to_all(Method::GET, "", Bytes::new()).await {
+        for (node, response) in self.send_to_all(Method::GET, "", None).await {
             for image in serde_json::from_slice::<BTreeMap<String, u64>>(&response)? {
                 images.entry(image).or_default().push(node.clone());
             }
@@ -157,30 +158,4 @@ impl Nodes {
 /// Joins the lines of a response with commas.
 fn image_names(response: &[u8]) -> Option<String> {
     (!response.is_empty()).then(|| String::from_utf8_lossy(response).replace('\n', ", "))
-}
-
-fn read(file: &Path) -> std::io::Result<Vec<u8>> {
-    if file != "-" {
-        return std::fs::read(file);
-    }
-    let mut archive = Vec::new();
-    std::io::stdin().read_to_end(&mut archive).map(|_| archive)
-}
-
-/// Exports an image from the first container engine that has it.
-async fn export_image(image: &str) -> Result<Vec<u8>> {
-    let mut errors = Vec::new();
-    for engine in ["docker", "podman"] {
-        match Command::new(engine).args(["save", "--", image]).output().await {
-            Ok(output) if output.status.success() => return Ok(output.stdout),
-            Ok(output) => {
-                errors.push(format!("{engine}: {}", rkube_process::child::failure(&output)))
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                errors.push(format!("{engine} is not installed"))
-            }
-            Err(error) => errors.push(format!("{engine}: {error}")),
-        }
-    }
-    bail!("failed to export {image}: {}", errors.join("; "))
 }

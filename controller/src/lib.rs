@@ -44,6 +44,7 @@ mod service_cidr;
 pub mod serviceaccount;
 pub mod shared_images;
 pub mod statefulset;
+mod temporary;
 #[cfg(test)]
 mod testing;
 mod timers;

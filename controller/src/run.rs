@@ -57,6 +57,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("job", Plain(|ctx| Box::pin(job::start(ctx)))),
     ("cronjob", Plain(|ctx| Box::pin(cronjob::start(ctx)))),
     ("ttl-after-finished", Plain(|ctx| Box::pin(job::ttl::start(ctx)))),
+    (crate::temporary::NAME, Plain(|ctx| Box::pin(crate::temporary::start(ctx)))),
     ("disruption", Plain(|ctx| Box::pin(disruption::start(ctx)))),
     ("horizontal-pod-autoscaler", Plain(|ctx| Box::pin(autoscaler::start(ctx)))),
     ("stale-pod-disruption", Plain(|ctx| Box::pin(disruption::start_stale(ctx)))),

@@ -15,6 +15,7 @@ mod connection;
 mod console;
 mod cri;
 mod dns;
+mod docker;
 mod explain;
 mod failover;
 mod fairness;
@@ -140,6 +141,7 @@ const GROUPS: &[Group] = &[
     group("builds", true, || show(builds::all())),
     group("builds-two-nodes", true, || show(builds::on_two_nodes())),
     group("builds-beside-site", true, || show(beside_build::latency())),
+    group("docker", true, || show(docker::commands())),
     group("idle", true, || show(node::idle())),
 ];
 

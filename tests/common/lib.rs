@@ -4,6 +4,7 @@ pub mod browser;
 pub mod ca;
 pub mod cluster;
 pub mod console;
+pub mod docker;
 pub mod gateway;
 pub mod hooks;
 pub mod kubectls;

@@ -63,6 +63,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("rkube-client", &["rkube-api", "rkube-transport"]),
+    ("rkube-archive", &[]),
     ("rkube-commit", &[]),
     ("rkube-process", &[]),
     ("rkube-proto", &[]),
@@ -168,6 +169,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "rkube-kubelet",
         &[
             "rkube-api",
+            "rkube-archive",
             "rkube-builder",
             "rkube-cri",
             "rkube-net",
@@ -227,6 +229,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "rkube-kubectl-core",
         &[
             "rkube-api",
+            "rkube-archive",
             "rkube-client",
             "rkube-dockerfile",
             "rkube-process",

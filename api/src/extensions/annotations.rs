@@ -107,6 +107,7 @@ pub const ANNOTATIONS: &[Annotation] = &[
     // Docker's behavior
     row("container.rkube.dev/*",            "Pod, workload",                           &[User, Rkubectl],    Setting),
     row("rkube.dev/attached-run",           "Pod",                                     &[Rkubectl],          Status),
+    row("rkube.dev/temporary",              "Job, Pod",                                &[Rkubectl],          Setting),
     row("rkube.dev/container-options",      "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/host-gateway",           "Pod",                                     &[User, Rkubectl],    Setting),
     row("rkube.dev/networks",               "Pod",                                     &[User, Rkubectl],    Setting),

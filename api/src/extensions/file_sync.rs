@@ -9,12 +9,41 @@
 //! | `POST /restart/NAMESPACE/POD/CONTAINER` | none; the container restarts and keeps its writable layer |
 //!
 //! Every batch can be repeated. In a volume, a change never destroys what a container wrote.
+//!
+//! Two further requests switch to the protocol of `exec`, and have a tar archive on stdin or stdout:
+//!
+//! | Request | Archive |
+//! | --- | --- |
+//! | `POST /files/containers/NAMESPACE/POD/CONTAINER/archive?copy=`[`ContainerCopy`] | files of a container, which need not run |
+//! | `POST /files/volumes/VOLUME/changes?path=PATH&since=TIME` | what containers have written to an upload, as [`CHANGES`] |
 
+use k8s_openapi::api::core::v1::PodSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The size limit of an encoded [`Batch`].
 pub const MAX_BATCH_BYTES: usize = 16 << 20;
+
+/// The name of an upload's source in the archive of its changes.
+pub const CHANGES: &str = "changes";
+
+/// A copy from or to an absolute path of a container, in JSON.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ContainerCopy {
+    /// The archive has the entry at `path` under `name`. `follow` resolves a link at `path` itself.
+    Read { path: String, name: String, follow: bool },
+    /// The archive has one source, which is placed as by `docker cp`.
+    Write { path: String },
+    /// Any archive is extracted in the directory at `path`.
+    Extract { path: String },
+}
+
+/// Whether the node sees a pod's files as its containers do. A sandboxed runtime hides them, and a user namespace shifts
+/// their owners.
+pub fn has_plain_files(spec: &PodSpec) -> bool {
+    spec.runtime_class_name.is_none() && spec.host_users != Some(false)
+}
 
 /// Identifies a directory among all hosts, so that a client can find out whether a node sees the same files.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -16,4 +16,5 @@ pub mod linked_paths;
 pub mod provisioning;
 pub mod reachability;
 pub mod standby;
+pub mod temporary;
 pub mod tenancy;

@@ -364,8 +364,11 @@ pub struct WaitArgs {
 pub struct CpArgs {
     /// Local path, or SERVICE:PATH; a directory that ends in `/.` stands for its contents
     pub source: String,
-    /// Local path, or SERVICE:PATH
+    /// Local path, or SERVICE:PATH; `-` on either side is a tar archive on stdin or stdout
     pub destination: String,
+    /// If the source is a symbolic link, copy its target
+    #[arg(long, short = 'L')]
+    pub follow_link: bool,
     /// Number of the replica, from 1; by default the first as the source, and all as the destination
     #[arg(long)]
     pub index: Option<u32>,

@@ -11,6 +11,7 @@
 //! - The user may list nodes and use their proxy. Otherwise no node counts as local.
 
 mod claims;
+mod returned;
 mod uploader;
 
 use crate::file_sync::Route;
@@ -29,6 +30,7 @@ use std::time::Duration;
 
 pub use claims::ensure_directory_class;
 pub(super) use claims::wait_for;
+pub(super) use returned::RunUploads;
 pub(super) use uploader::Uploader;
 
 /// The variable that overrides the detection: `upload` or `auto`.
@@ -149,7 +151,7 @@ pub async fn upload(
     }
     if is_sent {
         ctx.io.note(
-            "Bind mounts are copies on this cluster: what containers write is not copied back.",
+            "Bind mounts are copies on this cluster: only an attached `run` copies back what it writes.",
         );
     }
     Ok(())

@@ -217,6 +217,16 @@ impl Io {
         out.write_all(bytes).and_then(|()| out.flush())
     }
 
+    pub fn copy_stdin(&self, to: &mut dyn Write) -> io::Result<()> {
+        io::copy(&mut *lock(&self.stdin), to).map(drop)
+    }
+
+    /// Like [`Self::write_raw`], for all of a reader.
+    pub fn copy_to_stdout(&self, from: &mut dyn Read) -> io::Result<()> {
+        let mut out = lock(&self.out);
+        io::copy(from, &mut *out).and_then(|_| out.flush())
+    }
+
     /// Reads all of stdin.
     pub fn read_stdin(&self) -> io::Result<Vec<u8>> {
         self.read_chunk(usize::MAX)

@@ -41,6 +41,7 @@ pub mod scope;
 pub mod simulation;
 pub mod stream;
 pub mod threeway;
+pub mod transfer;
 pub mod values;
 
 /// The annotation of a pod template that starts a rolling update without a change, as `rollout restart` does.

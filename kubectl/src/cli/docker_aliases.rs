@@ -6,7 +6,7 @@ use rkube_kubectl_core::flags::GlobalFlags;
 use std::ffi::OsString;
 
 /// The words after `docker`, and the command of rkubectl that they stand for. The first match counts.
-const ALIASES: [(&str, &str); 17] = [
+const ALIASES: [(&str, &str); 19] = [
     ("compose", "compose"),
     ("build", "build"),
     ("buildx build", "build"),
@@ -19,6 +19,8 @@ const ALIASES: [(&str, &str); 17] = [
     ("image remove", "docker rmi"),
     ("image pull", "docker pull"),
     ("image push", "docker push"),
+    ("image load", "docker load"),
+    ("image save", "docker save"),
     ("image tag", "docker tag"),
     ("container ls", "docker ps"),
     ("container list", "docker ps"),

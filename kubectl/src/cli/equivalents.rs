@@ -5,7 +5,7 @@ use rkube_process::manual;
 
 /// The commands that `rkubectl docker` has under Docker's names.
 const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull push tag images rmi cp inspect login logout \
-    network volume";
+    load save network volume";
 /// The commands of `rkube`. A test there compares them.
 pub const OF_RKUBE: &str = "up server agent doctor install upgrade stop uninstall token member snapshot backup rotate image \
     kubeconfig node cleanup hollow";
@@ -28,9 +28,9 @@ const OTHERS: [(&str, &[&str]); 15] = [
     ("version", &["rkube --version"]),
 ];
 const WITHOUT_EQUIVALENT: &str =
-    "commit export import pause port rename save search service unpause update";
+    "commit export import pause port rename search service unpause update";
 /// The other commands of Docker that `rkubectl docker` lacks.
-const ELSEWHERE: &str = "attach context create events info load stack stats swarm system top wait";
+const ELSEWHERE: &str = "attach context create events info stack stats swarm system top wait";
 /// The flags of `docker run` that `rkubectl run` lacks, or that mean something else to it.
 const RUN_FLAGS: &str = "-d -e -p -P -u -v -w --detach --entrypoint --env-file --mount --name --net --network --publish \
     --volume --workdir";

@@ -69,7 +69,7 @@ pub async fn run(ctx: &Context, args: &CpArgs) -> Result<()> {
                         tried += 1;
                         ctx.io.note(format!("{}\nRetry {tried}/{}", e.unprefixed(), args.retries));
                     }
-                    end => return end,
+                    end => return end.map(drop),
                 }
             }
         }

@@ -9,5 +9,6 @@ pub mod mount_table;
 pub mod mounts;
 pub mod oci_runtime;
 pub mod overlay;
+pub(crate) mod private_root;
 pub mod processes;
 pub(crate) mod rooted;

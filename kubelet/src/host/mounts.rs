@@ -67,6 +67,15 @@ fn detach_from_server(target: &Path) -> io::Result<()> {
     ended
 }
 
+/// The deepest common parent directory of these paths.
+pub fn common_parent(paths: &[&Path]) -> PathBuf {
+    let mut above = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
+    while !paths.iter().all(|path| path.starts_with(above)) {
+        above = above.parent().unwrap_or(Path::new("/"));
+    }
+    above.to_owned()
+}
+
 /// Whether this is a network filesystem type.
 pub fn is_network(kind: &str) -> bool {
     kind.starts_with("nfs")

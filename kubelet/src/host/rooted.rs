@@ -6,6 +6,7 @@
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat, readlinkat};
 use nix::sys::stat::Mode;
+use nix::sys::statfs::{self, FsType};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -16,7 +17,18 @@ use std::path::{Component, Path, PathBuf};
 /// The maximum directory depth; each level holds a file descriptor.
 pub const MAX_DEPTH: usize = 256;
 /// The kernel's limit on the links in one path.
-const MAX_LINKS: usize = 40;
+pub const MAX_LINKS: usize = 40;
+/// Access to these file systems would act on the kernel with the agent's privileges.
+const KERNEL_FILE_SYSTEMS: [FsType; 8] = [
+    statfs::PROC_SUPER_MAGIC,
+    statfs::SYSFS_MAGIC,
+    statfs::CGROUP_SUPER_MAGIC,
+    statfs::CGROUP2_SUPER_MAGIC,
+    statfs::BPF_FS_MAGIC,
+    statfs::DEBUGFS_MAGIC,
+    statfs::SECURITYFS_MAGIC,
+    statfs::TRACEFS_MAGIC,
+];
 
 /// An entry of any type, which stays the same whatever happens to its name.
 #[derive(Debug)]
@@ -61,6 +73,19 @@ impl Handle {
     /// The target of this symbolic link.
     pub fn target(&self) -> io::Result<PathBuf> {
         Ok(readlinkat(&self.0, "")?.into())
+    }
+
+    pub fn is_of_kernel(&self) -> io::Result<bool> {
+        Ok(KERNEL_FILE_SYSTEMS.contains(&statfs::fstatfs(&self.0)?.filesystem_type()))
+    }
+
+    /// Fails for an entry on a file system of the kernel.
+    pub fn check_is_ordinary(&self) -> io::Result<()> {
+        if self.is_of_kernel()? {
+            let message = "the path is on a file system of the kernel";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
+        }
+        Ok(())
     }
 
     /// Sets the owner, and the mode unless this is a link.
@@ -130,6 +155,7 @@ impl Handle {
         owner: (u32, u32),
         mode: u32,
     ) -> io::Result<Self> {
+        self.check_is_ordinary()?;
         nix::sys::stat::mkdirat(&self.0, name.as_ref(), Mode::S_IRWXU)?;
         let flags = OFlag::O_PATH | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW | OFlag::O_DIRECTORY;
         let created = Self::from(openat(&self.0, name.as_ref(), flags, Mode::empty())?);

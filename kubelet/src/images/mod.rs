@@ -7,4 +7,5 @@ pub mod image_archives;
 pub mod pause;
 pub(crate) mod pull;
 pub(crate) mod push;
+pub(crate) mod save;
 pub(crate) mod sharing;

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{RwLock, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, Id, JoinSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -56,6 +56,8 @@ pub enum PodEvent {
     VolumesChanged,
     /// A user requested a restart of the container with this ID.
     Restart(String),
+    /// A user requested access to a container's files.
+    Visit(oneshot::Sender<Job>),
     /// The pod is evicted.
     Evicted(Eviction),
     /// The node is shutting down.
@@ -145,6 +147,7 @@ pub fn spawn(context: Arc<Context>, init: WorkerInit, ended: mpsc::Sender<Worker
         running: JoinSet::new(),
         keys: HashMap::new(),
         terminating: CancellationToken::new(),
+        files: Arc::default(),
         probes: BTreeMap::new(),
         early_exits: BTreeSet::new(),
         ended: None,
@@ -195,6 +198,8 @@ struct Worker {
     keys: HashMap<Id, (String, AbortHandle)>,
     /// See [`Job::terminating`].
     terminating: CancellationToken,
+    /// See [`Job::files`].
+    files: Arc<RwLock<()>>,
     probes: BTreeMap<(String, Kind), Probing>,
     /// When a new pod was first seen, until it is reported as Running.
     pending_since: Option<std::time::Instant>,
@@ -357,6 +362,7 @@ impl Worker {
             round: self.state.round,
             holders: self.state.holders().cloned().collect(),
             terminating: self.terminating.clone(),
+            files: self.files.clone(),
             known: self.state.known_status().cloned(),
         }
     }
@@ -390,6 +396,7 @@ impl Worker {
             PodEvent::Relisted(sandboxes, containers) => self.on_relisted(sandboxes, containers),
             PodEvent::VolumesChanged => self.state.on_volumes_changed(now),
             PodEvent::Restart(id) => self.state.on_restart_request(&id),
+            PodEvent::Visit(reply) => drop(reply.send(self.job())),
             PodEvent::Evicted(eviction) => self.on_evicted(eviction, now),
             PodEvent::Shutdown { ending, grace_seconds, ended, reported } => {
                 self.state.on_shutdown(ending, grace_seconds, now);

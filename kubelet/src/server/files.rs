@@ -1,5 +1,6 @@
 //! `/files` and `/restart`: the routes of [`rkube_api::extensions::file_sync`].
 
+use super::archives;
 use super::handler::{Body, Query, Shared, json, text};
 use super::stream::{find, running};
 use crate::host::rooted::Handle;
@@ -37,6 +38,10 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
         (Method::POST, ["containers", namespace, pod, container]) => {
             sync(shared, namespace, pod, container, read(request).await?).await
         }
+        (Method::POST, ["containers", namespace, pod, container, "archive"]) => {
+            archives::container(shared, [namespace, pod, container], request).await
+        }
+        (Method::POST, ["volumes", name, "changes"]) => archives::changes(shared, name, request),
         _ => Err(text(StatusCode::NOT_FOUND, "404 page not found\n")),
     }
 }

@@ -5,6 +5,7 @@
 //! allows it. Nodes may send the standby copies of their volumes.
 
 mod access;
+mod archives;
 mod build;
 mod diagnostics;
 mod files;

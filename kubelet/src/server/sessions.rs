@@ -114,7 +114,7 @@ async fn check_run_is_ahead(
 }
 
 /// Switches protocols, and passes the client to `serve` once it has opened its streams.
-fn accept<F>(
+pub fn accept<F>(
     mut request: Request<Incoming>,
     serve: impl FnOnce(Client) -> F + Send + 'static,
 ) -> Handled

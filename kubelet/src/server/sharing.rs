@@ -4,7 +4,7 @@ use super::handler::{Body, Query, Shared, json, read_json, streamed, text, with_
 use crate::egress::Egress;
 use crate::images::pull::Images;
 use crate::images::sharing::{Error, Result};
-use crate::images::{credentials, push};
+use crate::images::{credentials, push, save};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use rkube_api::extensions::images::{Image, PushRequest, ResolveRequest, check_tag, is_digest};
@@ -33,6 +33,7 @@ async fn route(
         (Method::POST, ["resolve"]) => {
             Some(json(&resolve(images, None, read(request).await?).await?))
         }
+        (Method::POST, ["save"]) => Some(save(images, None, request).await?),
         (Method::POST, ["push"]) => {
             Some(json(&push(shared, read(request).await?, Egress::Node).await?))
         }
@@ -86,6 +87,16 @@ pub async fn resolve(
         config,
         shared: found.is_shared,
     }))
+}
+
+pub async fn save(
+    images: &Images,
+    namespace: Option<&str>,
+    request: Request<Incoming>,
+) -> Result<Response<Body>> {
+    let names: Vec<String> = read(request).await?;
+    let archive = save::archive(images, namespace, &names).await?;
+    Ok(with_type(StatusCode::OK, "application/x-tar", streamed(archive)))
 }
 
 pub async fn push(shared: &Shared, request: PushRequest, egress: Egress) -> Result<String> {

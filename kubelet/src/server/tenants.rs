@@ -45,6 +45,9 @@ async fn route(
             let request = sharing::read(request).await?;
             json(&sharing::resolve(images, Some(&tenant.namespace), request).await?)
         }
+        (Method::POST, ["images", "save"]) => {
+            sharing::save(images, Some(&tenant.namespace), request).await?
+        }
         (Method::GET, ["images", "shared", digest]) => {
             if !context.builds.tenants.has_built(tenant, digest) {
                 visible_image(shared, tenant, digest).await?;

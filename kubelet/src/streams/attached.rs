@@ -269,19 +269,18 @@ impl Run {
             self.main.remove_fifos();
             let relay = self.context.attached_runs.relays.lock().remove(&self.container_id);
             for client in relay.into_iter().flat_map(|relay| relay.clients) {
-                // As upstream, the end of an attachment has no exit code.
-                let exit = read.as_ref().map(|()| 0).map_err(|error| anyhow!("{error:#}"));
+                let exit = read.as_ref().copied().map_err(|error| anyhow!("{error:#}"));
                 let _ = client.send(Output::Exit(exit)).await;
             }
         });
     }
 
-    /// Returns once the container has exited, and all its output is logged and queued.
+    /// Returns the exit code once all its output is logged and queued.
     async fn read(
         &self,
         [stdout, stderr]: OutputFifos,
         queue: mpsc::UnboundedSender<Queued>,
-    ) -> Result<()> {
+    ) -> Result<u32> {
         let permits = Arc::new(Semaphore::new(MAX_QUEUED_CHUNKS));
         let log = fs::read_link(self.main.dir.join(LOG))?;
         let read = async |fifo: Option<OutputFifo>, stream, output: fn(Bytes) -> Output| {
@@ -302,25 +301,28 @@ impl Run {
             tokio::try_join!(stdout, read(stderr, "stderr", Output::Stderr)).map(drop)
         });
         let mut exit = std::pin::pin!(self.await_exit());
-        tokio::select! {
-            read = &mut reading => {
-                exit.await;
-                return read;
-            }
-            () = &mut exit => permits.close(),
-        }
+        let code = tokio::select! {
+            read = &mut reading => return read.and(exit.await),
+            code = &mut exit => code,
+        };
+        permits.close();
         match tokio::time::timeout(DRAIN_TIMEOUT, reading).await {
-            Ok(read) => read,
+            Ok(read) => read.and(code),
             Err(_) => bail!("the output did not end after the container had exited"),
         }
     }
 
-    async fn await_exit(&self) {
+    async fn await_exit(&self) -> Result<u32> {
         let mut delays = PollDelays::default();
-        while self.main.process.wait().await.is_err() {
+        loop {
+            if let Ok(code) = self.main.process.wait().await {
+                return Ok(code);
+            }
             match self.context.runtime.container_status(&self.container_id).await {
-                Ok(container) if container.state == ContainerState::Exited => return,
-                Err(error) if error.is_not_found() => return,
+                Ok(container) if container.state == ContainerState::Exited => {
+                    return Ok(container.exit_code.cast_unsigned());
+                }
+                Err(error) if error.is_not_found() => bail!("the container was removed"),
                 _ => delays.next().await,
             }
         }

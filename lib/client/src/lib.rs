@@ -18,10 +18,12 @@
 //!       extension: {servers: ["https://192.0.2.2:6443", "https://192.0.2.3:6443"]}
 //! ```
 
+mod body;
 mod clock;
 mod connect;
 pub mod token;
 
+pub use body::streamed_body;
 pub use connect::{Protocol, Route, connect, load};
 
 use http::{Method, Request, Response, StatusCode, Uri};

@@ -579,7 +579,15 @@ impl Runtime for Containerd {
     }
 
     async fn view_image(&self, image: &str, key: &str) -> Result<View> {
-        self.create_view(image, key).await
+        self.create_view(image, key, crate::views::Access::ReadOnly).await
+    }
+
+    async fn create_layer(&self, image: &str, key: &str) -> Result<View> {
+        self.create_view(image, key, crate::views::Access::Writable).await
+    }
+
+    async fn root_mount(&self, id: &str) -> Result<View> {
+        self.mount_of(id).await
     }
 
     async fn remove_view(&self, key: &str) -> Result<()> {

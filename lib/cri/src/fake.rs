@@ -566,6 +566,15 @@ impl Runtime for FakeRuntime {
         Ok(self.lock().script.view.clone())
     }
 
+    async fn create_layer(&self, image: &str, key: &str) -> Result<View> {
+        self.view_image(image, key).await
+    }
+
+    async fn root_mount(&self, _id: &str) -> Result<View> {
+        self.enter("Mounts", None).await?;
+        Ok(self.lock().script.view.clone())
+    }
+
     async fn remove_view(&self, key: &str) -> Result<()> {
         self.enter("Remove", Some(Call::RemoveView(key.to_owned()))).await
     }

@@ -7,6 +7,7 @@
 mod containerd;
 mod error;
 mod fake;
+pub mod layout;
 pub mod oci;
 mod socket;
 pub mod store;
@@ -122,6 +123,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// Makes the files of a present image available under the caller's key, until [`Runtime::remove_view`] is called.
     /// Returns the mount.
     async fn view_image(&self, image: &str, key: &str) -> Result<View>;
+    /// Like [`Runtime::view_image`], with a layer on top that [`Runtime::writable_layer`] finds under the key.
+    async fn create_layer(&self, image: &str, key: &str) -> Result<View>;
+    /// The mount of a container's root file system.
+    async fn root_mount(&self, id: &str) -> Result<View>;
     /// Releases an image view that is no longer mounted.
     async fn remove_view(&self, key: &str) -> Result<()>;
     /// The usage and mount point of the image filesystem.

@@ -7,7 +7,7 @@ use crate::containerd::{
 use crate::types::{Map, View};
 use crate::{Code, CriError, Result, Runtime};
 use rkube_proto::containerd::snapshots::{
-    Mount, MountsRequest, RemoveSnapshotRequest, ViewSnapshotRequest,
+    Mount, MountsRequest, PrepareSnapshotRequest, RemoveSnapshotRequest, ViewSnapshotRequest,
 };
 use serde_json::Value;
 
@@ -16,36 +16,51 @@ const DEFAULT_SNAPSHOTTER: &str = "overlayfs";
 /// This label protects a snapshot from containerd's garbage collection.
 const GC_ROOT_LABEL: &str = "containerd.io/gc.root";
 
+pub(crate) enum Access {
+    ReadOnly,
+    Writable,
+}
+
 impl Containerd {
-    /// Creates a view of an image's files, or returns the existing one.
-    pub(crate) async fn create_view(&self, image: &str, key: &str) -> Result<View> {
-        let chain = chain_id(&self.image_info(image).await?).ok_or_else(|| {
+    /// Creates a snapshot of an image's files, or returns the existing one.
+    pub(crate) async fn create_view(&self, image: &str, key: &str, access: Access) -> Result<View> {
+        let parent = chain_id(&self.image_info(image).await?).ok_or_else(|| {
             let text = "the container runtime does not report the image's layers";
             CriError::new("ImageStatus", image, Code::Other, text)
         })?;
         let snapshotter = self.snapshotter().await?;
-        let key = key.to_owned();
-        let message = ViewSnapshotRequest {
-            snapshotter: snapshotter.clone(),
-            key: key.clone(),
-            parent: chain,
-            labels: Map::from([(GC_ROOT_LABEL.to_owned(), "true".to_owned())]),
-        };
+        let labels = Map::from([(GC_ROOT_LABEL.to_owned(), "true".to_owned())]);
         let mut snapshots = self.snapshots.clone();
-        let mounts = match snapshots.view(in_namespace(message, CHANGE_TIMEOUT)).await {
-            Ok(made) => made.into_inner().mounts,
-            Err(status) if status.code() == tonic::Code::AlreadyExists => {
-                let message = MountsRequest { snapshotter, key };
-                let found = snapshots.mounts(in_namespace(message, QUERY_TIMEOUT)).await;
-                let found = found.map_err(|status| failed("Mounts", image, &status))?;
-                found.into_inner().mounts
+        let created = match access {
+            Access::ReadOnly => {
+                let message = ViewSnapshotRequest { snapshotter, key: key.into(), parent, labels };
+                snapshots.view(in_namespace(message, CHANGE_TIMEOUT)).await.map(drop)
             }
-            Err(status) => return Err(failed("View", image, &status)),
+            Access::Writable => {
+                let message =
+                    PrepareSnapshotRequest { snapshotter, key: key.into(), parent, labels };
+                snapshots.prepare(in_namespace(message, CHANGE_TIMEOUT)).await.map(drop)
+            }
         };
-        one(mounts).ok_or_else(|| {
+        match created {
+            Err(status) if status.code() != tonic::Code::AlreadyExists => {
+                Err(failed("View", image, &status))
+            }
+            _ => self.mount_of(key).await,
+        }
+    }
+
+    pub(crate) async fn mount_of(&self, key: &str) -> Result<View> {
+        one(self.mounts(key).await?).ok_or_else(|| {
             let text = "the runtime's snapshotter needs more than one mount";
-            CriError::new("View", image, Code::Other, text)
+            CriError::new("Mounts", key, Code::Other, text)
         })
+    }
+
+    async fn mounts(&self, key: &str) -> Result<Vec<Mount>> {
+        let message = MountsRequest { snapshotter: self.snapshotter().await?, key: key.to_owned() };
+        let found = self.snapshots.clone().mounts(in_namespace(message, QUERY_TIMEOUT)).await;
+        Ok(found.map_err(|status| failed("Mounts", key, &status))?.into_inner().mounts)
     }
 
     /// Removes the snapshot view with this key.
@@ -59,9 +74,7 @@ impl Containerd {
 
     /// The upper directory of a container's overlay, or else its whole snapshot. The snapshot's key is the ID.
     pub(crate) async fn upper_dir(&self, id: &str) -> Result<Option<std::path::PathBuf>> {
-        let message = MountsRequest { snapshotter: self.snapshotter().await?, key: id.to_owned() };
-        let found = self.snapshots.clone().mounts(in_namespace(message, QUERY_TIMEOUT)).await;
-        let mounts = found.map_err(|status| failed("Mounts", id, &status))?.into_inner().mounts;
+        let mounts = self.mounts(id).await?;
         let mut options = mounts.iter().flat_map(|mount| &mount.options);
         let upper = options.find_map(|option| option.strip_prefix("upperdir="));
         let native =

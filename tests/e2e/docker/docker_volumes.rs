@@ -141,7 +141,7 @@ fn uploaded_bind(cluster: &Cluster) {
     chown(project.path("site/sub/tool"), Some(1000), Some(1000)).unwrap();
     fs::set_permissions(project.path("site/sub/tool"), Permissions::from_mode(0o750)).unwrap();
     let messages = project.up();
-    assert!(messages.contains("not copied back"), "{messages}");
+    assert!(messages.contains("are copies on this cluster"), "{messages}");
     let script =
         "cat /tmp/starts; stat -c ' %u %a' /site/sub/tool /missing; tail -c +9999996 /site/large";
     assert_eq!(project.sh(script), "one 1000 750\n 0 755\n56789");

@@ -167,6 +167,7 @@ impl Shop<'_> {
         self.k(&["delete", "-f", MANIFEST]);
         let claims = self.cluster.get(&["-n", self.ns, "pvc"], "{.items[*].status.phase}");
         assert_eq!(claims, "Bound Bound");
+        let names = self.cluster.get(&["-n", self.ns, "pvc"], "{.items[*].spec.volumeName}");
         self.k(&["delete", "pvc", "--all"]);
         let ours = format!("{{.items[?(@.spec.claimRef.namespace=='{}')].metadata.name}}", self.ns);
         eventually("the volumes are gone", 60, || {
@@ -178,7 +179,7 @@ impl Shop<'_> {
             let left = std::fs::read_dir(volumes).into_iter().flatten().flatten();
             let left: Vec<_> = left
                 .map(|entry| entry.file_name())
-                .filter(|name| !name.to_string_lossy().starts_with('.'))
+                .filter(|name| names.split(' ').any(|ours| name.to_string_lossy().contains(ours)))
                 .collect();
             assert!(left.is_empty(), "left on {node}: {left:?}");
         }

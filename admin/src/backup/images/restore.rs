@@ -8,20 +8,18 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use http_body_util::StreamBody;
 use kube::Client;
 use kube::client::Body;
 use rkube_api::extensions::images::{Loaded, copy_name, copy_path};
 use rkube_api::uri::escape;
+use rkube_cri::layout;
 use rkube_cri::oci::Descriptor;
 use rkube_wire::backups::RestoredImage;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
-const TAR_BLOCK_BYTES: u64 = 512;
 
 /// A store, and the names in it.
 struct Source {
@@ -78,7 +76,7 @@ async fn load(
     let recorded = read_failure.clone();
     let content = archive(store.clone(), &blobs)?
         .inspect_err(move |error| _ = recorded.set(rkube_client::chain(&**error)));
-    let request = http::Request::post(path).body(streamed(content.boxed()).await?)?;
+    let request = http::Request::post(path).body(rkube_client::streamed_body(content).await?)?;
     let upload = async { anyhow::Ok(client::send(client, request).await?.collect_bytes().await?) };
     let response = upload.await;
     if let Some(failure) = read_failure.get() {
@@ -104,72 +102,21 @@ async fn confirms_copy(client: &Client, node: &str, image: &Image) -> Result<boo
     Ok(matches!(response, Ok(Ok(_))))
 }
 
-/// A piece of an archive.
-enum Piece {
-    Literal(Vec<u8>),
-    /// The name of a file in the store.
-    Part(String),
-}
-
 /// An OCI image layout in a tar archive. The first blob is the image's manifest or index.
 pub(super) fn archive(
     store: Arc<ImageStore>,
     blobs: &[Descriptor],
 ) -> Result<BoxStream<'static, Result<Bytes>>> {
     let document = blobs.first().context("the backup lists no blobs for it")?;
-    let mut reference = json!(document);
-    reference["annotations"] = json!({"io.containerd.image.name": copy_name(&document.digest)});
-    let mut pieces = Vec::new();
-    for (path, value) in [
-        ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
-        ("index.json", json!({"schemaVersion": 2, "manifests": [reference]})),
-    ] {
-        let content = serde_json::to_vec(&value)?;
-        pieces.extend(tar_entry(path, content.len() as u64, vec![Piece::Literal(content)])?);
-    }
-    for blob in blobs {
-        let path = format!("blobs/{}", blob.digest.replace(':', "/"));
-        let parts = store.part_names(blob).into_iter().map(Piece::Part).collect();
-        pieces.extend(tar_entry(&path, blob.size, parts)?);
-    }
-    pieces.push(zeros(2 * TAR_BLOCK_BYTES)?);
-
-    let read = move |piece| {
+    let index = vec![layout::named(document, &copy_name(&document.digest))];
+    let read_blob = |blob: &Descriptor| {
+        let parts = stream::iter(store.part_names(blob));
         let store = store.clone();
-        async move {
-            match piece {
-                Piece::Literal(content) => Ok(content.into()),
-                Piece::Part(name) => store.read(&name).await.map(Bytes::from),
-            }
-        }
+        let read_part = move |name: String| {
+            let store = store.clone();
+            async move { store.read(&name).await.map(Bytes::from) }
+        };
+        parts.then(read_part).boxed()
     };
-    Ok(stream::iter(pieces).then(read).boxed())
-}
-
-fn tar_entry(path: &str, size: u64, content: Vec<Piece>) -> Result<Vec<Piece>> {
-    let mut header = tar::Header::new_gnu();
-    header.set_path(path)?;
-    header.set_entry_type(tar::EntryType::Regular);
-    header.set_mode(0o644);
-    header.set_size(size);
-    header.set_cksum();
-    let mut pieces = vec![Piece::Literal(header.as_bytes().into())];
-    pieces.extend(content);
-    pieces.push(zeros(size.next_multiple_of(TAR_BLOCK_BYTES) - size)?);
-    Ok(pieces)
-}
-
-fn zeros(count: u64) -> Result<Piece> {
-    Ok(Piece::Literal(vec![0; count.try_into()?]))
-}
-
-/// An image may be larger than the memory. kube has no public constructor for a streamed body, but its client converts the
-/// body of any service's response.
-async fn streamed(content: BoxStream<'static, Result<Bytes>>) -> Result<Body> {
-    let mut body = Some(StreamBody::new(content.map_ok(http_body::Frame::data)));
-    let service = tower::service_fn(move |_| {
-        std::future::ready(body.take().map(http::Response::new).context("the body was taken"))
-    });
-    let response = Client::new(service, "").send(http::Request::new(Body::empty())).await?;
-    Ok(response.into_body())
+    Ok(layout::archive(index, Vec::new(), blobs, read_blob)?)
 }

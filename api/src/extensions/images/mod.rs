@@ -8,6 +8,7 @@
 //! | --- | --- | --- |
 //! | `POST /images?share=true` | an archive | [`Loaded`] |
 //! | `POST /images/resolve` | [`ResolveRequest`] | [`Image`], or `null` |
+//! | `POST /images/save` | a list of names | an archive for `docker load` |
 //! | `POST /images/push` | [`PushRequest`] | the digest in the registry |
 //! | `POST /images/login` | [`LoginRequest`] | empty, if the registry accepts the credentials |
 //! | `DELETE /images/tags?name=NAME` | none | empty, once the node has deleted that one name |

@@ -6,16 +6,18 @@ use crate::admission::enforced_violation;
 use crate::authz::Attributes;
 use crate::context::Cx;
 use crate::http::body::{Body, RequestBody};
-use crate::http::forward::{reject_redirect, stream_response};
+use crate::http::forward::{reject_redirect, stream_response, switch};
 use crate::http::query::Query;
 use crate::http::request_info;
 use crate::rest::connect;
 use http::{HeaderMap, Method, Request, Response, StatusCode, header};
+use hyper::upgrade::OnUpgrade;
 use jiff::Timestamp;
 use rkube_api::object::{self, text};
 use rkube_api::uri::escape;
 use rkube_api::{ApiError, Reason, kinds};
 use rkube_store::Key;
+use rkube_streaming::session::STREAM_PROTOCOL;
 
 pub async fn forward(
     tenant: &Tenant<'_>,
@@ -41,8 +43,14 @@ pub async fn forward(
     let mut target = if is_scoped { prefix(tenant) } else { String::new() };
     target.extend(path.iter().map(|segment| format!("/{}", escape(segment))));
     target.extend(request.uri().query().map(|query| format!("?{query}")));
-    let response =
-        send(tenant, node, request.method().clone(), &target, request.into_body()).await?;
+    let (mut head, body) = request.into_parts();
+    let mut forwarded = Request::builder().method(head.method).uri(target);
+    for name in [header::CONNECTION, header::UPGRADE, STREAM_PROTOCOL] {
+        if let Some(value) = head.headers.get(&name) {
+            forwarded = forwarded.header(name, value);
+        }
+    }
+    let response = exchange(tenant, node, forwarded, body, head.extensions.remove()).await?;
     // The agent reports a missing image or pod with another status.
     if is_scoped && response.status() == StatusCode::NOT_FOUND {
         let why = format!(
@@ -67,15 +75,27 @@ pub async fn send(
     target: &str,
     body: RequestBody,
 ) -> Result<Response<Body>, ApiError> {
+    exchange(tenant, node, Request::builder().method(method).uri(target), body, None).await
+}
+
+async fn exchange(
+    tenant: &Tenant<'_>,
+    node: &str,
+    request: http::request::Builder,
+    body: RequestBody,
+    on_upgrade: Option<OnUpgrade>,
+) -> Result<Response<Body>, ApiError> {
     let unreachable = |why: anyhow::Error| {
         ApiError::new(Reason::ServiceUnavailable, format!("failed to reach node {node}: {why:#}"))
     };
     let kubelet = tenant.api.kubelets.find(node)?;
-    let request = Request::builder().method(method).uri(target);
     let request = request.header(header::HOST, kubelet.address.to_string()).body(body);
     let request = request.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let mut sender = tenant.api.kubelets.connect(&kubelet).await.map_err(unreachable)?;
     let response = sender.send_request(request).await.map_err(|error| unreachable(error.into()))?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        return switch(&tenant.api.stopping, on_upgrade, response);
+    }
     Ok(reject_redirect(&response).unwrap_or_else(|| stream_response(response, sender)))
 }
 

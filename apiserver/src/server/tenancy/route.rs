@@ -53,7 +53,7 @@ fn subject<'a>(method: &str, namespace: &str, path: &[&'a str]) -> Option<Subjec
     };
     match (method, path) {
         ("GET", ["livez"]) => Some(Subject::Agent),
-        ("POST", ["build", "files" | "export"] | ["images", "resolve"])
+        ("POST", ["build", "files" | "export"] | ["images", "resolve" | "save"])
         | ("GET", ["images"])
         | ("GET" | "DELETE", ["build", "cache"])
         | ("GET" | "PUT", ["images", "shared", _]) => Some(Subject::Images),
@@ -63,8 +63,12 @@ fn subject<'a>(method: &str, namespace: &str, path: &[&'a str]) -> Option<Subjec
         ("GET", ["processes", named, pod, name]) => container(named, *pod, *name, "top"),
         ("POST", ["processes", named, pod, name, "signal"]) => container(named, pod, name, "kill"),
         ("POST", ["files", "containers", named, pod, name]) => container(named, pod, name, "sync"),
+        ("POST", ["files", "containers", named, pod, name, "archive"]) => {
+            container(named, pod, name, "cp")
+        }
         ("POST", ["restart", named, pod, name]) => container(named, pod, name, "restart"),
-        ("GET" | "POST", ["files", "volumes", volume]) => Some(Subject::Volume(volume)),
+        ("GET" | "POST", ["files", "volumes", volume])
+        | ("POST", ["files", "volumes", volume, "changes"]) => Some(Subject::Volume(volume)),
         _ => None,
     }
 }
@@ -99,6 +103,7 @@ mod tests {
             "GET processes/other/p/c",
             "POST processes/other/p/c/signal",
             "POST files/containers/other/p/c",
+            "POST files/containers/other/p/c/archive",
             "POST restart/other/p/c",
         ] {
             assert!(!is_served(request), "{request}");

@@ -10,16 +10,21 @@
 //! Each change carries the manifest's entry for its path. The node uses it to detect and keep a container's version.
 
 use super::claims;
-use crate::file_sync::scan::{Scan, Visit, join, local_path};
+use crate::file_sync::scan::{Scan, Visit, entry_at, join, local_path};
 use crate::file_sync::{self, Route, Transfer};
 use http::Method;
 use rkube_api::claims::{LOCAL_PROVISIONER, PROVISIONER, SELECTED_NODE};
-use rkube_api::extensions::file_sync::{Change, Entry, Kind, Manifest, Outcome, UploadedEntry};
+use rkube_api::extensions::file_sync::{
+    CHANGES, Change, Entry, Kind, Manifest, Outcome, UploadedEntry,
+};
 use rkube_api::object::text;
 use rkube_compose_planner::Upload;
+use rkube_kubectl_core::client::query;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
-use std::path::PathBuf;
+use rkube_kubectl_core::transfer::{self, Unpacker};
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
 /// The maximum number of paths in each kind of warning.
 const MAX_WARNINGS: usize = 10;
@@ -97,6 +102,45 @@ impl Uploader {
             ctx.io.note(format!("Uploaded {:?} ({sent} {noun})", self.source));
         }
         Ok(sent > 0)
+    }
+
+    /// Copies back what containers have written since a time of the node's clock.
+    ///
+    /// # Errors
+    /// A file has also changed locally. It is kept, and the others are copied.
+    pub async fn download_changes(self, ctx: &Context, since: &str) -> Result<()> {
+        let Uploader { source, base, route, records } = self;
+        let route =
+            route.join("changes").path() + &query(&[("path", base), ("since", since.into())]);
+        let root = if source.try_exists()? { source.canonicalize()? } else { source.clone() };
+        let unpack = move |archive: &mut dyn Read| {
+            let is_unchanged = |relative: &Path| {
+                let path = relative.to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
+                let current = entry_at(&local_path(&root, &path), false)?;
+                Ok(records.get(&path).is_some_and(|record| record.entry.kind == current.kind))
+            };
+            Unpacker::new(Path::new(CHANGES), &is_unchanged).run(archive, |_| Ok(root.clone()))
+        };
+        let failed =
+            |cause: String| Error::msg(format!("failed to copy back to {source:?}: {cause}"));
+        let unpacked = transfer::receive(ctx, &route, unpack).await;
+        let unpacked = unpacked.map_err(|error| failed(error.unprefixed()))?;
+        if unpacked.count > 0 {
+            let noun = if unpacked.count == 1 { "change" } else { "changes" };
+            ctx.io.note(format!("Downloaded {source:?} ({} {noun})", unpacked.count));
+        }
+        if unpacked.kept.is_empty() {
+            return Ok(());
+        }
+        warn(
+            ctx,
+            "keeping the local version of",
+            unpacked.kept.iter().map(|path| format!("{path:?}")).collect(),
+        );
+        Err(failed(
+            "files have changed both here and in the container, whose versions stay in the upload"
+                .into(),
+        ))
     }
 
     fn local(&self, path: &str) -> PathBuf {

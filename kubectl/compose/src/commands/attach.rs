@@ -7,6 +7,7 @@ use rkube_api::extensions::attached_run::{AttachedRun, RUN_PARAMETER};
 use rkube_api::kinds;
 use rkube_api::object::typed::is_node_ready;
 use rkube_api::release::{self, Release};
+use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::platform;
 use rkube_kubectl_core::stream::{self, Process, Streams};
@@ -38,4 +39,16 @@ pub async fn connect(
         let _ = sizes.send(size).await;
     }
     Ok(process)
+}
+
+/// Copies the streams until the container has exited, and returns the exit code that the node has sent.
+pub async fn join(ctx: &Context, process: Process, streams: &Streams) -> Result<u8> {
+    match stream::join(ctx, process, &Streams { quiet: true, ..streams.clone() }).await {
+        Err(Error::Exit(code)) => Ok(code),
+        joined => joined.map(|()| 0),
+    }
+}
+
+pub fn outcome(exit_code: u8) -> Result<()> {
+    if exit_code == 0 { Ok(()) } else { Err(Error::Exit(exit_code)) }
 }

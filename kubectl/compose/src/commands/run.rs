@@ -3,18 +3,18 @@
 use super::exec::{streams, variables};
 use super::{attach, up};
 use crate::args::{ProjectFlags, RunArgs, WaitFlags};
+use crate::binds::RunUploads;
 use crate::conditions::Goal;
 use crate::names::random_id;
 use crate::ports;
 use crate::project::{self, Checked};
 use crate::rollout::{Request, Rollout};
 use crate::session::Session;
-use crate::state::{
-    OwnedWorkload, Workload, container_status, is_scheduled, is_terminal, last_exit,
-};
+use crate::state::{OwnedWorkload, Workload, is_scheduled, is_terminal};
 use crate::wait::wait;
 use rkube_api::extensions::attached_run::ATTACHED_RUN;
 use rkube_api::extensions::kept::Rest;
+use rkube_api::extensions::temporary::TEMPORARY;
 use rkube_api::kinds;
 use rkube_api::object::{name, text, uid};
 
@@ -23,7 +23,7 @@ use rkube_compose_planner::model::{MountKind, Service};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, INTERRUPTED, Result};
 use rkube_kubectl_core::platform::interrupted;
-use rkube_kubectl_core::stream::{self, Streams};
+use rkube_kubectl_core::stream::Streams;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,11 +33,6 @@ const ID_DIGITS: usize = 8;
 pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<()> {
     if args.service_ports && !args.publish.is_empty() {
         return Err(Error::msg("--service-ports cannot be combined with --publish"));
-    }
-    if args.rm && args.process.detach {
-        return Err(Error::msg(
-            "--rm cannot be combined with --detach; `compose down` removes the container",
-        ));
     }
     if args.images.build && args.images.no_build {
         return Err(Error::msg("--no-build cannot be combined with --build"));
@@ -70,7 +65,9 @@ pub async fn run(ctx: &Context, flags: &ProjectFlags, args: &RunArgs) -> Result<
     rollout.lifecycle().await_dependencies(pod, &rollout.planned.workloads).await?;
 
     let streams = Streams { container: pod.owner().container.clone(), ..streams };
-    let mut run = Run { session: &session, rollout: &rollout, pod: None, owned: Vec::new() };
+    let uploads = RunUploads::of(&rollout, pod.value());
+    let mut run =
+        Run { session: &session, rollout: &rollout, pod: None, owned: Vec::new(), uploads };
     let result = tokio::select! {
         result = run.execute(pod, owned, args, &streams) => Some(result),
         () = interrupted() => None,
@@ -149,6 +146,7 @@ struct Run<'a> {
     rollout: &'a Rollout<'a>,
     pod: Option<OwnedWorkload>,
     owned: Vec<Value>,
+    uploads: RunUploads,
 }
 
 impl Run<'_> {
@@ -171,6 +169,9 @@ impl Run<'_> {
             object["metadata"]["annotations"][ATTACHED_RUN] =
                 attach::run_of(streams, 0).encode().into();
         }
+        if args.rm {
+            object["metadata"]["annotations"][TEMPORARY] = "true".into();
+        }
         let pod = Workload::new(session.create(&object).await?).map_err(Error::msg)?;
         self.pod = Some(pod.clone());
         let connection = async {
@@ -184,21 +185,17 @@ impl Run<'_> {
         };
         let (process, (), ()) =
             tokio::try_join!(connection, self.adopt_owned(&pod), self.await_start(&pod))?;
+        let started =
+            tracker.read(|snapshot| snapshot.pod(uid(pod.value())).cloned())?.unwrap_or_default();
         ports::report(session, tracker, std::slice::from_ref(&pod)).await?;
         let Some(process) = process else {
             session.ctx.io.line(pod.name());
             return Ok(());
         };
-        stream::join(session.ctx, process, streams).await?;
+        let code = attach::join(session.ctx, process, streams).await?;
         tracker.wait_for(|snapshot| snapshot.pod(uid(pod.value())).is_none_or(is_terminal)).await?;
-        match self.exit(&pod)?["exitCode"].as_i64() {
-            Some(0) => Ok(()),
-            Some(code) => Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
-            None => Err(Error::msg(format!(
-                "the pod {} was deleted before its exit code was known",
-                pod.name()
-            ))),
-        }
+        self.uploads.copy_back(session, tracker, &started).await?;
+        attach::outcome(code)
     }
 
     /// The garbage collector then cleans up if this process does not.
@@ -216,14 +213,6 @@ impl Run<'_> {
         wait(self.session, tracker, pod, &pod.owner().name, Goal::Started).await
     }
 
-    /// The record of the container's exit; null if there is none.
-    fn exit(&self, pod: &OwnedWorkload) -> Result<Value> {
-        self.rollout.tracker.read(|snapshot| {
-            let live = snapshot.pod(uid(pod.value())).unwrap_or(&Value::Null);
-            last_exit(container_status(live, &pod.owner().container)).clone()
-        })
-    }
-
     /// Deletes the pod if `--rm` requests that or it never started, and frees what only a running pod needs.
     async fn clean_up(&self, args: &RunArgs) -> Result<()> {
         if let Some(pod) = &self.pod {
@@ -233,8 +222,10 @@ impl Run<'_> {
                 Rest::of_pod(&live).is_some() || matches!(phase, "Succeeded" | "Failed");
             let is_running = !has_exited && phase == "Running";
             let has_started = has_exited || is_running;
-            if args.rm || !has_started {
+            let is_removed = args.rm && !args.process.detach;
+            if is_removed || !has_started {
                 self.rollout.lifecycle().remove(pod).await?;
+                self.uploads.delete(self.session, &self.rollout.tracker).await?;
             } else if is_running {
                 return Ok(());
             }

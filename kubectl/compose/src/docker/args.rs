@@ -17,7 +17,7 @@ pub enum DockerVerb {
     Logs(LogsArgs),
     /// Execute a command in a running container
     Exec(ExecArgs),
-    /// Copy files and directories to and from a running container
+    /// Copy files and directories to and from a container
     Cp(CpArgs),
     /// Start stopped containers
     Start(StartArgs),
@@ -35,13 +35,17 @@ pub enum DockerVerb {
     ToCompose,
     /// List images
     Images(ImagesArgs),
-    /// Manage images; ls, rm, build, pull, push and tag work too
+    /// Manage images; ls, rm, build, pull, push, load, save and tag work too
     #[command(subcommand)]
     Image(ImageVerb),
     /// Download an image from its registry
     Pull(TransferArgs),
     /// Upload a built or tagged image to its registry
     Push(TransferArgs),
+    /// Load images from an archive
+    Load(LoadArgs),
+    /// Write images to an archive
+    Save(SaveArgs),
     /// Give an image a further name
     Tag(TagArgs),
     /// Remove images
@@ -174,11 +178,34 @@ pub struct ExecArgs {
 pub struct CpArgs {
     /// Local path, or CONTAINER:PATH; a directory that ends in `/.` stands for its contents
     pub source: String,
-    /// Local path, or CONTAINER:PATH
+    /// Local path, or CONTAINER:PATH; `-` on either side is a tar archive on stdin or stdout
     pub destination: String,
+    /// If the source is a symbolic link, copy its target
+    #[arg(long, short = 'L')]
+    pub follow_link: bool,
     /// Accepted for compatibility with Docker: there is no progress output
     #[arg(long, short = 'q', hide = true)]
     quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct LoadArgs {
+    /// Read this tar archive, which may be gzipped, instead of stdin
+    #[arg(long, short = 'i', value_name = "FILE")]
+    pub input: Option<PathBuf>,
+    /// Accepted for compatibility with Docker: there is no progress output
+    #[arg(long, short = 'q', hide = true)]
+    quiet: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct SaveArgs {
+    /// Names or IDs of the images
+    #[arg(value_name = "IMAGE", required = true)]
+    pub images: Vec<String>,
+    /// Write to this file instead of stdout
+    #[arg(long, short = 'o', value_name = "FILE")]
+    pub output: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -7,8 +7,8 @@
 //!
 //! # Assumptions
 //!
-//! No component removes a container of `run --rm`. The attached command does, and otherwise the next command that finds
-//! the container exited.
+//! The cluster removes a container of `run --rm` [some seconds](super::temporary) after its exit. The commands do so at
+//! once, so that its name and ports are free for the next container.
 
 use super::args::Selection;
 use super::definition::Definition;
@@ -21,16 +21,12 @@ use crate::project::Deployed;
 use crate::rollout::decide::{reference, references};
 use crate::session::label;
 use crate::state::{Container, OwnedWorkload, Snapshot, State};
-use jiff::{SignedDuration, Timestamp};
 use rkube_api::kinds;
 use rkube_api::object::{fields, list, text};
 use rkube_compose_planner::labels;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How long other commands leave an exited container of `run --rm` to the command that is attached to it.
-const ATTACHED_REMOVAL_DELAY: SignedDuration = SignedDuration::from_secs(60);
 
 /// A container of `docker run`.
 #[derive(Clone, Debug)]
@@ -214,8 +210,7 @@ impl<'a> Containers<'a> {
         let ctx = self.deployed.session.ctx;
         let mut expired = Vec::new();
         for known in &self.known {
-            if self
-                .examine(known, |container| is_expired(&known.definition, container, ctx.now()))?
+            if self.examine(known, |container| is_expired(&known.definition, container))?
                 == Some(true)
             {
                 expired.push(known.clone());
@@ -240,13 +235,11 @@ impl<'a> Containers<'a> {
     }
 }
 
-fn is_expired(definition: &Definition, container: &Container<'_>, now: Timestamp) -> bool {
-    if !definition.is_temporary || !matches!(container.state(), State::Exited(_)) {
-        return false;
-    }
-    let finished: Timestamp =
-        text(&container.exit()["finishedAt"]).parse().unwrap_or(definition.created);
-    definition.is_detached || now.duration_since(finished) >= ATTACHED_REMOVAL_DELAY
+/// An attached container is left to its command.
+fn is_expired(definition: &Definition, container: &Container<'_>) -> bool {
+    definition.is_temporary
+        && definition.is_detached
+        && matches!(container.state(), State::Exited(_))
 }
 
 pub fn no_such_container(typed: &str) -> Error {

@@ -71,16 +71,13 @@ pub async fn cp(host: &Host, args: &CpArgs) -> Result<()> {
     let host = &host_of(host, remote.map_or("", |(typed, _)| typed)).await?;
     let containers = Containers::current(host).await?;
     let with_name = |text: &str| match commands::cp::remote(text) {
-        Some((typed, path)) => {
-            let known = containers.get(typed)?;
-            require_running(&containers, known)?;
-            Ok::<_, Error>(format!("{}:{path}", known.name()))
-        }
+        Some((typed, path)) => Ok::<_, Error>(format!("{}:{path}", containers.get(typed)?.name())),
         None => Ok(text.to_owned()),
     };
     let args = compose::CpArgs {
         source: with_name(&args.source)?,
         destination: with_name(&args.destination)?,
+        follow_link: args.follow_link,
         index: None,
     };
     commands::cp::copy(&containers.deployed, &args).await

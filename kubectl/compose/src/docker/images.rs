@@ -40,7 +40,7 @@ struct Row {
 }
 
 /// A qualified name as Docker shows it: without the registry and the namespace that are its defaults.
-fn familiar(name: &str) -> &str {
+pub fn familiar(name: &str) -> &str {
     let Some(path) = name.strip_prefix("docker.io/") else { return name };
     path.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(path)
 }

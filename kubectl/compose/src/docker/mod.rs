@@ -5,6 +5,7 @@
 //! the [`definition`] of its service. [`volumes`] and [`networks`] exist apart from the containers that use them. A
 //! container whose volumes are in another namespace runs there, as one of the [`guests`].
 
+mod archives;
 mod args;
 mod containers;
 mod control;
@@ -23,6 +24,7 @@ mod output;
 mod ps;
 mod run;
 mod start;
+mod temporary;
 #[cfg(test)]
 mod tests;
 mod translate;
@@ -73,6 +75,8 @@ pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
         DockerVerb::Image(ImageVerb::Inspect(args)) => images::inspect(ctx, args).await,
         DockerVerb::Pull(args) => images::pull(ctx, args).await,
         DockerVerb::Push(args) => images::push(ctx, args).await,
+        DockerVerb::Load(args) => archives::load(ctx, args).await,
+        DockerVerb::Save(args) => archives::save(ctx, args).await,
         DockerVerb::Tag(args) => images::tag(ctx, args).await,
         DockerVerb::Rmi(args) => images::remove(&host().await?, args).await,
         DockerVerb::Login(args) => login::login(ctx, args).await,

@@ -9,11 +9,12 @@ use super::loader::Loader;
 use super::output::exit_with;
 use super::start::{self, DOCKER_FAILED};
 use super::translate::{Directories, add_mounts, push, translate};
-use super::{images, networks, volumes};
+use super::{images, networks, temporary, volumes};
 use crate::args::{ImageFlags, Pull, WaitFlags};
+use crate::binds::RunUploads;
 use crate::names::check_name;
 use crate::names::{random_id, random_name};
-use crate::project::Checked;
+use crate::project::{Checked, Deployed};
 use crate::rollout::decide::Action;
 use crate::rollout::{Request, Rollout, locate_binds};
 use rkube_api::object::{fields, list, text};
@@ -41,19 +42,24 @@ async fn create_and_start(home: &Host, args: &RunArgs) -> Result<()> {
     if let Some(path) = &args.cidfile {
         write_id(path, &planned.definition.id)?;
     }
-    create(host, &planned).await?;
+    let mut uploads = create(host, &planned).await?;
     let containers = Containers::read(host).await?;
     let known = containers.get(&planned.definition.id)?;
     let outcome = if args.detach {
         start::detached(&containers, std::slice::from_ref(known)).await
     } else {
-        start::attached(&containers, known, args.flags.has("interactive")).await
+        start::attached(&containers, known, args.flags.has("interactive"), &mut uploads).await
     };
     if outcome.is_ok() && args.detach {
         host.ctx.io.line(&planned.definition.id);
         return Ok(());
     }
-    start::finish(&containers, known, outcome).await
+    let outcome = start::finish(&containers, known, outcome).await;
+    if args.rm {
+        let Deployed { session, tracker, .. } = &containers.deployed;
+        return outcome.and(uploads.delete(session, tracker).await);
+    }
+    outcome
 }
 
 fn check_flags(ctx: &Context, args: &RunArgs) -> Result<()> {
@@ -215,7 +221,7 @@ fn with_existing(containers: &Containers<'_>, new: &Fragment, name: &str) -> Val
 }
 
 /// Creates the container without starting it, or leaves nothing.
-async fn create(host: &Host, planned: &Planned) -> Result<()> {
+async fn create(host: &Host, planned: &Planned) -> Result<RunUploads> {
     let Planned { name, definition, checked } = planned;
     let session = host.session().await?;
     let request = Request {
@@ -236,8 +242,18 @@ async fn create(host: &Host, planned: &Planned) -> Result<()> {
     if let Some(home) = &host.home {
         step.workload.object["metadata"]["labels"][HOME] = json!(home);
     }
+    if definition.is_temporary {
+        temporary::mark(&mut step.workload);
+    }
     let created = Known { workload: step.workload.clone(), definition: definition.clone() };
-    if let Err(error) = rollout.execute(WaitFlags::default()).await {
+    let executed = async {
+        rollout.execute(WaitFlags::default()).await?;
+        if definition.is_temporary {
+            temporary::adopt_objects(&session, &rollout.tracker, &created.workload).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    if let Err(error) = executed.await {
         if let Err(failure) = undo(host, &created).await {
             host.ctx
                 .io
@@ -245,7 +261,7 @@ async fn create(host: &Host, planned: &Planned) -> Result<()> {
         }
         return Err(error);
     }
-    Ok(())
+    Ok(RunUploads::of(&rollout, created.workload.value()))
 }
 
 /// Removes a container whose creation has failed, unless the name belongs to that of a concurrent command.

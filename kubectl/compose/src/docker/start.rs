@@ -6,6 +6,7 @@ use super::guests::{for_each_host, host_of};
 use super::host::Host;
 use super::output::exit_with;
 use crate::args::WaitFlags;
+use crate::binds::RunUploads;
 use crate::commands::{attach, control, up};
 use crate::lifecycle::Lifecycle;
 use crate::ports;
@@ -40,7 +41,7 @@ pub async fn start(host: &Host, args: &StartArgs) -> Result<()> {
     let known = containers.get(typed)?;
     let stdin = args.interactive && known.definition.compose.service["stdin_open"] == true;
     check_terminal(&host.ctx, stdin, has_terminal(known))?;
-    let outcome = attached(&containers, known, stdin).await;
+    let outcome = attached(&containers, known, stdin, &mut RunUploads::default()).await;
     finish(&containers, known, outcome).await
 }
 
@@ -157,7 +158,12 @@ async fn connect_to_next_run(
 }
 
 /// Starts a container, and copies its streams until it exits. The error has its exit code. An interrupt stops it.
-pub async fn attached(containers: &Containers<'_>, known: &Known, stdin: bool) -> Result<()> {
+pub async fn attached(
+    containers: &Containers<'_>,
+    known: &Known,
+    stdin: bool,
+    uploads: &mut RunUploads,
+) -> Result<()> {
     let Deployed { session, tracker, .. } = &containers.deployed;
     let stop_on_interrupt = async {
         interrupted().await;
@@ -166,12 +172,17 @@ pub async fn attached(containers: &Containers<'_>, known: &Known, stdin: bool) -
         std::future::pending::<Result<Infallible>>().await
     };
     tokio::select! {
-        result = start_and_copy(containers, known, stdin) => result,
+        result = start_and_copy(containers, known, stdin, uploads) => result,
         Err(error) = stop_on_interrupt => Err(error),
     }
 }
 
-async fn start_and_copy(containers: &Containers<'_>, known: &Known, stdin: bool) -> Result<()> {
+async fn start_and_copy(
+    containers: &Containers<'_>,
+    known: &Known,
+    stdin: bool,
+    uploads: &mut RunUploads,
+) -> Result<()> {
     let Deployed { session, tracker, .. } = &containers.deployed;
     let was_running =
         containers.examine(known, |container| container.state())? == Some(State::Running);
@@ -187,17 +198,20 @@ async fn start_and_copy(containers: &Containers<'_>, known: &Known, stdin: bool)
         launch(containers, std::slice::from_ref(known)).await?;
         process
     };
-    let copy = stream::join(session.ctx, process, &streams);
+    let started = containers.examine(known, |container| container.pod.cloned())?.flatten();
+    let copy = attach::join(session.ctx, process, &streams);
     // The exit is awaited meanwhile, because another command may remove the container right after it.
     let exit = tracker.until(|snapshot| match known.find_in(snapshot) {
         Some(container) => exit_of_run(&container, was_running),
         None => Some(None),
     });
-    match tokio::try_join!(copy, exit)? {
-        ((), Some(0)) => Ok(()),
-        ((), Some(code)) => Err(Error::Exit(u8::try_from(code).unwrap_or(1))),
-        ((), None) => Err(exit_unknown(known)),
-    }
+    let code = match tokio::try_join!(copy, exit)? {
+        (sent, _) if !was_running => sent,
+        // The runtime sends no exit code to a client that has attached later.
+        (_, reported) => u8::try_from(reported.ok_or_else(|| exit_unknown(known))?).unwrap_or(1),
+    };
+    uploads.copy_back(session, tracker, &started.unwrap_or_default()).await?;
+    attach::outcome(code)
 }
 
 /// `None` while the run continues, and then its exit code if that is known.

@@ -57,6 +57,10 @@ impl Route {
         self.scope.node_path(&self.node, &self.route)
     }
 
+    pub fn join(self, segment: &str) -> Self {
+        Self { route: format!("{}/{}", self.route, escape(segment)), ..self }
+    }
+
     pub fn with_query(self, name: &str, value: &str) -> Self {
         Self {
             route: self.route + &rkube_kubectl_core::client::query(&[(name, value.to_owned())]),

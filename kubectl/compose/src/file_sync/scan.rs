@@ -152,7 +152,7 @@ fn has_only_directories_above(source: &Path, scope: &str) -> io::Result<bool> {
     Ok(true)
 }
 
-fn entry_at(path: &Path, follows: bool) -> io::Result<Entry> {
+pub fn entry_at(path: &Path, follows: bool) -> io::Result<Entry> {
     let metadata = if follows { fs::metadata(path)? } else { fs::symlink_metadata(path)? };
     let kind = if metadata.is_dir() {
         Kind::Directory

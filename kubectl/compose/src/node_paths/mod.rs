@@ -32,6 +32,7 @@ use choice::{Choice, Facts};
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use rkube_api::claims::SELECTED_NODE;
 use rkube_api::object::{claims_of, find_annotation, name};
+use rkube_api::release::{self, Release};
 use rkube_compose_planner::{Binds, Model, PathGroup, Upload, paths_overlap};
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::scope::Scope;
@@ -275,6 +276,20 @@ pub async fn visible_nodes(session: &Session<'_>, tracker: &Tracker) -> Result<V
     let ctx = session.images();
     let nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await;
     Ok(unless_denied(nodes)?.unwrap_or_default())
+}
+
+/// Fails if a node is too old for `operation`.
+pub async fn require_release(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    required: Release,
+    operation: &str,
+    node: &str,
+) -> Result<()> {
+    let nodes = visible_nodes(session, tracker).await?;
+    let named = nodes.iter().filter(|known| known.metadata.name.as_deref() == Some(node));
+    release::require(required, operation, named)
+        .map_err(|outdated| Error::msg(outdated.to_string()))
 }
 
 /// Records where workloads have written that no `up` has placed, such as those of release 0.3.0. Their pods are the only

@@ -242,8 +242,7 @@ pub fn unused<'a>(
 /// Whether deleting volumes includes a claim. Uploaded bind mounts and external volumes are never included, and the
 /// claim of a pod's ephemeral volume is deleted with the pod.
 pub fn is_deletable_volume(claim: &Value, includes_named: bool) -> bool {
-    let has_owner = !list(&claim["metadata"]["ownerReferences"]).is_empty();
-    if has_owner {
+    if rkube_api::object::controller(claim).is_some() {
         return false;
     }
     match label(claim, labels::VOLUME) {

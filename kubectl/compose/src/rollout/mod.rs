@@ -349,6 +349,13 @@ impl<'a> Rollout<'a> {
         Ok(())
     }
 
+    /// Whether a claim existed when the command began.
+    pub fn had_claim(&self, claim: &str) -> bool {
+        self.existing
+            .iter()
+            .any(|object| object["kind"] == "PersistentVolumeClaim" && name(object) == claim)
+    }
+
     pub fn lifecycle(&self) -> Lifecycle<'_> {
         Lifecycle::new(self.session, &self.tracker, self.request.timeout)
     }

@@ -2,14 +2,11 @@
 //! unpacked, and only below the destination.
 
 use crate::platform;
-use std::cell::Cell;
+use rkube_archive::{Entry, for_each_entry, plain_path, write_content};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::path::{Component, Path, PathBuf};
-use tar::{Archive, Builder, Entry, EntryType, Header};
-
-/// The size limit for one entry's headers, including its long name. The tar crate buffers them in memory.
-const MAX_HEADER_BYTES: u64 = 128 << 10;
+use std::path::{Path, PathBuf};
+use tar::{Builder, EntryType, Header};
 
 /// Packs a file or directory under `name`. Modes are kept, owners and times are not. Symbolic links below `path` are
 /// packed as links, and `warn` is called for each special file that is skipped.
@@ -71,49 +68,36 @@ pub fn unpack(
     to: &Path,
     mut warn: impl FnMut(String),
 ) -> io::Result<usize> {
-    let remaining = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = Archive::new(Limited { from, remaining: &remaining });
     let mut count = 0;
-    for entry in archive.entries()? {
-        let mut entry = entry?;
+    for_each_entry(from, |entry| {
         let entry_name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let rest = entry_name.trim_end_matches('/').strip_prefix(name);
         let path = rest.and_then(|rest| destination(to, rest.trim_start_matches('/')));
         let kind = entry.header().entry_type();
-        // For a sparse file, `size` includes the holes, which are not in the archive.
-        let stored = if kind.is_gnu_sparse() { entry.header().entry_size()? } else { entry.size() };
-        remaining.set(stored.saturating_add(MAX_HEADER_BYTES));
         match (kind, path) {
-            (EntryType::XGlobalHeader, _) => {}
             (EntryType::Regular | EntryType::Continuous | EntryType::Directory, path) => {
                 let Some(path) = path else {
                     warn(format!("skipping {entry_name:?}: the path is outside the destination"));
-                    continue;
+                    return Ok(());
                 };
-                write(&mut entry, &path).map_err(|e| {
+                write(entry, &path).map_err(|e| {
                     io::Error::new(e.kind(), format!("failed to write {}: {e}", path.display()))
                 })?;
                 count += 1;
             }
             _ => warn(format!("skipping {entry_name:?}: it is a link or a device")),
         }
-    }
+        Ok(())
+    })?;
     Ok(count)
 }
 
 /// The path of an entry below `root`. `None` if its name or an existing link would escape `root`.
 fn destination(root: &Path, name: &str) -> Option<PathBuf> {
+    let name = Path::new(name);
     let mut path = root.to_owned();
-    for part in Path::new(name).components() {
-        match part {
-            // On Windows, a part such as `C:x` would replace the whole path.
-            Component::Normal(part) if cfg!(windows) && part.as_encoded_bytes().contains(&b':') => {
-                return None;
-            }
-            Component::Normal(part) => path.push(part),
-            Component::CurDir => continue,
-            Component::ParentDir | Component::RootDir | Component::Prefix(_) => return None,
-        }
+    for part in &plain_path(name).ok().filter(|_| !name.has_root())? {
+        path.push(part);
         if path.is_symlink() {
             return None;
         }
@@ -121,35 +105,16 @@ fn destination(root: &Path, name: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-fn write(entry: &mut Entry<'_, impl Read>, path: &Path) -> io::Result<()> {
+fn write(entry: &mut Entry<'_, '_>, path: &Path) -> io::Result<()> {
     if entry.header().entry_type().is_dir() {
         return fs::create_dir_all(path);
     }
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    let mut file = File::create(path)?;
-    if io::copy(entry, &mut file)? < entry.size() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
+    let file = File::create(path)?;
+    write_content(entry, &file)?;
     platform::set_mode(&file, entry.header().mode().unwrap_or(0o644) & 0o777)
-}
-
-/// A reader that fails once it has used up `remaining`.
-struct Limited<'a, R> {
-    from: R,
-    remaining: &'a Cell<u64>,
-}
-
-impl<R: Read> Read for Limited<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.from.read(buffer)?;
-        let remaining = self.remaining.get().checked_sub(length as u64).ok_or_else(|| {
-            io::Error::other(format!("a header of the archive exceeds {MAX_HEADER_BYTES} bytes"))
-        })?;
-        self.remaining.set(remaining);
-        Ok(length)
-    }
 }
 
 #[cfg(test)]

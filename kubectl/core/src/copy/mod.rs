@@ -84,8 +84,8 @@ impl Remote<'_> {
         Ok((dir, name))
     }
 
-    /// Copies a file or directory. If `from` ends in `/.`, its contents are copied.
-    pub async fn download(&self, ctx: &Context, from: &str, to: &Path) -> Result<()> {
+    /// Copies a file or directory. If `from` ends in `/.`, its contents are copied. Returns how many entries were skipped.
+    pub async fn download(&self, ctx: &Context, from: &str, to: &Path) -> Result<usize> {
         let trimmed = from.trim_end_matches('/');
         let (parent, name) = trimmed.rsplit_once('/').unwrap_or((".", trimmed));
         let dir = if parent.is_empty() { "/" } else { parent };
@@ -100,7 +100,7 @@ impl Remote<'_> {
             }
         };
         let (unpacked, stderr) = tokio::join!(unpack, text_of(stderr));
-        let count = unpacked?;
+        let (count, skipped) = unpacked?;
         wait_for_exit(process, &stderr).await?;
         if count == 0 {
             return Err(Error::msg(format!(
@@ -108,7 +108,7 @@ impl Remote<'_> {
                 self.pod.name
             )));
         }
-        Ok(())
+        Ok(skipped)
     }
 }
 
@@ -133,16 +133,23 @@ async fn wait_for_exit(mut process: Process, stderr: &str) -> Result<()> {
     }))
 }
 
-/// Unpacks on a blocking thread, and prints the warnings.
-async fn unpack(ctx: &Context, from: DuplexStream, name: &str, to: &Path) -> Result<usize> {
+/// Unpacks on a blocking thread, and prints the warnings. Returns the numbers of written and of skipped entries.
+async fn unpack(
+    ctx: &Context,
+    from: DuplexStream,
+    name: &str,
+    to: &Path,
+) -> Result<(usize, usize)> {
     let from = SyncIoBridge::new(from);
     let name = name.to_owned();
     let to = to.to_owned();
     let (sender, mut warnings) = mpsc::channel(1);
     let warn = move |warning: String| _ = sender.blocking_send(warning);
     let unpacked = spawn_blocking(move || archive::unpack(from, &name, &to, warn));
+    let mut skipped = 0;
     while let Some(warning) = warnings.recv().await {
+        skipped += 1;
         ctx.io.note(format!("warning: {warning}"));
     }
-    Ok(unpacked.await.map_err(std::io::Error::from)??)
+    Ok((unpacked.await.map_err(std::io::Error::from)??, skipped))
 }

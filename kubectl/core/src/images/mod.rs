@@ -2,6 +2,7 @@
 //!
 //! Every function acts in the user's [`Scope`] for the context's namespace.
 
+pub mod archives;
 mod catalog;
 mod credentials;
 pub mod inventory;
@@ -22,6 +23,7 @@ use crate::scope::Scope;
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
+use kube::client::Body;
 use rkube_api::extensions::images::{PushRequest, ResolveRequest, check_tag, is_valid};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -90,15 +92,24 @@ async fn call(
     body: Option<&impl Serialize>,
 ) -> Result<Bytes> {
     let body = body.map(serde_json::to_vec).transpose().map_err(|e| Error::msg(e.to_string()))?;
+    collect(path, send(ctx, method, path, body.unwrap_or_default().into()).await?).await
+}
+
+async fn collect(path: &str, response: Body) -> Result<Bytes> {
+    let body = Limited::new(response, MAX_RESPONSE_BYTES).collect().await;
+    Ok(body.map_err(|e| Error::msg(format!("failed to read {path}: {e}")))?.to_bytes())
+}
+
+/// Returns the body of a successful response.
+async fn send(ctx: &Context, method: Method, path: &str, body: Body) -> Result<Body> {
     let request = Request::builder().method(method).uri(path).header("content-type", JSON);
-    let request = request.body(body.unwrap_or_default().into());
+    let request = request.body(body);
     let request = request.map_err(|e| Error::msg(format!("invalid request {path:?}: {e}")))?;
     let (head, body) = ctx.http().await?.forward(request).await?.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-    let body = body.map_err(|e| Error::msg(format!("failed to read {path}: {e}")))?.to_bytes();
     if head.status.is_success() {
         return Ok(body);
     }
+    let body = collect(path, body).await?;
     let status = Status::parse(head.status.as_u16(), &body);
     Err(match head.status {
         _ if status.is_status_object => Error::Status(Box::new(status)),

@@ -85,6 +85,16 @@ pub fn set_mode(file: &File, mode: u32) -> io::Result<()> {
     file.set_permissions(Permissions::from_mode(mode))
 }
 
+pub fn finish_directory(path: &Path, mode: u32, modified: SystemTime) -> io::Result<()> {
+    let directory = File::open(path)?;
+    directory.set_modified(modified).and_then(|()| set_mode(&directory, mode))
+}
+
+pub fn create_fifo(path: &Path, mode: u32) -> io::Result<()> {
+    nix::unistd::mkfifo(path, nix::sys::stat::Mode::empty())?;
+    std::fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
 pub fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.is_file() && mode(&metadata) & 0o111 != 0)
 }

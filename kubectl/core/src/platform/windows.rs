@@ -92,6 +92,15 @@ pub fn set_mode(_: &File, _: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing: Windows has no modes, and the standard library cannot open a directory there.
+pub fn finish_directory(_: &Path, _: u32, _: SystemTime) -> io::Result<()> {
+    Ok(())
+}
+
+pub fn create_fifo(_: &Path, _: u32) -> io::Result<()> {
+    Err(io::Error::other("Windows has no FIFOs"))
+}
+
 pub fn is_executable(path: &Path) -> bool {
     path.is_file() && path.extension().is_some_and(|suffix| suffix.eq_ignore_ascii_case("exe"))
 }

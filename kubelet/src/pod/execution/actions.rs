@@ -5,6 +5,8 @@
 
 use super::cleanup::{clean, release};
 use crate::context::Context;
+use crate::host::files::remove_dir_if_exists;
+use crate::images::pull::ImageError;
 use crate::pod::patch::status_patch;
 use crate::pod::plan::Action;
 use crate::pod::spec::containers::find_any;
@@ -15,19 +17,21 @@ use anyhow::{Context as _, Result, anyhow};
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus, ResourceRequirements};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, Preconditions};
+use rkube_api::extensions::temporary::is_temporary;
 use rkube_cri::{self as cri, Sandbox};
 use rkube_runtime::EventType;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio_util::sync::CancellationToken;
 
 /// The result of an action.
 #[derive(Debug)]
 pub enum Outcome {
     Prepared(Result<()>),
-    Pulled { container: String, result: Result<String, crate::images::pull::ImageError> },
+    Pulled { container: String, result: Result<String, ImageError> },
     SandboxRun(Result<Sandbox>),
     Started { container: String, result: Result<cri::Container, StartFailure> },
     Resized { done: Vec<(String, ResourceRequirements)>, result: Result<()> },
@@ -74,8 +78,16 @@ pub struct Job {
     pub holders: Vec<cri::Container>,
     /// Fires when the pod begins to terminate. It cancels queued starts and postStart hooks.
     pub terminating: CancellationToken,
+    /// The actions that change the pod's layers or volumes share this lock. A [visit](super::visit) excludes them.
+    pub files: Arc<RwLock<()>>,
     /// The status stored in the API server.
     pub known: Option<PodStatus>,
+}
+
+impl std::fmt::Debug for Job {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_tuple("Job").field(&self.uid()).finish()
+    }
 }
 
 impl Job {
@@ -88,6 +100,16 @@ impl Job {
                 return Outcome::Nothing;
             }
         }
+        let changes_files = matches!(
+            action,
+            Action::Prepare
+                | Action::Start { .. }
+                | Action::Remove { .. }
+                | Action::RemoveSandbox { .. }
+                | Action::Release
+                | Action::Clean
+        );
+        let _files = if changes_files { Some(self.files.clone().read_owned().await) } else { None };
         match action {
             Action::Prepare => Outcome::Prepared(self.prepare().await),
             Action::Pull { container } => self.pull(container).await,
@@ -162,7 +184,7 @@ impl Job {
         self.context.objects.track(&self.uid(), &keys);
     }
 
-    async fn prepare(&self) -> Result<()> {
+    pub(super) async fn prepare_volumes(&self) -> Result<()> {
         let dir = self.context.config.pod_dir(&self.uid());
         fs::create_dir_all(dir.join("volumes"))
             .with_context(|| format!("failed to create {}", dir.display()))?;
@@ -182,7 +204,11 @@ impl Job {
         };
         let made = sources.prepare().await;
         self.track();
-        made.inspect_err(|error| self.warn("FailedMount", format!("{error:#}")))?;
+        made.inspect_err(|error| self.warn("FailedMount", format!("{error:#}"))).map(drop)
+    }
+
+    async fn prepare(&self) -> Result<()> {
+        self.prepare_volumes().await?;
         let assigned = self.context.devices.assign(&self.pod).await;
         assigned.inspect_err(|error| self.warn("FailedDevices", format!("{error:#}")))?;
         let prepared = self.context.dra.prepare(&self.pod).await;
@@ -192,17 +218,18 @@ impl Job {
 
     async fn pull(self, container: String) -> Outcome {
         let Some((spec, _)) = find_any(&self.pod, &container) else { return Outcome::Nothing };
+        Outcome::Pulled { result: self.obtain_images(&spec).await, container }
+    }
+
+    /// Finds or pulls the images of a container and of its volumes. Returns the reference of the former.
+    pub(super) async fn obtain_images(&self, spec: &Container) -> Result<String, ImageError> {
         let images = &self.context.images;
-        let mut result = match self.kept_image(&spec).await {
-            Some(image) => Ok(image),
-            None => images.ensure(&self.pod, &spec).await,
+        let image = match self.kept_image(spec).await {
+            Some(image) => image,
+            None => images.ensure(&self.pod, spec).await?,
         };
-        if result.is_ok()
-            && let Err(error) = images.ensure_volumes(&self.pod, &spec).await
-        {
-            result = Err(error);
-        }
-        Outcome::Pulled { container, result }
+        images.ensure_volumes(&self.pod, spec).await?;
+        Ok(image)
     }
 
     async fn report(self, status: Box<PodStatus>) -> Outcome {
@@ -253,6 +280,10 @@ impl Job {
     async fn clean(&self) -> Result<()> {
         let namespace = self.pod.namespace().unwrap_or_default();
         let name = self.pod.name_any();
+        if is_temporary(&self.pod.metadata) {
+            let logs = self.context.config.log_dir(&namespace, &name, &self.uid());
+            volumes::in_background(move || Ok(remove_dir_if_exists(&logs)?)).await?;
+        }
         clean(self.context.clone(), self.uid(), Some((namespace, name))).await
     }
 }

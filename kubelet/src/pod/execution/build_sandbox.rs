@@ -84,6 +84,7 @@ fn job(context: &Arc<Context>, pod: Arc<Pod>) -> Job {
         round: 0,
         holders: Vec::new(),
         terminating: Default::default(),
+        files: Arc::default(),
         known: None,
     }
 }

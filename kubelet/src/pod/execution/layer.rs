@@ -4,6 +4,8 @@
 //! For the latter, `containers/NAME/layer.json` in the pod's directory names the instance that has the layer. After the
 //! next instance is created and before it starts, the upper directory of that overlay is moved to the new one.
 //!
+//! The first instance takes over the [`InitialLayer`], if files were copied into the container before.
+//!
 //! # Guarantees
 //!
 //! - The layer moves with one rename, only from an instance that has exited, and only onto the same image.
@@ -26,6 +28,7 @@ use super::runtime_queries::retry_until_response;
 use crate::context::Context;
 use crate::host::files::{read_versioned, remove_dir_if_exists};
 use crate::pod::state::is_outdated;
+use crate::pod::volumes::image::{InitialLayer, initial_layer};
 use crate::pod::volumes::{in_background, source_path};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
@@ -108,8 +111,17 @@ impl Job {
 
     /// The image below a kept container's files, although its name may mean another one by now.
     pub(crate) async fn kept_image(&self, spec: &Container) -> Option<String> {
-        let holder = self.holder(&spec.name).filter(|holder| !is_outdated(holder, spec))?;
-        image_id(&self.context, &holder.image_ref).await
+        let image = match self.holder(&spec.name) {
+            Some(holder) if is_outdated(holder, spec) => return None,
+            Some(holder) => holder.image_ref.clone(),
+            // `carry_over` reports an error.
+            None => self.initial_layer(&spec.name).ok()??.image,
+        };
+        image_id(&self.context, &image).await
+    }
+
+    fn initial_layer(&self, container: &str) -> io::Result<Option<InitialLayer>> {
+        initial_layer(&self.context.config.pod_dir(&self.uid()), &self.uid(), container)
     }
 
     /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that only it mounts.
@@ -160,12 +172,15 @@ impl Job {
                 None
             }
         };
-        let previous = match (self.holder(&spec.name), &marked) {
-            (Some(holder), _) => &holder.id,
-            (None, Some(marked)) => &marked.id,
-            (None, None) => return Ok(()),
+        let moved = match (self.holder(&spec.name), &marked) {
+            (Some(holder), _) => move_layer(context, &holder.id, id, spec).await,
+            (None, Some(marked)) => move_layer(context, &marked.id, id, spec).await,
+            (None, None) => match self.initial_layer(&spec.name).context(FAILED)? {
+                Some(initial) => move_initial_layer(context, &initial, id).await,
+                None => return Ok(()),
+            },
         };
-        match move_layer(context, previous, id, spec).await.context(FAILED) {
+        match moved.context(FAILED) {
             Err(error) if error.is::<Loss>() => warn(error),
             moved => moved?,
         }
@@ -185,12 +200,13 @@ impl Job {
         id: &str,
         attempt: u32,
     ) -> io::Result<()> {
-        let Some(holder) = self.holder(container) else { return Ok(()) };
-        // The holder is the last instance that was started, so only a later one has never started.
-        if attempt <= holder.attempt {
-            return Ok(());
-        }
-        let Ok((from, to)) = layers(&self.context, id, &holder.id).await else { return Ok(()) };
+        let predecessor = match (self.holder(container), self.initial_layer(container)?) {
+            // The holder is the last instance that was started, so only a later one has never started.
+            (Some(holder), _) if attempt > holder.attempt => holder.id.clone(),
+            (None, Some(initial)) => initial.key,
+            _ => return Ok(()),
+        };
+        let Ok((from, to)) = layers(&self.context, id, &predecessor).await else { return Ok(()) };
         match fs::rename(&from, to) {
             // The predecessor still has its files.
             Err(error) if matches!(error.kind(), DirectoryNotEmpty | AlreadyExists | NotFound) => {
@@ -234,6 +250,18 @@ async fn move_layer(context: &Context, from: &str, to: &str, spec: &Container) -
         ensure!(old_id.is_some() && old_id == new_id, Loss::OtherImage);
     }
     ensure!(old.state == ContainerState::Exited, "it has not exited");
+    rename_layer(context, from, to).await
+}
+
+async fn move_initial_layer(context: &Context, initial: &InitialLayer, to: &str) -> Result<()> {
+    let new = retry_until_response(|| context.runtime.container_status(to)).await;
+    let new = new.context("the new container no longer exists")?;
+    let image = image_id(context, &new.image_ref).await;
+    ensure!(image.as_ref() == Some(&initial.image), Loss::OtherImage);
+    rename_layer(context, &initial.key, to).await
+}
+
+async fn rename_layer(context: &Context, from: &str, to: &str) -> Result<()> {
     let (old_layer, new_layer) = layers(context, from, to).await?;
     ensure!(old_layer.try_exists()?, Loss::Gone);
     let moved = remove_dir_if_exists(&new_layer).and_then(|()| fs::rename(&old_layer, &new_layer));

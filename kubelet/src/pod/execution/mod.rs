@@ -18,3 +18,4 @@ mod stop;
 pub(super) mod stray_task;
 pub(super) mod users;
 pub(super) mod views;
+mod visit;

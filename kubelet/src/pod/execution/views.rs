@@ -20,10 +20,7 @@ pub fn mounts(
     pod_dir: &Path,
     env: &Env,
 ) -> Result<Vec<Mount>> {
-    let mut mounts = Vec::new();
-    for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
-        mounts.push(volume_mount(pod, container, wanted, index, pod_dir, env)?);
-    }
+    let mut mounts = volume_mounts(pod, container, pod_dir, env)?;
     let is_taken = |mounts: &[Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
     if !is_taken(&mounts, "/etc/hosts") {
         mounts.push(file_mount(&pod_dir.join("etc-hosts"), "/etc/hosts"));
@@ -36,6 +33,16 @@ pub fn mounts(
         mounts.push(file_mount(&file, message));
     }
     Ok(mounts)
+}
+
+pub fn volume_mounts(
+    pod: &Pod,
+    container: &Container,
+    pod_dir: &Path,
+    env: &Env,
+) -> Result<Vec<Mount>> {
+    let wanted = container.volume_mounts.iter().flatten().enumerate();
+    wanted.map(|(index, mount)| volume_mount(pod, container, mount, index, pod_dir, env)).collect()
 }
 
 fn create_message_file(file: &Path) -> std::io::Result<()> {

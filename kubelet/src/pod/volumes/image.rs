@@ -11,7 +11,7 @@
 use super::mounter::run;
 use super::source::{files_path, is_mounted_for_pod};
 use crate::host::files::{remove_dir_if_exists, try_names};
-use crate::host::mounts::unmount_below;
+use crate::host::mounts::{common_parent, unmount_below};
 use crate::host::rooted::if_exists;
 use anyhow::{Context as _, Result, anyhow};
 use rkube_cri::{Runtime, View};
@@ -72,23 +72,64 @@ async fn mount_one(
         return read(&home)?
             .with_context(|| format!("{} is missing or unreadable", home.display()));
     }
-    let found = runtime.image_status(image).await.map_err(|error| anyhow!(error.message))?;
-    let found = found.context("the image is no longer present on the node")?;
-    let reference = found.digests.first().unwrap_or(&found.id).clone();
-    let record = ImageRecord { version: VERSION, id: found.id, reference };
-    let text = serde_json::to_vec(&record)?;
-    let begin = || -> io::Result<()> {
-        fs::create_dir_all(home.join("none"))?;
-        fs::create_dir_all(&target)?;
-        file::write(&home.join("image.json"), &text, file::PUBLIC)
-    };
-    begin().with_context(|| home.display().to_string())?;
+    let record = record(runtime, &home, image).await?;
+    for directory in [&home.join("none"), &target] {
+        fs::create_dir_all(directory).with_context(|| directory.display().to_string())?;
+    }
     let view = runtime.view_image(&record.id, &key(uid, volume)).await;
     let (dir, arguments) =
         command(&view.map_err(|error| anyhow!(error.message))?, &home.join("none"));
     let arguments = arguments.into_iter().chain([target.into()]);
     run("mount", "mount", arguments, &dir, MOUNT_TIMEOUT).await?;
     Ok(record)
+}
+
+async fn record(runtime: &dyn Runtime, home: &Path, image: &str) -> Result<ImageRecord> {
+    let found = runtime.image_status(image).await.map_err(|error| anyhow!(error.message))?;
+    let found = found.context("the image is no longer present on the node")?;
+    let reference = found.digests.first().unwrap_or(&found.id).clone();
+    let record = ImageRecord { version: VERSION, id: found.id, reference };
+    let text = serde_json::to_vec(&record)?;
+    fs::create_dir_all(home)
+        .and_then(|()| file::write(&home.join("image.json"), &text, file::PUBLIC))
+        .with_context(|| home.display().to_string())?;
+    Ok(record)
+}
+
+/// The writable layer of a container that has never run. It is recorded and released like an image volume.
+pub struct InitialLayer {
+    /// The runtime's key of the layer.
+    pub key: String,
+    /// The ID of the image below it.
+    pub image: String,
+}
+
+/// The name of a volume has no dot.
+fn initial_layer_name(container: &str) -> String {
+    format!("{container}.layer")
+}
+
+pub fn initial_layer(
+    pod_dir: &Path,
+    uid: &str,
+    container: &str,
+) -> io::Result<Option<InitialLayer>> {
+    let name = initial_layer_name(container);
+    let record = read(&home(pod_dir, &name))?;
+    Ok(record.map(|record| InitialLayer { key: key(uid, &name), image: record.id }))
+}
+
+/// Returns the mount of a container's [`InitialLayer`], which may exist.
+pub async fn create_initial_layer(
+    runtime: &dyn Runtime,
+    pod_dir: &Path,
+    uid: &str,
+    container: &str,
+    image: &str,
+) -> Result<View> {
+    let name = initial_layer_name(container);
+    let record = record(runtime, &home(pod_dir, &name), image).await?;
+    Ok(runtime.create_layer(&record.id, &key(uid, &name)).await?)
 }
 
 /// Releases a pod's image volumes, once nothing of the pod runs.
@@ -199,15 +240,6 @@ fn command(view: &View, none: &Path) -> (PathBuf, Vec<OsString>) {
     options.extend(["ro", "noexec", &lower]);
     let arguments = ["-t", "overlay", "-o", &options.join(","), "overlay"];
     (shared, arguments.map(OsString::from).into())
-}
-
-/// The deepest common parent directory of these paths.
-fn common_parent(paths: &[&Path]) -> PathBuf {
-    let mut above = paths.first().and_then(|path| path.parent()).unwrap_or(Path::new("/"));
-    while !paths.iter().all(|path| path.starts_with(above)) {
-        above = above.parent().unwrap_or(Path::new("/"));
-    }
-    above.to_owned()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 mod claim;
 mod disk;
 pub mod exclusive;
-mod fill;
+pub(crate) mod fill;
 mod host_path;
 pub mod image;
 mod mounter;
@@ -220,7 +220,7 @@ impl Sources<'_> {
 }
 
 /// Runs disk I/O on a blocking thread.
-pub(super) async fn in_background<T: Send + 'static>(
+pub(crate) async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     tokio::task::spawn_blocking(work).await?

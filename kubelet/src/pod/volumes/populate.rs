@@ -123,7 +123,7 @@ fn why_not(volume: &Volume, bound: Option<&PersistentVolumeSpec>) -> Option<&'st
 
 /// The level `restricted` requires `allowPrivilegeEscalation: false`. Any other pod may run as root with the default
 /// capabilities, and so create privileged files itself.
-fn privileges(container: &Container) -> Privileges {
+pub fn privileges(container: &Container) -> Privileges {
     match container.security_context.as_ref().and_then(|c| c.allow_privilege_escalation) {
         Some(false) => Privileges::Drop,
         _ => Privileges::Keep,

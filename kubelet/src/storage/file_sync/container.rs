@@ -5,24 +5,11 @@
 
 use super::{Content, Slot, State, digest_of, failed, split};
 use crate::host::rooted::{Handle, if_exists};
-use nix::sys::statfs::{self, FsType};
 use rkube_api::extensions::file_sync::{Change, Outcome};
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-
-/// Access to these file systems would act on the kernel with the agent's privileges.
-const KERNEL_FILE_SYSTEMS: [FsType; 8] = [
-    statfs::PROC_SUPER_MAGIC,
-    statfs::SYSFS_MAGIC,
-    statfs::CGROUP_SUPER_MAGIC,
-    statfs::CGROUP2_SUPER_MAGIC,
-    statfs::BPF_FS_MAGIC,
-    statfs::DEBUGFS_MAGIC,
-    statfs::SECURITYFS_MAGIC,
-    statfs::TRACEFS_MAGIC,
-];
 
 /// The files of a container.
 pub struct Files {
@@ -97,12 +84,7 @@ impl Files {
 
 fn regular_slot(parent: Handle, name: &std::ffi::OsStr) -> io::Result<Slot<'_>> {
     let existing = if_exists(parent.child(name))?;
-    for handle in existing.iter().chain([&parent]) {
-        if KERNEL_FILE_SYSTEMS.contains(&statfs::statfs(&handle.path())?.filesystem_type()) {
-            let message = "the path is on a file system of the kernel";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
-        }
-    }
+    existing.iter().chain([&parent]).try_for_each(Handle::check_is_ordinary)?;
     Slot::of(parent, name, existing)
 }
 

@@ -38,6 +38,15 @@ enum State {
 }
 
 impl State {
+    fn of(existing: &Handle) -> io::Result<Self> {
+        Ok(match existing.metadata()?.file_type() {
+            kind if kind.is_dir() => State::Directory,
+            kind if kind.is_symlink() => State::Link(existing.target()?.display().to_string()),
+            kind if kind.is_file() => State::File(digest(File::open(existing.path())?)?),
+            _ => State::Other,
+        })
+    }
+
     fn of_entry(entry: &Entry, digest: Option<&str>) -> Self {
         match &entry.kind {
             Kind::Directory => Self::Directory,
@@ -62,15 +71,7 @@ impl<'a> Slot<'a> {
     }
 
     fn of(parent: Handle, name: &'a OsStr, existing: Option<Handle>) -> io::Result<Self> {
-        let state = match &existing {
-            None => State::Absent,
-            Some(handle) => match handle.metadata()?.file_type() {
-                kind if kind.is_dir() => State::Directory,
-                kind if kind.is_symlink() => State::Link(handle.target()?.display().to_string()),
-                kind if kind.is_file() => State::File(digest(File::open(handle.path())?)?),
-                _ => State::Other,
-            },
-        };
+        let state = existing.as_ref().map_or(Ok(State::Absent), State::of)?;
         Ok(Self { parent, name, existing, state })
     }
 

@@ -5,10 +5,13 @@
 use super::journal::Journal;
 use super::{Content, MODE_MASK, Slot, State, digest_of, failed, split};
 use crate::host::rooted::Handle;
+use crate::storage::archive::pack_selected;
 use nix::errno::Errno;
-use rkube_api::extensions::file_sync::{Change, Outcome, UploadedEntry};
+use rkube_api::extensions::file_sync::{CHANGES, Change, Manifest, Outcome, UploadedEntry};
+use std::fs::Metadata;
 use std::io;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
 pub use super::journal::read as manifest;
 
@@ -113,4 +116,27 @@ fn apply_one(
         slot.set_mode(entry.mode)?;
     }
     Ok(Outcome { record: Some(record), conflict: false })
+}
+
+/// Packs what containers have written at and below `path` since a Unix time, and what differs from the upload.
+pub fn pack_changes(
+    root: &Handle,
+    uploaded: &Manifest,
+    path: &str,
+    since: i64,
+    to: impl io::Write,
+) -> io::Result<()> {
+    let is_changed = |name: &Path, entry: &Handle, metadata: &Metadata| {
+        if metadata.ctime() < since {
+            return Ok(false);
+        }
+        let in_volume = PathBuf::from_iter([path.as_ref()].into_iter().chain(name.iter().skip(1)));
+        let Some(record) = in_volume.to_str().and_then(|path| uploaded.get(path)) else {
+            return Ok(true);
+        };
+        let has_new_mode = metadata.is_file() && (metadata.mode() ^ record.entry.mode) & 0o777 != 0;
+        let as_uploaded = State::of_entry(&record.entry, record.digest.as_deref());
+        Ok(has_new_mode || State::of(entry)? != as_uploaded)
+    };
+    pack_selected(&root.descend(Path::new(path), None)?, Path::new(CHANGES), &is_changed, to)
 }

@@ -18,6 +18,7 @@ impl Store {
             snapshotter: snapshotter.to_owned(),
             key: key.to_owned(),
             parent: parent.unwrap_or_default().to_owned(),
+            ..Default::default()
         });
         let response =
             call("Prepare", key, SnapshotsClient::new(self.channel()).prepare(request)).await?;

@@ -1,0 +1,295 @@
+//! Types the same commands for `rkubectl docker` and for a real Docker Engine, in turns.
+//!
+//! Each result is rkube's median wall time in percent of Docker's.
+
+use crate::builds::{BASE_IMAGE, rkubectl};
+use crate::process::{median, memory_mb};
+use crate::up::Up;
+use crate::{Measurement, Target};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use rkube_testing::docker::{Engine, PACKAGES_VARIABLE};
+use rkube_testing::run::{finish, sh};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+const MB: usize = 1_000_000;
+const IMAGE: &str = "bench:1";
+/// A command that ends at once on SIGTERM.
+const IDLE: [&str; 3] = ["sh", "-c", "trap exit TERM; sleep 9999 & wait"];
+/// The goal for the commands of daily use, and that for moving bytes.
+const HALF: f64 = 50.0;
+const EQUAL: f64 = 100.0;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Side {
+    Rkube,
+    Docker,
+}
+
+struct Bench {
+    up: Up,
+    engine: Engine,
+    dir: tempfile::TempDir,
+    /// By operation: the goal, and the milliseconds of each side.
+    samples: Vec<(&'static str, f64, [Vec<f64>; 2])>,
+    load_peak_mb: f64,
+}
+
+fn turns(rounds: usize) -> impl Iterator<Item = (usize, Side)> {
+    let orders = [[Side::Rkube, Side::Docker], [Side::Docker, Side::Rkube]];
+    (0..rounds).flat_map(move |round| orders[round % 2].map(|side| (round, side)))
+}
+
+fn random_file(path: &Path, bytes: usize, seed: usize) {
+    let mut content = vec![0; bytes];
+    SmallRng::seed_from_u64(seed as u64).fill(&mut content[..]);
+    fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+    fs::write(path, content).expect("a file");
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.spawn().and_then(|child| child.wait_with_output()).expect("a client");
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+impl Bench {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// The output goes to the file `out`.
+    fn command(&self, side: Side, line: &str) -> Command {
+        let mut command = match side {
+            Side::Rkube => rkubectl(&self.up, &["docker"]),
+            Side::Docker => self.engine.client(),
+        };
+        for word in line.split(' ') {
+            if word == "IDLE" {
+                command.args(IDLE)
+            } else {
+                command.arg(word)
+            };
+        }
+        let out = File::create(self.path("out")).expect("a file");
+        command
+            .current_dir(self.dir.path())
+            .stdin(Stdio::null())
+            .stdout(out)
+            .stderr(Stdio::piped());
+        command
+    }
+
+    fn on_both(&self, line: &str) {
+        turns(1).for_each(|(_, side)| succeed(&mut self.command(side, line)));
+    }
+
+    fn time(&mut self, name: &'static str, goal: f64, side: Side, line: &str) {
+        let mut command = self.command(side, line);
+        self.record(name, goal, side, || succeed(&mut command));
+    }
+
+    fn record(&mut self, name: &'static str, goal: f64, side: Side, operation: impl FnOnce()) {
+        // The work that follows the previous command must not count.
+        sh("sync");
+        std::thread::sleep(Duration::from_millis(200));
+        let began = Instant::now();
+        operation();
+        let milliseconds = began.elapsed().as_secs_f64() * 1000.0;
+        let known = self.samples.iter().position(|(known, ..)| *known == name);
+        let index = known.unwrap_or_else(|| {
+            self.samples.push((name, goal, Default::default()));
+            self.samples.len() - 1
+        });
+        self.samples[index].2[side as usize].push(milliseconds);
+    }
+
+    fn lifecycle(&mut self) {
+        for (_, side) in turns(7) {
+            self.time("run --rm true", HALF, side, &format!("run --rm {IMAGE} true"));
+        }
+        for (_, side) in turns(5) {
+            self.time(
+                "run -d with a port",
+                HALF,
+                side,
+                &format!("run -d --name one -p 8080:80 {IMAGE} IDLE"),
+            );
+            for (name, line) in
+                [("stop", "stop one"), ("start", "start one"), ("restart", "restart one")]
+            {
+                self.time(name, HALF, side, line);
+            }
+            self.time("rm -f", HALF, side, "rm -f one");
+        }
+        self.on_both(&format!("run --name talker {IMAGE} seq 200000"));
+        for (_, side) in turns(3) {
+            self.time("logs, 200,000 lines", HALF, side, "logs talker");
+        }
+    }
+
+    fn streams(&mut self) {
+        self.on_both(&format!("run -d --name box {IMAGE} IDLE"));
+        for (_, side) in turns(11) {
+            self.time("exec true", HALF, side, "exec box true");
+            self.time("ps", HALF, side, "ps");
+        }
+        random_file(&self.path("large"), 200 * MB, 0);
+        for (_, side) in turns(5) {
+            self.time("cp 200 MB in", EQUAL, side, "cp large box:/large");
+            self.time("cp 200 MB out", EQUAL, side, "cp box:/large back");
+            succeed(&mut self.command(side, "exec box rm /large"));
+            let mut cat = self.command(side, "exec -i box cat");
+            cat.stdin(File::open(self.path("large")).expect("a file"));
+            self.record("200 MB through exec -i cat", EQUAL, side, || succeed(&mut cat));
+            sh(&format!(
+                "cd {}; cmp large back && cmp large out && rm back out",
+                self.dir.path().display()
+            ));
+        }
+        for file in 0..10_000 {
+            random_file(&self.path(&format!("tree/{}/{file}", file / 100)), 2000, file);
+        }
+        for (round, side) in turns(3) {
+            self.time("cp 10,000 files in", EQUAL, side, &format!("cp tree box:/{round}"));
+            self.time("cp 10,000 files out", EQUAL, side, &format!("cp box:/{round} copy"));
+            fs::remove_dir_all(self.path("copy")).expect("a copy");
+        }
+    }
+
+    fn many_containers(&mut self) {
+        for number in 0..30 {
+            self.on_both(&format!("run -d --name c{number} {IMAGE} IDLE"));
+        }
+        for (round, side) in turns(5) {
+            self.time(
+                "run -d, 30 containers",
+                HALF,
+                side,
+                &format!("run -d --name d{round} {IMAGE} IDLE"),
+            );
+            self.time("ps, 30 containers", HALF, side, "ps");
+            self.time("exec true, 30 containers", HALF, side, "exec c0 true");
+        }
+        for (round, side) in turns(3) {
+            let names = Vec::from_iter((0..10).map(|number| format!("c{}", 10 * round + number)));
+            self.time("rm -f of 10", HALF, side, &format!("rm -f {}", names.join(" ")));
+        }
+    }
+
+    fn compose(&mut self) {
+        let service = serde_json::json!({"image": IMAGE, "command": IDLE});
+        let services =
+            serde_json::Map::from_iter(["a", "b", "c"].map(|name| (name.into(), service.clone())));
+        let file = serde_json::json!({"name": "bench", "services": services});
+        fs::write(self.path("compose.yaml"), file.to_string()).expect("a file");
+        for (_, side) in turns(3) {
+            self.time("compose up -d, 3 services", HALF, side, "compose up -d");
+            self.time("compose up -d, unchanged", HALF, side, "compose up -d");
+            self.time("compose run --rm", HALF, side, "compose run --rm -T a true");
+            self.time("compose down", HALF, side, "compose down");
+        }
+    }
+
+    fn builds(&mut self) {
+        for (round, side) in turns(3) {
+            random_file(&self.path("context/seed"), 1000, round);
+            let steps = format!("FROM {IMAGE}\nCOPY seed /\nRUN cat /seed >/out\n");
+            fs::write(self.path("context/Dockerfile"), steps).expect("a file");
+            self.time("build, cold", HALF, side, "build -t built context");
+            self.time("build, cached", HALF, side, "build -t built context");
+        }
+    }
+
+    fn images(&mut self) {
+        for round in 0..3 {
+            self.write_image(round);
+            for (_, side) in turns(round + 1).skip(2 * round) {
+                let mut load = self.command(side, "load -i image.tar");
+                let mut peak_mb = 0.0;
+                self.record("load 300 MB", EQUAL, side, || peak_mb = peak_memory(&mut load));
+                if side == Side::Rkube {
+                    self.load_peak_mb = self.load_peak_mb.max(peak_mb);
+                }
+                self.time("save 300 MB", EQUAL, side, &format!("save large:{round}"));
+            }
+        }
+    }
+
+    /// Writes `image.tar`, with one layer of files that neither side has.
+    fn write_image(&self, round: usize) {
+        for file in 0..30 {
+            random_file(&self.path(&format!("layer/{file}")), 10 * MB, 100 * round + file);
+        }
+        let architecture = rkube_cri::oci::Platform::host().architecture;
+        let manifest = format!(
+            r#"[{{"Config":"config","RepoTags":["large:{round}"],"Layers":["layer.tar"]}}]"#
+        );
+        fs::write(self.path("manifest.json"), manifest).expect("a file");
+        let config = format!(
+            r#"{{"architecture":"{architecture}","os":"linux","rootfs":{{"type":"layers","diff_ids":["sha256:%s"]}}}}"#
+        );
+        let script = format!(
+            "tar -cf layer.tar -C layer .; printf '{config}' $(sha256sum <layer.tar | cut -c-64) >config
+            tar -cf image.tar manifest.json config layer.tar; rm -r layer layer.tar"
+        );
+        finish(Command::new("sh").args(["-ec", &script]).current_dir(self.dir.path()), &script)
+            .ok();
+    }
+}
+
+/// Runs a command, and returns its peak of resident memory in MB.
+fn peak_memory(command: &mut Command) -> f64 {
+    let mut child = command.spawn().expect("a client");
+    let mut peak_mb = 0.0_f64;
+    while child.try_wait().expect("a child").is_none() {
+        peak_mb = peak_mb.max(memory_mb(child.id(), "VmHWM:"));
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let output = child.wait_with_output().expect("a child");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    peak_mb
+}
+
+pub fn commands() -> Vec<Measurement> {
+    let default = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/docker");
+    let packages = std::env::var_os(PACKAGES_VARIABLE).map_or(default, PathBuf::from);
+    let dir = tempfile::tempdir().expect("a directory");
+    let engine = Engine::start(&packages);
+    let mut bench = Bench { up: Up::start(1), engine, dir, samples: Vec::new(), load_peak_mb: 0.0 };
+    let dockerfile = format!("FROM {BASE_IMAGE}\nUSER 0\nENTRYPOINT []\n");
+    fs::write(bench.path("Dockerfile"), dockerfile).expect("a file");
+    succeed(&mut bench.command(Side::Rkube, &format!("build -t {IMAGE} .")));
+    succeed(&mut bench.command(Side::Rkube, &format!("save -o image.tar {IMAGE}")));
+    succeed(&mut bench.command(Side::Docker, "load -i image.tar"));
+
+    bench.lifecycle();
+    bench.streams();
+    bench.compose();
+    bench.builds();
+    bench.images();
+    bench.many_containers();
+    bench.up.stop();
+
+    let compare = |(name, goal, sides): (&'static str, f64, [Vec<f64>; 2])| {
+        let [ours, theirs] = sides.map(median);
+        let note = format!("{ours:.0} ms; Docker: {theirs:.0} ms");
+        Measurement {
+            name,
+            value: 100.0 * ours / theirs,
+            unit: "%",
+            target: Target::Below(goal),
+            note,
+        }
+    };
+    let memory = Measurement {
+        name: "the client's memory during that load",
+        value: bench.load_peak_mb,
+        unit: "MB",
+        target: Target::Below(40.0),
+        note: String::new(),
+    };
+    bench.samples.into_iter().map(compare).chain([memory]).collect()
+}
