@@ -69,13 +69,10 @@ pub async fn attach(
     }
     let id = running(shared, namespace, pod, container).await?.id;
     if !context.attached_runs.is_relayed(&id) {
-        return stream::attach(shared, [namespace, pod, container], id, request).await;
+        return stream::attach(shared, id, request).await;
     }
-    if streams(&query).stdin {
-        let message = "only the command that has started the container can provide its input\n";
-        return Err(text(StatusCode::BAD_REQUEST, message));
-    }
-    accept(request, async move |client| context.attached_runs.observe(&id, client))
+    let has_input = streams(&query).stdin;
+    accept(request, async move |client| context.attached_runs.observe(&id, client, has_input))
 }
 
 /// Returns the pod's UID, unless a run of the container has already started.

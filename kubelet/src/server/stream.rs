@@ -7,7 +7,6 @@
 use super::handler::{Body, Query, Shared, full, text};
 use crate::logs::tails::Output;
 use crate::pod::execution::runtime_queries::PollDelays;
-use crate::pod::spec::containers::find_any;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use anyhow::{Context as _, Result, anyhow};
 use futures::future::BoxFuture;
@@ -40,16 +39,13 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// `id` is that of the container's running instance.
 pub async fn attach(
     shared: &Shared,
-    [namespace, pod, container]: [&str; 3],
     id: String,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, ErrorResponse> {
     let streams = streams(&Query::of(&request));
     let StreamOptions { stdin, stdout, stderr, tty } = streams;
-    let found = find(shared, namespace, pod)?;
-    let is_once = find_any(&found, container).is_some_and(|(c, _)| c.stdin_once == Some(true));
     // Otherwise containerd may detach the client early, and the tail would follow a gap.
-    let is_contiguous = !stdin || tty || is_once;
+    let is_contiguous = !stdin || tty;
     let missing =
         if is_spdy(&request) && is_contiguous { missing_output(shared, &id).await } else { None };
     let options = AttachOptions { container: id, tty, stdin, stdout, stderr };

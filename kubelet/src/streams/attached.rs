@@ -4,6 +4,9 @@
 //! The CRI attaches only to a running container, and drops output. So during the start, links to the agent's
 //! [FIFOs](super::process) in `<data dir>/attached/<container ID>` stand in for the CRI's, which then never get a writer.
 //!
+//! A container with `stdinOnce` and no terminal is relayed too, because the CRI ends the input when the output ends. It starts at
+//! once, and its input belongs to the first client that attaches with one.
+//!
 //! # Guarantees
 //!
 //! - The client gets the output from its first byte, or an error. Success follows the exit and all output.
@@ -17,7 +20,7 @@
 
 use super::process::{ConnectedProcess, OutputFifo, OutputFifos};
 use crate::context::Context;
-use crate::host::files::names;
+use crate::host::files::{names, remove_if_exists};
 use crate::logs::log_files;
 use crate::logs::rotation;
 use crate::pod::execution::runtime_queries::PollDelays;
@@ -28,16 +31,19 @@ use rkube_api::extensions::attached_run::{AttachedRun, CLIENT_TIMEOUT};
 use rkube_cri::{ContainerState, Store};
 use rkube_streaming::session::{Client, Input, Output};
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 /// A link to the container's log.
 const LOG: &str = "log";
+/// A file that exists while the input waits for its client.
+const UNCLAIMED: &str = "unclaimed";
 /// The extension of the CRI's FIFOs during the start.
 const SET_ASIDE: &str = "set-aside";
 /// How much output may wait for the clients while the container runs.
@@ -46,7 +52,7 @@ const MAX_QUEUED_CHUNKS: usize = 4;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A pod's UID and a container's name.
-type ContainerKey = (String, String);
+pub type ContainerKey = (String, String);
 
 enum Slot {
     /// A client waits for the run of this attempt.
@@ -64,7 +70,16 @@ pub struct AttachedRuns {
 
 struct Relay {
     clients: Vec<mpsc::Sender<Output>>,
+    /// Present while the input is [`UNCLAIMED`].
+    input: Option<oneshot::Sender<mpsc::Receiver<Input>>>,
     is_logged: CancellationToken,
+}
+
+/// Who provides the input of a run.
+enum Source {
+    /// The client that has requested the run, if it is there. Only it gets the exit code.
+    Owner(Option<Client>),
+    FirstClient,
 }
 
 /// The queue of a client is empty before its run.
@@ -124,11 +139,19 @@ impl AttachedRuns {
     }
 
     /// Sends the further output of a relayed container to another client too.
-    pub fn observe(&self, container_id: &str, client: Client) {
-        match self.relays.lock().get_mut(container_id) {
-            Some(relay) => relay.clients.push(client.outputs),
-            None => dismiss(&client, "the container has exited"),
+    pub fn observe(&self, container_id: &str, client: Client, has_input: bool) {
+        let mut relays = self.relays.lock();
+        let Some(relay) = relays.get_mut(container_id) else {
+            return dismiss(&client, "the container has exited");
+        };
+        if has_input {
+            let Some(input) = relay.input.take() else {
+                return dismiss(&client, "another client has provided the container's input");
+            };
+            // The container may just have exited.
+            let _ = input.send(client.inputs);
         }
+        relay.clients.push(client.outputs);
     }
 
     /// Waits until the log of a container that has exited is complete.
@@ -158,27 +181,38 @@ struct Run {
 /// Output that waits for the clients. Its permit is absent after the exit.
 type Queued = (fn(Bytes) -> Output, Bytes, Option<OwnedSemaphorePermit>);
 
-/// What an attached run needs to know about its created container.
+/// What a relay needs to know about its created container.
 pub struct Created<'a> {
-    pub pod_uid: String,
+    pub key: ContainerKey,
+    pub attempt: u32,
     pub id: &'a str,
+    pub has_stdin: bool,
     pub has_terminal: bool,
     pub log: PathBuf,
 }
 
-/// Starts a created container with `start`, and relays its streams.
+/// Starts a created container with `start`, and relays its streams. One with `stdinOnce` needs no `request`.
 pub async fn start(
     context: &Arc<Context>,
-    request: &AttachedRun,
+    request: Option<&AttachedRun>,
     container: Created<'_>,
     start: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let key = (container.pod_uid.clone(), request.container.clone());
-    let client = context.attached_runs.begin(key, request.attempt);
+    let runs = &context.attached_runs;
+    let source = if request.is_some() {
+        Source::Owner(runs.begin(container.key, container.attempt))
+    } else {
+        runs.begin_detached(container.key, container.attempt);
+        Source::FirstClient
+    };
     let run = Run::of(context, container.id);
     let started = async {
-        let paths = run.main.create_fifos(request.stdin, container.has_terminal)?;
+        let has_stdin = container.has_stdin && request.is_none_or(|request| request.stdin);
+        let paths = run.main.create_fifos(has_stdin, container.has_terminal)?;
         symlink(&container.log, run.main.dir.join(LOG))?;
+        if request.is_none() {
+            fs::File::create(run.main.dir.join(UNCLAIMED))?;
+        }
         let fifos = run.main.open_output()?;
         let originals = context.runtime.stream_fifos(container.id).await?;
         let mut substitutions = Vec::new();
@@ -192,12 +226,13 @@ pub async fn start(
     };
     match started.await {
         Ok(fifos) => {
-            let (inputs, outputs) = client.map(|client| (client.inputs, client.outputs)).unzip();
-            run.spawn(fifos, inputs, Vec::from_iter(outputs));
+            run.spawn(fifos, source);
             Ok(())
         }
         Err(error) => {
-            client.inspect(|client| dismiss(client, &format!("{error:#}")));
+            if let Source::Owner(Some(client)) = &source {
+                dismiss(client, &format!("{error:#}"));
+            }
             run.main.remove_fifos();
             Err(error)
         }
@@ -228,8 +263,10 @@ impl Drop for Substitution {
 pub fn adopt(context: &Arc<Context>) {
     for container_id in names(&context.config.attached_runs_dir()) {
         let run = Run::of(context, &container_id);
-        match run.main.open_output() {
-            Ok(fifos) => run.spawn(fifos, None, Vec::new()),
+        let is_unclaimed = run.main.dir.join(UNCLAIMED).try_exists();
+        match is_unclaimed.and_then(|is_unclaimed| Ok((run.main.open_output()?, is_unclaimed))) {
+            Ok((fifos, true)) => run.spawn(fifos, Source::FirstClient),
+            Ok((fifos, false)) => run.spawn(fifos, Source::Owner(None)),
             Err(error) => {
                 tracing::warn!(%error, container_id, "failed to open the output of a container");
                 run.main.remove_fifos();
@@ -247,14 +284,20 @@ impl Run {
     }
 
     /// The task ends with the container.
-    fn spawn(
-        self,
-        fifos: OutputFifos,
-        inputs: Option<mpsc::Receiver<Input>>,
-        clients: Vec<mpsc::Sender<Output>>,
-    ) {
+    fn spawn(self, fifos: OutputFifos, source: Source) {
         let is_logged = CancellationToken::new();
-        let relay = Relay { clients, is_logged: is_logged.clone() };
+        let (input, claimed) = oneshot::channel();
+        let mut relay = Relay { clients: Vec::new(), input: None, is_logged: is_logged.clone() };
+        let mut owner = None;
+        match source {
+            Source::FirstClient => relay.input = Some(input),
+            Source::Owner(None) => drop(input),
+            Source::Owner(Some(Client { inputs, outputs })) => {
+                input.send(inputs).expect("the receiver exists");
+                relay.clients.push(outputs.clone());
+                owner = Some(outputs);
+            }
+        }
         self.context.attached_runs.relays.lock().insert(self.container_id.clone(), relay);
         tokio::spawn(async move {
             let (queue, queued) = mpsc::unbounded_channel();
@@ -262,17 +305,28 @@ impl Run {
                 let _is_logged = is_logged.drop_guard();
                 tokio::select! {
                     read = self.read(fifos, queue) => read,
-                    never = self.main.forward(inputs) => match never {},
+                    never = self.forward(claimed) => match never {},
                 }
             };
             let (read, ()) = tokio::join!(reading, self.deliver(queued));
             self.main.remove_fifos();
             let relay = self.context.attached_runs.relays.lock().remove(&self.container_id);
             for client in relay.into_iter().flat_map(|relay| relay.clients) {
-                let exit = read.as_ref().copied().map_err(|error| anyhow!("{error:#}"));
+                // As upstream, the end of an ordinary attachment has no exit code.
+                let is_owner = owner.as_ref().is_some_and(|owner| owner.same_channel(&client));
+                let exit = read.as_ref().map(|code| if is_owner { *code } else { 0 });
+                let exit = exit.map_err(|error| anyhow!("{error:#}"));
                 let _ = client.send(Output::Exit(exit)).await;
             }
         });
+    }
+
+    async fn forward(&self, claimed: oneshot::Receiver<mpsc::Receiver<Input>>) -> Infallible {
+        let inputs = claimed.await.ok();
+        if let Err(error) = remove_if_exists(&self.main.dir.join(UNCLAIMED)) {
+            tracing::warn!(%error, "failed to record that the input of a container has a client");
+        }
+        self.main.forward(inputs).await
     }
 
     /// Returns the exit code once all its output is logged and queued.

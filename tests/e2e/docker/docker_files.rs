@@ -16,6 +16,7 @@ pub const TESTS: &[Test] = &[
     ("cp works from outside a running container", running),
     ("cp works for a container that has exited or never run", idle),
     ("random streams have Docker's checksums and exit codes", random_streams),
+    ("logs -f has no gap at a rotation", rotated_log),
     ("images are saved and loaded", images),
     ("a run on a remote cluster returns its files", returned_files),
     ("the cluster removes a container of --rm", removal),
@@ -134,6 +135,17 @@ fn random_streams(cluster: &Cluster) {
         writeln!(expected, "{case} {code}").unwrap();
     }
     as_in_docker(&shell, &script, &expected);
+}
+
+/// The log exceeds the size of one file. Docker's own `logs -f` may end early here.
+fn rotated_log(cluster: &Cluster) {
+    let shell = Shell::new(cluster, "docker-rotation");
+    let talk = "sh -c 'sleep 2; for part in 0 1 2 3 4 5 6 7; do seq ${part}00000 ${part}59999; sleep 1.5; done'";
+    shell.ok(&format!("docker run -d --name talk shell {talk}; docker logs -f talk >lines"));
+    shell.ok("for part in 0 1 2 3 4 5 6 7; do seq $((part * 100000)) $((part * 100000 + 59999)); done | cmp - lines");
+    let rotated =
+        format!("find {} -path '*docker-rotation_*' -name '0.log.*'", cluster.data_dir().display());
+    assert_ne!(shell.run(&rotated).stdout, "", "the log was rotated");
 }
 
 fn images(cluster: &Cluster) {

@@ -1,4 +1,4 @@
-//! The streams of `exec` with every client. The cases are in `streams.py`.
+//! The streams of `exec` and `attach` with every client. The cases of `exec` are in `streams.py`.
 
 use crate::Test;
 use crate::cluster::Cluster;
@@ -8,7 +8,8 @@ use rkube_testing::process::{KillOnDrop, with_parent_death_signal};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-pub const TESTS: &[Test] = &[("exec_delivers_every_byte", every_byte)];
+pub const TESTS: &[Test] =
+    &[("exec_delivers_every_byte", every_byte), ("attach_delivers_all_input", attached_input)];
 /// These kill an agent.
 pub const FAULTS: &[Test] = &[("exec_with_open_input_ends_with_its_agent", restarted_agent)];
 
@@ -32,6 +33,23 @@ fn every_byte(cluster: &Cluster) {
     python.args([&namespace.name, RKUBECTL, &crate::kubectls::newest()]).stdin(Stdio::null());
     let ran = finish(python.env("KUBECONFIG", cluster.kubeconfig()), "streams.py");
     assert!(ran.code == 0 && ran.stdout.ends_with("all done\n"), "{ran:?}");
+}
+
+/// The process closes stdout and stderr first, and exits with 0 only if its input is complete.
+fn attached_input(cluster: &Cluster) {
+    let namespace = cluster.namespace("attached-input");
+    let kubectl = crate::kubectls::newest();
+    let clients = [(RKUBECTL, "true"), (&kubectl, "true"), (&kubectl, "false")];
+    for (index, (client, uses_websocket)) in clients.into_iter().enumerate() {
+        let script = format!(
+            "head -c 5000000 /dev/urandom | {client} -n {} run reader-{index} -i --quiet --restart=Never \
+             --image=registry.rkube.local/web:1 --command -- sh -c 'exec >/tmp/f 2>&1; cat; [ $(wc -c </tmp/f) = 5000000 ]'",
+            namespace.name
+        );
+        let mut command = Command::new("timeout");
+        command.args(["120", "sh", "-c", &script]).env("KUBECONFIG", cluster.kubeconfig());
+        finish(command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", uses_websocket), &script).ok();
+    }
 }
 
 fn restarted_agent(cluster: &Cluster) {

@@ -113,5 +113,5 @@ faults() {
 # The new leader reports the old one, and repeats nothing.
 reports_node() {
     retry "sent findings | grep 'NodeUnreachable $1'"
-    is "ContainerCrashed broken,NodeUnreachable $1,VolumeAlmostFull data" "$(sent findings | sort | paste -sd,)"
+    is "ContainerCrashed broken,NoBackup filler,NodeUnreachable $1,VolumeAlmostFull data" "$(sent findings | sort | paste -sd,)"
 }

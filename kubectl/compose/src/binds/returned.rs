@@ -10,7 +10,7 @@ use crate::commands::down::delete_volumes;
 use crate::rollout::Rollout;
 use crate::rollout::decide::references;
 use crate::session::Session;
-use crate::state::Snapshot;
+use crate::state::{Snapshot, last_exit};
 use crate::tracker::Tracker;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
@@ -78,8 +78,9 @@ impl RunUploads {
 
 /// By the node's clock.
 fn start_time(pod: &Value) -> &str {
-    let state = &pod["status"]["containerStatuses"][0]["state"];
-    state["running"]["startedAt"].as_str().unwrap_or(text(&state["terminated"]["startedAt"]))
+    let status = &pod["status"]["containerStatuses"][0];
+    let running = status["state"]["running"]["startedAt"].as_str();
+    running.unwrap_or(text(&last_exit(status)["startedAt"]))
 }
 
 fn may_write(pod: &Value, claim: &str) -> bool {

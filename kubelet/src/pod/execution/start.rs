@@ -154,12 +154,16 @@ impl Job {
         let log = self.log_of(&spec.name, attempt);
         let start =
             async { self.start_created(id, spec).await.map_err(|error| anyhow!(error.message)) };
-        if let Some(run) = AttachedRun::of(&self.pod.metadata, &spec.name, attempt) {
-            let run = AttachedRun { stdin: run.stdin && spec.stdin == Some(true), ..run };
-            let created = Created { pod_uid, id, has_terminal: spec.tty == Some(true), log };
-            return attached::start(context, &run, created, start).await;
+        let key = (pod_uid.clone(), spec.name.clone());
+        let request = AttachedRun::of(&self.pod.metadata, &spec.name, attempt);
+        let has_stdin = spec.stdin == Some(true);
+        let has_terminal = spec.tty == Some(true);
+        let reads_once = has_stdin && spec.stdin_once == Some(true) && !has_terminal;
+        if request.is_some() || reads_once {
+            let created = Created { key, attempt, id, has_stdin, has_terminal, log };
+            return attached::start(context, request.as_ref(), created, start).await;
         }
-        context.attached_runs.begin_detached((pod_uid.clone(), spec.name.clone()), attempt);
+        context.attached_runs.begin_detached(key, attempt);
         crate::logs::tails::hold(context, pod_uid, id, log).await;
         start.await
     }
