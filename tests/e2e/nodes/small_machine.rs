@@ -49,7 +49,10 @@ impl Site {
     /// Overwrites the file in place, so that the agent never finds it empty.
     fn set_available_mib(&self, mib: u32) {
         let kib = mib << 10;
-        self.shell(&format!("printf 'MemTotal: 786432 kB\nMemAvailable: {kib:9} kB\n' 1<>meminfo"));
+        let unused = "MemFree: 0 kB\nInactive(file): 0 kB\nAnonPages: 0 kB";
+        self.shell(&format!(
+            "printf 'MemTotal: 786432 kB\nMemAvailable: {kib:9} kB\n{unused}\n' 1<>meminfo"
+        ));
     }
 
     /// Builds an image with one command, and returns the error.
