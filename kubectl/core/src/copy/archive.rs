@@ -204,8 +204,8 @@ mod tests {
             std::os::unix::fs::symlink(target, dir.path().join(name)).unwrap();
         }
         pack(dir.path(), "top", &mut archive, |_| warnings += 1).unwrap();
-        let mut archive = Archive::new(archive.as_slice());
-        let target = |entry: io::Result<Entry<_>>| {
+        let mut archive = tar::Archive::new(archive.as_slice());
+        let target = |entry: io::Result<tar::Entry<_>>| {
             Some(entry.ok()?.link_name().ok()??.display().to_string())
         };
         let mut targets = Vec::from_iter(archive.entries().unwrap().map(target));

@@ -32,8 +32,8 @@ enum Found<'a> {
         id: String,
         root: Handle,
     },
-    /// With the instance that has run last.
-    Idle(Option<cri::Container>, RwLockWriteGuard<'a, ()>),
+    /// With the ID of the instance that has run last.
+    Idle(Option<String>, RwLockWriteGuard<'a, ()>),
 }
 
 impl Job {
@@ -70,7 +70,7 @@ impl Job {
                 let files = self.files.write().await;
                 let last = self.last_instance(spec).await?;
                 if last.as_ref().is_none_or(|last| last.state == ContainerState::Exited) {
-                    return Ok(Found::Idle(last, files));
+                    return Ok(Found::Idle(last.map(|last| last.id), files));
                 }
             }
             delays.next().await;
@@ -93,11 +93,7 @@ impl Job {
     }
 
     /// Prepares what a start would mount.
-    async fn assemble(
-        &self,
-        spec: &Container,
-        last: Option<cri::Container>,
-    ) -> Result<PrivateRoot> {
+    async fn assemble(&self, spec: &Container, last: Option<String>) -> Result<PrivateRoot> {
         ensure!(!self.terminating.is_cancelled(), "the container is being removed");
         ensure!(!kept::controls(&self.pod.metadata).is_empty(), "the container is not running");
         let context = &self.context;
@@ -109,7 +105,7 @@ impl Job {
         let place = self.place();
         let env = environment(&self.pod, spec, &place, &dir, &services, &context.objects).await?;
         let layer = match last {
-            Some(last) => runtime.root_mount(&last.id).await?,
+            Some(last) => runtime.root_mount(&last).await?,
             None => {
                 let image = self.obtain_images(spec).await.map_err(|e| anyhow!(e.message))?;
                 volumes::populate::run(context, &self.pod, spec, &image, &env).await?;
