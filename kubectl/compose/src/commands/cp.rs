@@ -59,6 +59,7 @@ pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
     if !is_upload {
         targets.truncate(1);
     }
+    let targets = targets.into_iter().collect::<Result<Vec<_>>>()?;
     if local == STREAM && targets.len() > 1 {
         return Err(Error::msg("stdin can be copied to only one replica; select it with --index"));
     }
@@ -78,8 +79,12 @@ pub async fn copy(deployed: &Deployed<'_>, args: &CpArgs) -> Result<()> {
     Ok(())
 }
 
-/// The replicas of a service. It fails for one whose files cannot be reached.
-fn targets(deployed: &Deployed<'_>, service: &str, index: Option<u32>) -> Result<Vec<Target>> {
+/// The replicas of a service, with an error for each one whose files cannot be reached.
+fn targets(
+    deployed: &Deployed<'_>,
+    service: &str,
+    index: Option<u32>,
+) -> Result<Vec<Result<Target>>> {
     let target = |container: &Container<'_>| {
         let shown = container.name(&deployed.session.project);
         let state = container.state();
@@ -97,8 +102,8 @@ fn targets(deployed: &Deployed<'_>, service: &str, index: Option<u32>) -> Result
         containers.retain(|container| {
             container.service.name == service && index.is_none_or(|index| index == container.number)
         });
-        containers.iter().map(target).collect::<Result<Vec<_>>>()
-    })??;
+        Vec::from_iter(containers.iter().map(target))
+    })?;
     if targets.is_empty() {
         let replica = index.map(|index| format!(" #{index}")).unwrap_or_default();
         return Err(Error::msg(format!("service {service:?} has no container{replica}")));

@@ -16,7 +16,7 @@ use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::volumes::{self, in_background};
 use crate::storage::file_sync::container::Files;
 use crate::storage::standby::fence;
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Error, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Container;
 use rkube_api::extensions::kept;
 use rkube_cri::{self as cri, ContainerState};
@@ -43,8 +43,9 @@ impl Job {
         spec: &Container,
         work: impl FnOnce(&Handle) -> io::Result<()> + Send + 'static,
     ) -> Result<()> {
-        let found = tokio::time::timeout(SETTLE_TIMEOUT, self.settled(spec)).await;
-        match found.context("the container is still starting or stopping")?? {
+        let mut obstacle = anyhow!("the container is still starting or stopping");
+        let found = tokio::time::timeout(SETTLE_TIMEOUT, self.settled(spec, &mut obstacle)).await;
+        match found.map_err(|_| obstacle)?? {
             Found::Running { id, root } => {
                 in_background(move || Ok(work(&root)?)).await?;
                 let has_stayed = self.running_root(&id).await.is_ok();
@@ -55,7 +56,8 @@ impl Job {
         }
     }
 
-    async fn settled(&self, spec: &Container) -> Result<Found<'_>> {
+    /// Waits until the container runs or is idle. `obstacle` receives the last failure that the wait has retried.
+    async fn settled(&self, spec: &Container, obstacle: &mut Error) -> Result<Found<'_>> {
         let mut delays = PollDelays::default();
         loop {
             if let Some(last) = self.last_instance(spec).await?
@@ -63,7 +65,7 @@ impl Job {
             {
                 match self.running_root(&last.id).await {
                     Ok(root) => return Ok(Found::Running { id: last.id, root }),
-                    Err(error) => tracing::debug!("failed to open a container's root: {error:#}"),
+                    Err(error) => *obstacle = error.context("failed to open the container's root"),
                 }
             } else {
                 fence::until_allowed(&self.context, &self.uid()).await;
