@@ -24,8 +24,8 @@ const CLUSTER_IP: &str = "10.43.0.80";
 const NODE_PORT: u16 = 30080;
 
 /// The result of one run of the load generator.
-struct Run {
-    per_second: f64,
+pub struct Run {
+    pub per_second: f64,
     /// Median latency in milliseconds.
     p50: f64,
     p99: f64,
@@ -159,7 +159,7 @@ pub fn until_served(url: &str) {
 }
 
 /// Sends requests as fast as possible, under the wrapper command `by` if that is not empty.
-fn load(by: &[&str], url: &str, proxy: u32) -> Run {
+pub fn load(by: &[&str], url: &str, proxy: u32) -> Run {
     let words = [by, &["wrk"]].concat();
     let before = cpu_us(proxy);
     let output = Command::new(words[0])

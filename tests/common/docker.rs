@@ -60,6 +60,11 @@ impl Engine {
         ]
     }
 
+    /// The ancestor of all its processes, which is in its network namespace.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn client(&self) -> Command {
         let [program, arguments @ ..] = self.client_words();
         let mut command = Command::new(program);

@@ -1,6 +1,8 @@
 //! Types the same commands for `rkubectl docker` and for a real Docker Engine, in turns.
 //!
-//! Each result is rkube's median wall time in percent of Docker's.
+//! Each time is rkube's median in percent of Docker's.
+
+mod resources;
 
 use crate::builds::{BASE_IMAGE, rkubectl};
 use crate::process::{median, memory_mb};
@@ -36,6 +38,8 @@ struct Bench {
     /// By operation: the goal, and the milliseconds of each side.
     samples: Vec<(&'static str, f64, [Vec<f64>; 2])>,
     load_peak_mb: f64,
+    /// The results that are not times.
+    figures: Vec<Measurement>,
 }
 
 fn turns(rounds: usize) -> impl Iterator<Item = (usize, Side)> {
@@ -163,6 +167,7 @@ impl Bench {
         for number in 0..30 {
             self.on_both(&format!("run -d --name c{number} {IMAGE} IDLE"));
         }
+        self.memory("memory, 30 containers");
         for (round, side) in turns(5) {
             self.time(
                 "run -d, 30 containers",
@@ -179,27 +184,52 @@ impl Bench {
         }
     }
 
-    fn compose(&mut self) {
+    fn write_project(&self, size: usize) {
         let service = serde_json::json!({"image": IMAGE, "command": IDLE});
-        let services =
-            serde_json::Map::from_iter(["a", "b", "c"].map(|name| (name.into(), service.clone())));
+        let services = (0..size).map(|number| (format!("s{number}"), service.clone()));
+        let services = serde_json::Map::from_iter(services);
         let file = serde_json::json!({"name": "bench", "services": services});
         fs::write(self.path("compose.yaml"), file.to_string()).expect("a file");
+    }
+
+    fn compose(&mut self) {
+        self.write_project(3);
         for (_, side) in turns(3) {
             self.time("compose up -d, 3 services", HALF, side, "compose up -d");
-            self.time("compose up -d, unchanged", HALF, side, "compose up -d");
-            self.time("compose run --rm", HALF, side, "compose run --rm -T a true");
-            self.time("compose down", HALF, side, "compose down");
+            self.time("compose up -d, 3, unchanged", HALF, side, "compose up -d");
+            self.time("compose run --rm", HALF, side, "compose run --rm -T s0 true");
+            self.time("compose down, 3 services", HALF, side, "compose down");
+        }
+        self.write_project(30);
+        for (_, side) in turns(3) {
+            self.time("compose up -d, 30 services", HALF, side, "compose up -d");
+            self.time("compose up -d, 30, unchanged", HALF, side, "compose up -d");
+            self.time("compose down, 30 services", HALF, side, "compose down");
         }
     }
 
     fn builds(&mut self) {
+        self.build(["build, small, cold", "build, small, cached"], 5, 1);
+        self.build(["build, 10,000 files, cold", "build, 10,000 files, cached"], 10_000, 1);
+        self.build(["build, 20 RUN steps, cold", "build, 20 RUN steps, cached"], 1, 20);
+    }
+
+    /// Each round has new files, so that its first build finds nothing in a cache.
+    fn build(&mut self, names: [&'static str; 2], files: usize, steps: usize) {
         for (round, side) in turns(3) {
-            random_file(&self.path("context/seed"), 1000, round);
-            let steps = format!("FROM {IMAGE}\nCOPY seed /\nRUN cat /seed >/out\n");
-            fs::write(self.path("context/Dockerfile"), steps).expect("a file");
-            self.time("build, cold", HALF, side, "build -t built context");
-            self.time("build, cached", HALF, side, "build -t built context");
+            let context = format!("context-{files}-{round}");
+            if !self.path(&context).exists() {
+                for file in 0..files {
+                    let path = self.path(&format!("{context}/{}/{file}", file / 100));
+                    random_file(&path, 2000, round * files + file);
+                }
+                let steps = (0..steps).map(|step| format!("RUN cat /app/0/0 >/{step}\n"));
+                let dockerfile = format!("FROM {IMAGE}\nCOPY . /app\n{}", String::from_iter(steps));
+                fs::write(self.path(&context).join("Dockerfile"), dockerfile).expect("a file");
+            }
+            for name in names {
+                self.time(name, HALF, side, &format!("build -t built {context}"));
+            }
         }
     }
 
@@ -258,14 +288,18 @@ pub fn commands() -> Vec<Measurement> {
     let packages = std::env::var_os(PACKAGES_VARIABLE).map_or(default, PathBuf::from);
     let dir = tempfile::tempdir().expect("a directory");
     let engine = Engine::start(&packages);
-    let mut bench = Bench { up: Up::start(1), engine, dir, samples: Vec::new(), load_peak_mb: 0.0 };
+    let up = Up::start(1);
+    let mut bench =
+        Bench { up, engine, dir, samples: Vec::new(), load_peak_mb: 0.0, figures: Vec::new() };
     let dockerfile = format!("FROM {BASE_IMAGE}\nUSER 0\nENTRYPOINT []\n");
     fs::write(bench.path("Dockerfile"), dockerfile).expect("a file");
     succeed(&mut bench.command(Side::Rkube, &format!("build -t {IMAGE} .")));
     succeed(&mut bench.command(Side::Rkube, &format!("save -o image.tar {IMAGE}")));
     succeed(&mut bench.command(Side::Docker, "load -i image.tar"));
 
+    bench.memory("memory, idle");
     bench.lifecycle();
+    bench.published_port();
     bench.streams();
     bench.compose();
     bench.builds();
@@ -291,5 +325,5 @@ pub fn commands() -> Vec<Measurement> {
         target: Target::Below(40.0),
         note: String::new(),
     };
-    bench.samples.into_iter().map(compare).chain([memory]).collect()
+    bench.samples.into_iter().map(compare).chain([memory]).chain(bench.figures).collect()
 }
