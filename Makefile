@@ -30,7 +30,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker-client test-docker docker-engine \
+	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker docker-engine \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -147,7 +147,7 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
-OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-docker-client test-s3 test-userns test-containerd-upgrade
+OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-docker test-s3 test-userns test-containerd-upgrade
 # Even an empty value is part of the hash, so the tests could not reuse the artifacts of `make build`.
 ifneq ($(LINTER),)
 $(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
@@ -383,21 +383,11 @@ $(BUILDAH_DIR)/bin/buildah:
 docker-engine:
 	tests/docker/fetch.sh target/docker
 
-## Confirm with Docker Engine what the tests of copies, streams and image archives expect. CASES and SEED are those of the streams
+## Confirm with Docker Engine the flags of `docker run`, and what the tests of copies, streams and image archives expect
+test-docker: export RKUBE_DOCKER := $(abspath target/docker)
 test-docker: packages images docker-engine
-	RKUBE_DOCKER=$(abspath target/docker) RKUBE_STREAM_CASES=$(or $(CASES),60) RKUBE_STREAM_SEED=$(or $(SEED),1) \
-		cargo test --test e2e -- docker_files::
-
-DOCKER_CLIENT_DIR ?= target/docker-client
-
-## Compare the flags of `rkubectl docker run` with the Docker client. RUN_LINES is a file with further command lines
-test-docker-client: $(DOCKER_CLIENT_DIR)/bin/docker
-	PATH="$(abspath $(<D)):$$PATH" RKUBE_RUN_LINES=$(abspath $(RUN_LINES)) \
-		cargo test -p rkube-compose-cli --lib -- --ignored --nocapture docker::tests::oracle
-
-$(DOCKER_CLIENT_DIR)/bin/docker:
-	@command -v micromamba >/dev/null || { echo "Install micromamba, or put the Docker client into $(@D)." >&2; exit 1; }
-	micromamba create --yes --prefix $(abspath $(DOCKER_CLIENT_DIR)) --override-channels --channel conda-forge docker-cli
+	RKUBE_RUN_LINES=$(abspath $(RUN_LINES)) cargo test -p rkube-compose-cli --lib -- --ignored --nocapture docker::tests::oracle
+	RKUBE_STREAM_CASES=$(or $(CASES),60) RKUBE_STREAM_SEED=$(or $(SEED),1) cargo test --test e2e -- docker_files::
 
 USERNS_DIR ?= target/userns
 

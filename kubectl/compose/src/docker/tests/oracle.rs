@@ -1,8 +1,7 @@
-//! Compares the translation of `docker run` with the real Docker client: `make test-docker-client`.
+//! Compares the translation of `docker run` with a real Docker Engine: `make test-docker`.
 //!
-//! The client sends its request to a mock daemon on a socket of this test. That request is rewritten as a Compose
-//! service, and both services pass through the loader. A field of the request that is neither used nor empty is a
-//! difference.
+//! The engine creates each container. Its description is rewritten as a Compose service, and both services pass through
+//! the loader. A field of the description that is neither used nor empty is a difference.
 
 use super::parse;
 use crate::docker::args::RunArgs;
@@ -10,11 +9,8 @@ use crate::docker::definition::Fragment;
 use crate::docker::loader::Loader;
 use crate::docker::translate::{DEFAULT_NETWORK, Directories, network_key, translate};
 use rkube_api::object::{fields, list, text};
+use rkube_testing::docker::{Engine, PACKAGES_VARIABLE};
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::process::Command;
-use std::sync::mpsc;
 
 /// A file with further command lines, each a JSON list of the words after `docker run`.
 const LINES_VARIABLE: &str = "RKUBE_RUN_LINES";
@@ -33,17 +29,17 @@ const LINES: [&str; 16] = [
     "-m 1.5g --memory-reservation 64M --memory-swap -1 --cpus .5 -c 512 --cpuset-cpus 0-1 --shm-size 1gb --pids-limit 9 app",
     "--ulimit nofile=1:2 --ulimit memlock=-1 --sysctl net.a=1 --cap-add NET_ADMIN --cap-drop ALL --group-add 5 app",
     "--health-cmd true --health-interval 90s --health-retries 2 --health-start-period 1m --health-timeout 1s app",
-    "--restart on-failure:3 --stop-signal HUP --stop-timeout 90 --entrypoint= --no-healthcheck --pull always app",
-    "--device /dev/a --device /dev/b:r --device /dev/c:/dev/d:rw --gpus all --runtime nvidia --platform linux/arm64 app",
-    "--gpus \"device=0,1\" --log-driver local --log-opt a=b --security-opt no-new-privileges --link db:x --link c --volumes-from c:ro app",
+    "--restart on-failure:3 --stop-signal HUP --stop-timeout 90 --entrypoint= --no-healthcheck app true",
+    "--device /dev/a --device /dev/b:r --device /dev/c:/dev/d:rw --gpus all --runtime io.containerd.runc.v2 app",
+    "--gpus \"device=0,1\" --log-driver local --log-opt max-size=1m --security-opt no-new-privileges --link db:x --link cache --volumes-from cache:ro app",
 ];
 
-/// The request's fields whose values are those of a Compose key.
+/// The description's fields whose values are those of a Compose key.
 #[rustfmt::skip]
-const SAME_VALUE: [(&str, &str); 50] = [
+const SAME_VALUE: [(&str, &str); 49] = [
     ("/Image", "image"), ("/Cmd", "command"), ("/Hostname", "hostname"), ("/Domainname", "domainname"), ("/User", "user"),
     ("/Tty", "tty"), ("/OpenStdin", "stdin_open"), ("/WorkingDir", "working_dir"), ("/StopSignal", "stop_signal"),
-    ("/Labels", "labels"), ("/Env", "environment"), ("/Name", "container_name"), ("/Platform", "platform"),
+    ("/Labels", "labels"), ("/Env", "environment"), ("/Name", "container_name"),
     ("/HostConfig/CapAdd", "cap_add"), ("/HostConfig/CapDrop", "cap_drop"), ("/HostConfig/CgroupnsMode", "cgroup"),
     ("/HostConfig/Dns", "dns"), ("/HostConfig/DnsOptions", "dns_opt"), ("/HostConfig/DnsSearch", "dns_search"),
     ("/HostConfig/ExtraHosts", "extra_hosts"), ("/HostConfig/GroupAdd", "group_add"), ("/HostConfig/IpcMode", "ipc"),
@@ -61,14 +57,31 @@ const SAME_VALUE: [(&str, &str); 50] = [
     ("/HostConfig/LogConfig/Config", "logging.options"),
 ];
 
+/// The fields that concern only the client, or that follow from others.
+const IMPLIED: [&str; 6] = [
+    "/AttachStdin",
+    "/AttachStdout",
+    "/AttachStderr",
+    "/StdinOnce",
+    "/HostConfig/MaskedPaths",
+    "/HostConfig/ReadonlyPaths",
+];
+
 #[test]
-#[ignore = "needs the Docker client: make test-docker-client"]
-fn docker_client_requests_the_same_container() {
+#[ignore = "needs Docker Engine: make test-docker"]
+fn docker_engine_creates_the_same_container() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("variables"), "# text\nQUOTED=\"a\" # b\n A=0\nHOME\n").unwrap();
+    std::fs::create_dir(dir.path().join("a")).unwrap();
     let directories = Directories { working: dir.path().into(), ..Directories::current().unwrap() };
-    let socket = dir.path().join("mock.sock");
-    let requests = start_daemon(UnixListener::bind(&socket).unwrap());
+    let oracle = Oracle::start(&directories);
+    let defaults = theirs(oracle.describe(&["app".into()]).unwrap(), &directories);
+    let without_defaults = |mut description: Value| {
+        if let Some(service) = description["service"].as_object_mut() {
+            service.retain(|key, value| defaults["service"][key] != *value);
+        }
+        description
+    };
 
     let mut lines = Vec::from(LINES.map(|line| Vec::from_iter(line.split(' ').map(String::from))));
     if let Some(path) = std::env::var_os(LINES_VARIABLE).filter(|path| !path.is_empty()) {
@@ -78,27 +91,20 @@ fn docker_client_requests_the_same_container() {
     let mut differences = Vec::new();
     let mut rejected_by_both = 0;
     for words in &lines {
-        let mut client = Command::new("docker");
-        client
-            .arg("--host")
-            .arg(format!("unix://{}", socket.display()))
-            .arg("--config")
-            .arg(dir.path());
-        // `--detach` spares the client a terminal.
-        client.args(["run", "--detach"]).args(words).current_dir(dir.path()).env("PWD", dir.path());
-        let output = client.output().expect("the Docker client");
         let args = parse(words.iter().map(String::as_str)).map_err(|error| error.to_string());
+        if let Ok(args) = &args {
+            // The engine rejects an invalid name again when it creates the container.
+            let _ = oracle.docker(&["tag", "app", &args.words[0]]);
+        }
         let ours =
             args.and_then(|args| ours(&args, &directories).map_err(|error| error.to_string()));
-        match (ours, requests.try_recv()) {
-            (Ok(ours), Ok(request)) => {
-                let theirs = theirs(request, &directories);
-                if ours != theirs {
-                    differences.push(format!("{words:?}\n  rkube:  {ours}\n  Docker: {theirs}"));
-                }
+        let theirs = oracle.describe(words).map(|created| theirs(created, &directories));
+        match (ours.map(without_defaults), theirs.map(without_defaults)) {
+            (Ok(ours), Ok(theirs)) if ours == theirs => {}
+            (Ok(ours), Ok(theirs)) => {
+                differences.push(format!("{words:?}\n  rkube:  {ours}\n  Docker: {theirs}"))
             }
-            (Ok(_), Err(_)) => differences
-                .push(format!("{words:?}\n  Docker: {}", String::from_utf8_lossy(&output.stderr))),
+            (Ok(_), Err(error)) => differences.push(format!("{words:?}\n  Docker: {error}")),
             (Err(error), Ok(_)) => differences.push(format!("{words:?}\n  rkube: {error}")),
             (Err(_), Err(_)) => rejected_by_both += 1,
         }
@@ -111,44 +117,45 @@ fn docker_client_requests_the_same_container() {
     assert!(differences.is_empty() && equal >= LINES.len(), "{}", differences.join("\n"));
 }
 
-/// Responds like a daemon up to the request that creates a container, which it passes on and rejects.
-fn start_daemon(listener: UnixListener) -> mpsc::Receiver<Value> {
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        let mut has_pulled = false;
-        for stream in listener.incoming() {
-            let mut stream = stream.unwrap();
-            let (target, body) = read_request(&stream);
-            let (path, query) = target.split_once('?').unwrap_or((&target, ""));
-            let mut status = "200 OK";
-            if path.ends_with("/containers/create") {
-                let mut request: Value = serde_json::from_slice(&body).unwrap();
-                for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
-                    request[rkube_api::text::capitalized(name)] = value.replace("%2F", "/").into();
-                }
-                request["Pulled"] = has_pulled.into();
-                sender.send(request).unwrap();
-                status = "500 Recorded";
-            }
-            has_pulled = path.ends_with("/images/create");
-            let headers =
-                "Api-Version: 1.50\r\nOstype: linux\r\nContent-Length: 0\r\nConnection: close";
-            write!(stream, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n").unwrap();
-        }
-    });
-    receiver
+/// An engine with the empty image `app`, and with the containers that [`LINES`] refers to.
+struct Oracle<'a> {
+    engine: Engine,
+    directories: &'a Directories,
 }
 
-/// The target and the body of a request.
-fn read_request(stream: &UnixStream) -> (String, Vec<u8>) {
-    let mut reader = BufReader::new(stream);
-    let head = Vec::from_iter(
-        reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()),
-    );
-    let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
-    let mut body = vec![0; length.unwrap_or(0)];
-    reader.read_exact(&mut body).unwrap();
-    (head[0].split(' ').nth(1).unwrap().to_owned(), body)
+impl<'a> Oracle<'a> {
+    fn start(directories: &'a Directories) -> Self {
+        let packages = std::env::var_os(PACKAGES_VARIABLE).expect(PACKAGES_VARIABLE);
+        let oracle = Oracle { engine: Engine::start(packages.as_ref()), directories };
+        std::fs::write(directories.working.join("empty.tar"), [0; 1024]).unwrap();
+        oracle.docker(&["import", "--change", r#"CMD ["default"]"#, "empty.tar", "app"]).unwrap();
+        for name in ["db", "cache"] {
+            oracle.docker(&["create", "--name", name, "app"]).unwrap();
+        }
+        oracle
+    }
+
+    /// Returns stdout, or stderr if the command fails.
+    fn docker(&self, words: &[&str]) -> Result<String, String> {
+        let working = &self.directories.working;
+        let mut client = self.engine.client();
+        let output = client.args(words).current_dir(working).env("PWD", working).output().unwrap();
+        let trimmed = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+        output.status.success().then(|| trimmed(&output.stdout)).ok_or(trimmed(&output.stderr))
+    }
+
+    /// Creates a container with the words after `docker run`, and removes it again.
+    fn describe(&self, words: &[String]) -> Result<Created, String> {
+        let words = words.iter().map(String::as_str);
+        let is_named = words.clone().any(|word| word.starts_with("--name"));
+        let flags = words.filter(|word| !matches!(*word, "-d" | "--detach"));
+        let id =
+            self.docker(&Vec::from_iter(["create", "--pull=never"].into_iter().chain(flags)))?;
+        let inspected = self.docker(&["inspect", "--format=json", &id]).unwrap();
+        self.docker(&["rm", &id]).unwrap();
+        let [inspected] = serde_json::from_str::<[Value; 1]>(&inspected).unwrap();
+        Ok(Created::new(inspected, is_named))
+    }
 }
 
 fn ours(args: &RunArgs, directories: &Directories) -> rkube_kubectl_core::error::Result<Value> {
@@ -157,16 +164,15 @@ fn ours(args: &RunArgs, directories: &Directories) -> rkube_kubectl_core::error:
     Ok(description)
 }
 
-fn theirs(request: Value, directories: &Directories) -> Value {
-    let mut request = Request(request);
+fn theirs(mut created: Created, directories: &Directories) -> Value {
     let flags = ["/HostConfig/AutoRemove", "/HostConfig/PublishAllPorts"]
-        .map(|field| request.take(field) == true);
-    let fragment = request.take_fragment();
+        .map(|field| created.take(field) == true);
+    let fragment = created.take_fragment();
     let mut description = normalized(&fragment, directories)
         .unwrap_or_else(|error| json!({"error": error.to_string()}));
     description["flags"] = json!(flags);
-    if !is_empty(&request.0) {
-        description["unused"] = request.0;
+    if !is_empty(&created.0) {
+        description["unused"] = created.0;
     }
     description
 }
@@ -221,10 +227,36 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// A request to create a container, from which the fields are removed as they are rewritten.
-struct Request(Value);
+/// The configuration of a container, from which the fields are removed as they are rewritten.
+struct Created(Value);
 
-impl Request {
+impl Created {
+    /// Leaves out what the engine has derived.
+    fn new(mut inspected: Value, is_named: bool) -> Self {
+        let mut config = inspected["Config"].take();
+        config["HostConfig"] = inspected["HostConfig"].take();
+        config["Networks"] = inspected["NetworkSettings"]["Networks"].take();
+        if is_named {
+            config["Name"] = text(&inspected["Name"]).trim_start_matches('/').into();
+        }
+        let host = &mut config["HostConfig"];
+        if host["MemorySwap"].as_i64() == host["Memory"].as_i64().map(|bytes| 2 * bytes) {
+            host["MemorySwap"].take();
+        }
+        if let Some(options) = host["SecurityOpt"].as_array_mut() {
+            options.retain(|option| option != "label=disable");
+        }
+        let has_machines_name = host["NetworkMode"] == "host" || host["UTSMode"] == "host";
+        if has_machines_name || config["Hostname"] == text(&inspected["Id"])[..12] {
+            config["Hostname"].take();
+        }
+        let mut created = Created(config);
+        for pointer in IMPLIED {
+            created.take(pointer);
+        }
+        created
+    }
+
     fn take(&mut self, pointer: &str) -> Value {
         self.0.pointer_mut(pointer).map(Value::take).unwrap_or_default()
     }
@@ -322,7 +354,6 @@ impl Request {
                         .map(|nanos| nanos / 1e9)
                 ),
             ),
-            ("pull_policy", json!((self.take("/Pulled") == true).then_some("always"))),
             (
                 "volumes_from",
                 self.take_each("/HostConfig/VolumesFrom", |source| {
@@ -399,10 +430,15 @@ impl Request {
 
     fn take_networks(&mut self, fragment: &mut Fragment) -> (&'static str, Value) {
         let mode = self.take("/HostConfig/NetworkMode");
-        let mut endpoints = self.take("/NetworkingConfig/EndpointsConfig");
-        let mut links = Vec::from(list(&self.take("/HostConfig/Links")));
-        links.retain(|link| text(link).split_once(':').is_some_and(|(name, alias)| name != alias));
-        fragment.service["external_links"] = links.into();
+        let mut endpoints = self.take("/Networks");
+        // A link has the form `/NAME:/CONTAINER/ALIAS`.
+        let link = |link: &Value| {
+            let (name, path) = text(link).strip_prefix('/')?.split_once(':')?;
+            let (_, alias) = path.rsplit_once('/')?;
+            (name != alias).then(|| format!("{name}:{alias}"))
+        };
+        let links = self.take("/HostConfig/Links");
+        fragment.service["external_links"] = list(&links).iter().filter_map(link).collect();
         if matches!(text(&mode), "host" | "none") || text(&mode).starts_with("container:") {
             return ("network_mode", mode);
         }
@@ -422,7 +458,7 @@ impl Request {
                     .filter(|(_, value)| !is_empty(value))
                     .map(|(key, value)| (key, value.clone())),
             );
-            if let Some(address) = endpoint["MacAddress"].as_str() {
+            if let Some(address) = endpoint["MacAddress"].as_str().filter(|text| !text.is_empty()) {
                 fragment.service["mac_address"] = address.into();
             }
             let is_default = matches!(name.as_str(), "default" | "bridge");
