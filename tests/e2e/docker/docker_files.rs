@@ -54,6 +54,7 @@ fn running(cluster: &Cluster) {
         docker exec app stat -c '%u:%g %F' /tree/hard /tree/fifo
         docker cp tree/. app:/tmp; docker cp tree app:/tmp/new; docker cp tree/hard app:/tmp/new/current/b
         docker cp app:/tmp/new/private/. .; cat b
+        docker cp tree/. app:/contents; docker cp app:/contents/. contents; cat contents/private/a
         docker cp app:/tmp/current link; readlink link; docker cp -L app:/tmp/current followed; ls followed
         docker cp app:/tree/private - | tar -t
         tar -cC tree private | docker cp - app:/tmp/new/current; docker cp app:/tmp/new/private/private/a deep; cat deep
@@ -70,6 +71,7 @@ fn running(cluster: &Cluster) {
         2
         7:8 regular file
         0:0 fifo
+        data
         data
         private
         a

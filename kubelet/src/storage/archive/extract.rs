@@ -28,7 +28,11 @@ pub fn extract(
     if !root.resolve(directory).map_err(|error| at(directory, error))?.metadata()?.is_dir() {
         return Err(at(directory, io::ErrorKind::NotADirectory.into()));
     }
-    let destination = Destination { path: directory.to_owned(), placement: Placement::Inside };
+    let destination = Destination {
+        path: directory.to_owned(),
+        placement: Placement::Inside,
+        replaced: PathBuf::new(),
+    };
     let mut extractor = Extractor::new(root, privileges);
     for_each_entry(from, |entry| extractor.add(entry, &destination))?;
     extractor.finish_directories(Path::new(""))
@@ -54,6 +58,8 @@ pub fn place(root: &Handle, path: &str, privileges: Privileges, from: impl Read)
 struct Destination {
     path: PathBuf,
     placement: Placement,
+    /// The name of the source in the archive, which `path` replaces. It is empty for the contents of a directory.
+    replaced: PathBuf,
 }
 
 impl Destination {
@@ -73,7 +79,11 @@ impl Destination {
                 continue;
             }
             let placement = Placement::of(source.header().entry_type().is_dir(), kind, typed)?;
-            return Ok(Destination { path, placement });
+            let replaced = match placement {
+                Placement::Inside => PathBuf::new(),
+                Placement::Itself => plain_path(&source.path()?)?,
+            };
+            return Ok(Destination { path, placement, replaced });
         }
         Err(Errno::ELOOP.into())
     }
@@ -81,10 +91,10 @@ impl Destination {
     /// The path of an entry in the tree. `None` for the directory into which the archive is extracted.
     fn locate(&self, name: &Path) -> io::Result<Option<PathBuf>> {
         let plain = plain_path(name)?;
-        let is_contents = name.starts_with(rkube_archive::CONTENTS);
-        let skipped = usize::from(self.placement == Placement::Itself && !is_contents);
         let mut path = self.path.clone();
-        path.extend(plain.iter().skip(skipped));
+        path.extend(
+            plain.strip_prefix(&self.replaced).map_err(|_| at(name, Errno::EINVAL.into()))?,
+        );
         Ok((self.placement == Placement::Itself || path != self.path).then_some(path))
     }
 }
