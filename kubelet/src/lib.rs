@@ -22,6 +22,7 @@ pub mod node;
 mod plugins;
 pub mod pod;
 mod pods;
+mod poll_delays;
 mod recorder;
 pub mod server;
 pub mod shutdown;

@@ -2,9 +2,9 @@
 
 use super::handler::{Body, Query, Shared, full, text};
 use super::stream::{self, find, running, runtime_error, streams};
-use crate::pod::execution::runtime_queries::PollDelays;
 use crate::pod::spec::containers::find_any;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
+use crate::poll_delays::PollDelays;
 use crate::streams::exec::Command;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response, StatusCode};

@@ -6,8 +6,8 @@
 
 use super::handler::{Body, Query, Shared, full, text};
 use crate::logs::tails::Output;
-use crate::pod::execution::runtime_queries::PollDelays;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
+use crate::poll_delays::PollDelays;
 use anyhow::{Context as _, Result, anyhow};
 use futures::future::BoxFuture;
 use http::header::{CONNECTION, HOST, UPGRADE};

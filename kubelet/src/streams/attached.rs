@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::host::files::{names, remove_if_exists};
 use crate::logs::log_files;
 use crate::logs::rotation;
-use crate::pod::execution::runtime_queries::PollDelays;
+use crate::poll_delays::PollDelays;
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use parking_lot::Mutex;

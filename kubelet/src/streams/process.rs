@@ -16,7 +16,7 @@
 //! - Only the process itself is killed. Its children read the end of the input once it has exited.
 
 use crate::host::files::{remove_dir_if_exists, remove_if_exists};
-use crate::pod::execution::runtime_queries::PollDelays;
+use crate::poll_delays::PollDelays;
 use anyhow::Result;
 use bytes::{Bytes, BytesMut};
 use nix::errno::Errno;

@@ -95,8 +95,11 @@ pub fn unpack(
 /// The path of an entry below `root`. `None` if its name or an existing link would escape `root`.
 fn destination(root: &Path, name: &str) -> Option<PathBuf> {
     let name = Path::new(name);
+    if name.has_root() {
+        return None;
+    }
     let mut path = root.to_owned();
-    for part in &plain_path(name).ok().filter(|_| !name.has_root())? {
+    for part in &plain_path(name).ok()? {
         path.push(part);
         if path.is_symlink() {
             return None;

@@ -34,7 +34,7 @@ fn is_contents(path: &str) -> bool {
 
 /// The name under which a source is copied into a directory.
 fn name_of(source: &str) -> String {
-    let name = Path::new(source).file_name().filter(|_| !is_contents(source));
+    let name = if is_contents(source) { None } else { Path::new(source).file_name() };
     name.map_or(CONTENTS.into(), |name| name.to_string_lossy().into_owned())
 }
 

@@ -1,8 +1,8 @@
 //! Container lifecycle: the postStart and preStop hooks, and the stop signal.
 
-use super::runtime_queries::PollDelays;
 use crate::pod::prober::Prober;
 use crate::pod::probes::{Check, Failure, http_check, run_check};
+use crate::poll_delays::PollDelays;
 use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use nix::sys::signal::Signal;

@@ -24,12 +24,12 @@
 
 use super::actions::Job;
 use super::markers;
-use super::runtime_queries::PollDelays;
 use crate::pod::spec::containers::specs;
 use crate::pod::spec::labels::{POD_NAME, POD_UID};
 use crate::pod::spec::mounted;
 use crate::pod::state::may_run;
 use crate::pod::status::already_terminal;
+use crate::poll_delays::PollDelays;
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kube::ResourceExt;

@@ -1,7 +1,7 @@
 //! Configures, creates and starts a container, and runs its postStart hook.
 
 use super::actions::{Job, Outcome, StartFailure};
-use super::runtime_queries::{PollDelays, retry_until_response};
+use super::runtime_queries::retry_until_response;
 use super::stop::GRACE_AFTER_HOOK_SECONDS;
 use super::{lifecycle, views};
 use crate::pod::rules::demands;
@@ -12,6 +12,7 @@ use crate::pod::spec::start::{ConfigInputs, container_config};
 use crate::pod::spec::{labels, mounted, resources};
 use crate::pod::state::after;
 use crate::pod::volumes;
+use crate::poll_delays::PollDelays;
 use crate::streams::attached::{self, Created};
 use anyhow::{Result, anyhow};
 use jiff::Timestamp;

@@ -1,13 +1,13 @@
 //! Stops a container after its preStop hook, and removes it with its logs.
 
 use super::actions::{Job, Outcome, delay_if_failed};
-use super::runtime_queries::PollDelays;
 use super::{lifecycle, stray_task};
 use crate::context::ShutdownState;
 use crate::diagnostics::inflow;
 use crate::pod::spec::containers::{Role, find_any};
 use crate::pod::spec::start;
 use crate::pod::state::after;
+use crate::poll_delays::PollDelays;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 use kube::ResourceExt;

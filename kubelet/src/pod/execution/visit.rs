@@ -7,13 +7,13 @@
 //! - If a running container exits during a visit, the visit fails, because its volumes may have disappeared.
 
 use super::actions::Job;
-use super::runtime_queries::PollDelays;
 use super::views;
 use crate::host::private_root::PrivateRoot;
 use crate::host::rooted::Handle;
 use crate::pod::spec::env::environment;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
 use crate::pod::volumes::{self, in_background};
+use crate::poll_delays::PollDelays;
 use crate::storage::file_sync::container::Files;
 use crate::storage::standby::fence;
 use anyhow::{Error, Result, anyhow, ensure};

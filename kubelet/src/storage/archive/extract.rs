@@ -73,7 +73,9 @@ impl Destination {
             };
             let kind = existing.as_ref().map(Handle::metadata).transpose()?;
             let kind = kind.map(|metadata| metadata.file_type());
-            if let Some(link) = existing.filter(|_| kind.is_some_and(|kind| kind.is_symlink())) {
+            if let Some(link) = existing
+                && kind.is_some_and(|kind| kind.is_symlink())
+            {
                 path.pop();
                 path.push(link.target()?);
                 continue;
