@@ -16,6 +16,9 @@ pub enum Scheme {
     Plain,
 }
 
+/// That of `htpasswd`. Each step doubles the time for which a check delays the logins of all sites.
+const MAX_BCRYPT_COST: u32 = 17;
+
 const PREFIXES: [(&str, Scheme); 8] = [
     ("$2a$", Scheme::Bcrypt),
     ("$2b$", Scheme::Bcrypt),
@@ -29,7 +32,11 @@ const PREFIXES: [(&str, Scheme); 8] = [
 
 /// A hash's scheme and the text after the scheme's prefix; None if the scheme is not supported.
 pub fn scheme(hash: &str) -> Option<(Scheme, &str)> {
-    PREFIXES.iter().find_map(|(prefix, scheme)| Some((*scheme, hash.strip_prefix(prefix)?)))
+    let (scheme, rest) =
+        PREFIXES.iter().find_map(|(prefix, scheme)| Some((*scheme, hash.strip_prefix(prefix)?)))?;
+    let cost = rest.split('$').next().and_then(|cost| cost.parse::<u32>().ok());
+    let is_too_slow = scheme == Scheme::Bcrypt && cost > Some(MAX_BCRYPT_COST);
+    (!is_too_slow).then_some((scheme, rest))
 }
 
 /// The password hashes by user: from each key if `is_map`, or else from the htpasswd file in the key `auth`.

@@ -52,6 +52,14 @@ impl<'a> Attempts<'a> {
         })
     }
 
+    /// Whether an update has removed an endpoint, as it does before the endpoint's pod gets its stop signal.
+    pub fn has_left(&self, endpoint: SocketAddr) -> bool {
+        let routing = self.pool.routing();
+        routing
+            .successor(self.running)
+            .is_none_or(|now| !now.upstream.endpoints.contains(&endpoint))
+    }
+
     /// Excludes an endpoint from the remaining attempts.
     pub fn skip(&mut self, endpoint: SocketAddr) {
         self.skipped.push(endpoint);

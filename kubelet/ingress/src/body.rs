@@ -18,8 +18,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
-/// How long a client may stall in the middle of a request body. HTTP/2 streams have no such limit, because they do not
-/// occupy a whole connection.
+/// How long a client may stall in the middle of a request body. An HTTP/2 stream without a length has no such limit,
+/// because it may be a call of gRPC that lasts.
 const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the proxy reads and discards a request body after the application has stopped reading it.
@@ -33,6 +33,7 @@ pub struct Upload {
     body: Option<Either<Incoming, BoxBody<Bytes, AnyError>>>,
     /// The headers that annotations set, which the client must not send as trailers either.
     pub reserved: Vec<HeaderName>,
+    is_http1: bool,
     is_timed: bool,
     idle_timer: Option<Pin<Box<Sleep>>>,
     /// Whether the client has sent a part of the body, and is expected to send more.
@@ -40,10 +41,11 @@ pub struct Upload {
 }
 
 impl Upload {
-    pub fn new(body: Incoming, is_timed: bool) -> Self {
+    pub fn new(body: Incoming, is_http1: bool) -> Self {
         let mut upload = Upload::none();
+        upload.is_http1 = is_http1;
+        upload.is_timed = is_http1 || body.size_hint().exact().is_some();
         upload.body = Some(body).filter(|body| !body.is_end_stream()).map(Either::Left);
-        upload.is_timed = is_timed;
         upload
     }
 
@@ -66,6 +68,7 @@ impl Upload {
         Upload {
             body: None,
             reserved: Vec::new(),
+            is_http1: false,
             is_timed: false,
             idle_timer: None,
             is_in_progress: false,
@@ -76,7 +79,7 @@ impl Upload {
 /// Closing an HTTP/1 connection with unread data resets it, and the client would miss the response.
 impl Drop for Upload {
     fn drop(&mut self) {
-        let is_abandoned = self.is_timed && self.is_in_progress && !self.is_end_stream();
+        let is_abandoned = self.is_http1 && self.is_in_progress && !self.is_end_stream();
         if is_abandoned
             && let Some(mut body) = self.body.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()

@@ -13,7 +13,9 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use rkube_net::services::AppProtocol;
-use std::io;
+use std::error::Error;
+use std::io::{self, ErrorKind};
+use std::iter::successors;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +33,7 @@ const MAX_SMALL_BODY: u64 = 16 << 10;
 pub enum ForwardError {
     /// The Service has no endpoint.
     NoEndpoints,
-    /// Every endpoint that was tried was unreachable or closed the connection.
+    /// Every endpoint that was tried was unreachable, or has left.
     Unreachable(String),
     /// An endpoint received the request, and the connection broke.
     Broken(String),
@@ -52,8 +54,39 @@ impl Delivery {
     }
 }
 
-/// Sends a request to one of the endpoints. It is retried if none of it was sent, or if it is idempotent and the client
-/// has received nothing yet.
+/// How an exchange with an endpoint has failed.
+#[derive(Clone, Copy, PartialEq)]
+enum Failure {
+    /// None of the request was sent.
+    Unsent,
+    /// The endpoint's node is unreachable.
+    NodeLost,
+    /// The endpoint's kernel has reset the connection, as it does if the application has not read the request.
+    Reset,
+    /// The application has closed the connection without a response.
+    Closed,
+    /// The application has closed the connection in the middle of its response.
+    Truncated,
+}
+
+impl Failure {
+    /// The failure of a request that was sent. `otherwise` applies unless the kernel has reported it.
+    fn of(error: &hyper::Error, otherwise: Failure) -> Self {
+        let mut causes = successors(error.source(), |cause| (*cause).source());
+        match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {
+            Some(
+                ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable,
+            ) => Failure::NodeLost,
+            Some(ErrorKind::ConnectionReset) if otherwise == Failure::Closed => Failure::Reset,
+            _ => otherwise,
+        }
+    }
+}
+
+/// Sends a request to one of the endpoints. It is retried if none of it was sent.
+///
+/// A request that an application has received may have crashed it. So it goes to another endpoint only if it is idempotent, the
+/// client has received nothing yet, and something else explains the failure: a lost node, or an update that removed the endpoint.
 pub async fn forward(
     pool: &Arc<Pool>,
     running: &Running,
@@ -72,17 +105,25 @@ pub async fn forward(
         AppProtocol::Tls if is_upgrade => AppProtocol::TlsHttp1,
         other => other,
     };
-    while let Some(endpoint) = attempts.next(preferred) {
+    // The endpoint that has closed a pooled connection. It may have crashed, or only have found the connection idle.
+    let mut suspect = None;
+    let mut was_reset = false;
+    while let Some(endpoint) = attempts.next(suspect.or(preferred)) {
+        let is_suspect = suspect.take() == Some(endpoint);
         let place = PoolKey { endpoint, app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);
         let copy = copy(&request);
         let may_repeat = copy.is_some();
-        let pooled = pool.take(place, may_repeat);
+        let pooled = if is_suspect { None } else { pool.take(place, may_repeat) };
         let is_new = pooled.is_none();
         let mut sender = match pooled {
             Some(sender) => sender,
             None => match connect(place, source, &pool.tls, timeout).await {
                 Ok(sender) => sender,
+                Err(error) if is_suspect && error.kind() == ErrorKind::ConnectionRefused => {
+                    attempts.avoid(endpoint);
+                    return Err(ForwardError::Broken(format!("{endpoint}: {error}")));
+                }
                 Err(error) => {
                     // This is common during rolling updates.
                     match delivery.connect_timeout {
@@ -102,9 +143,18 @@ pub async fn forward(
                 Ok(response) => {
                     let lease = pool.lease(place, sender, response.headers());
                     let response = to_response(response, lease, may_repeat).await;
-                    response.map_err(|error| (None, error.to_string()))
+                    response.map_err(|error| {
+                        (None, Failure::of(&error, Failure::Truncated), error.to_string())
+                    })
                 }
-                Err(mut error) => Err((error.take_message(), error.error().to_string())),
+                Err(mut error) => {
+                    let unsent = error.take_message();
+                    let failure = match unsent {
+                        Some(_) => Failure::Unsent,
+                        None => Failure::of(error.error(), Failure::Closed),
+                    };
+                    Err((unsent, failure, error.error().to_string()))
+                }
             }
         };
         let outcome = tokio::select! {
@@ -112,24 +162,32 @@ pub async fn forward(
             outcome = exchange => outcome,
             () = pool.until_withdrawn(endpoint), if may_repeat => {
                 attempts.avoid(endpoint);
-                Err((None, "its node is unreachable".into()))
+                Err((None, Failure::NodeLost, "its node is unreachable".into()))
             }
         };
-        let (again, error) = match outcome {
+        let (unsent, failure, error) = match outcome {
             Ok(reply) => {
                 delivery.endpoint = Some(endpoint);
                 return Ok(reply);
             }
-            Err((unsent, error)) => (unsent.or(copy), error),
+            Err(failed) => failed,
         };
         let text = format!("{endpoint}: {error}");
-        let Some(again) = again else { return Err(ForwardError::Broken(text)) };
+        let Some(again) = unsent.or(copy) else { return Err(ForwardError::Broken(text)) };
+        match failure {
+            // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
+            Failure::Unsent if !is_new => {}
+            Failure::Reset | Failure::Closed if !is_new => suspect = Some(endpoint),
+            Failure::Unsent | Failure::NodeLost => attempts.skip(endpoint),
+            _ if attempts.has_left(endpoint) => attempts.skip(endpoint),
+            // Some applications reset a connection after they have read from it, so this counts only once.
+            Failure::Reset if !std::mem::replace(&mut was_reset, true) => attempts.skip(endpoint),
+            Failure::Reset | Failure::Closed | Failure::Truncated => {
+                return Err(ForwardError::Broken(text));
+            }
+        }
         request = again;
         why = ForwardError::Unreachable(text);
-        // A pooled connection may have been closed for being idle, which does not mean that the endpoint has failed.
-        if is_new {
-            attempts.skip(endpoint);
-        }
     }
     Err(why)
 }

@@ -10,6 +10,7 @@
 //! hyper and rustls implement HTTP and TLS. Pingora could replace this crate, but it is a standalone server with a
 //! second HTTP/1 implementation beside hyper's, and its rustls support is experimental.
 
+mod activity;
 mod annotated;
 mod attempts;
 mod body;
@@ -34,6 +35,7 @@ mod routing;
 mod rules;
 mod service;
 mod settings;
+mod shares;
 pub mod table;
 mod tee;
 mod tunnel;

@@ -3,11 +3,18 @@
 use crate::forward::dial;
 use crate::listeners::Socket;
 use crate::service::Core;
+use crate::shares::{Cost, Reservation};
 use rustls::server::Acceptor;
 use std::io::{ErrorKind, Result};
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, copy_bidirectional};
 use tokio::net::TcpStream;
+
+/// A connection to a backend.
+pub struct Backend {
+    stream: TcpStream,
+    _reservation: Reservation,
+}
 
 /// Reads the ClientHello, and returns its server name and all bytes read. rustls limits its length. The name is empty if
 /// the client sends none, and `None` if it speaks a protocol that rustls does not know.
@@ -37,20 +44,25 @@ pub async fn backend(
     socket: Socket,
     server: Option<&str>,
     client: IpAddr,
-) -> Result<Option<TcpStream>> {
+) -> Result<Option<Backend>> {
     let routing = core.routing.read().clone();
-    if let Some(balancer) = routing.fallback(socket, server.unwrap_or_default()) {
-        return dial(&core.pool, balancer, client).await.map(Some);
-    }
-    let server = server.ok_or(ErrorKind::InvalidData)?;
-    let Some(target) = routing.passthrough(socket, server) else { return Ok(None) };
-    let (_, running) = routing.choose(target).ok_or(ErrorKind::NotFound)?;
-    dial(&core.pool, running, client).await.map(Some)
+    let (owner, running) = match routing.fallback(socket, server.unwrap_or_default()) {
+        Some(balancer) => (None, balancer),
+        None => {
+            let server = server.ok_or(ErrorKind::InvalidData)?;
+            let Some(target) = routing.passthrough(socket, server) else { return Ok(None) };
+            let (_, running) = routing.choose(target).ok_or(ErrorKind::NotFound)?;
+            (Some(target.owner), running)
+        }
+    };
+    let reservation = routing.site(owner).reserve(Cost::TUNNEL).ok_or(ErrorKind::QuotaExceeded)?;
+    let stream = dial(&core.pool, running, client).await?;
+    Ok(Some(Backend { stream, _reservation: reservation }))
 }
 
 /// Copies data in both directions until both are closed.
-pub async fn join(mut client: impl AsyncRead + AsyncWrite + Unpin, mut backend: TcpStream) {
-    if let Err(error) = copy_bidirectional(&mut client, &mut backend).await {
+pub async fn join(mut client: impl AsyncRead + AsyncWrite + Unpin, mut backend: Backend) {
+    if let Err(error) = copy_bidirectional(&mut client, &mut backend.stream).await {
         tracing::debug!(%error, "a connection that was passed through failed");
     }
 }

@@ -12,14 +12,28 @@ use tokio::sync::Semaphore;
 /// The maximum length of a password, in bytes. The cost of MD5-crypt grows with it.
 const MAX_PASSWORD_LEN: usize = 512;
 
+/// How many requests may wait for the hashes of one Secret. A browser may begin with 250 at once.
+const MAX_WAITING: usize = 256;
+
 /// Password hashes are slow by design. Computing one at a time leaves the other cores to requests and pods.
 static HASHING: Semaphore = Semaphore::const_new(1);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Verdict {
+    Accepted,
+    Rejected,
+    /// Too many passwords wait for their check.
+    Overloaded,
+}
 
 /// The users of one Secret.
 pub struct Users {
     hashes: BTreeMap<String, String>,
-    /// A digest of each user's last accepted password, so that only the first request waits for the hash.
-    accepted: Mutex<HashMap<String, Vec<u8>>>,
+    /// By user and by whether it was accepted, a digest of the last such password. Only its first request waits for the hash.
+    checked: Mutex<HashMap<(String, bool), Vec<u8>>>,
+    waiting: Semaphore,
+    /// Only its holder waits for [`HASHING`], so that the Secrets take turns.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl std::fmt::Debug for Users {
@@ -30,27 +44,41 @@ impl std::fmt::Debug for Users {
 
 impl Users {
     pub fn new(hashes: BTreeMap<String, String>) -> Self {
-        Users { hashes, accepted: Mutex::default() }
+        let waiting = Semaphore::new(MAX_WAITING);
+        Users { hashes, checked: Mutex::default(), waiting, turn: Default::default() }
     }
 
-    /// Whether an `Authorization` header has a valid user name and password.
-    pub async fn accept(&self, authorization: &HeaderValue) -> bool {
-        let Some((user, password)) = basic_credentials(authorization) else { return false };
-        let Some(hash) = self.hashes.get(&user).cloned() else { return false };
+    /// Checks the user name and the password in an `Authorization` header.
+    pub async fn check(&self, authorization: &HeaderValue) -> Verdict {
+        let Some((user, password)) = basic_credentials(authorization) else {
+            return Verdict::Rejected;
+        };
+        let Some(hash) = self.hashes.get(&user).cloned() else { return Verdict::Rejected };
         let fingerprint = digest(&SHA256, &[hash.as_bytes(), &password].concat()).as_ref().to_vec();
-        if self.accepted.lock().get(&user) == Some(&fingerprint) {
-            return true;
+        if let Some(verdict) = self.recall(&user, &fingerprint) {
+            return verdict;
+        }
+        let Ok(_place) = self.waiting.try_acquire() else { return Verdict::Overloaded };
+        let _turn = self.turn.lock().await;
+        if let Some(verdict) = self.recall(&user, &fingerprint) {
+            return verdict;
         }
         let permit = HASHING.acquire().await;
         let verification = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             verify(&password, &hash)
         });
-        let is_valid = verification.await.unwrap_or(false);
-        if is_valid {
-            self.accepted.lock().insert(user, fingerprint);
-        }
-        is_valid
+        let Ok(is_valid) = verification.await else { return Verdict::Rejected };
+        self.checked.lock().insert((user, is_valid), fingerprint);
+        if is_valid { Verdict::Accepted } else { Verdict::Rejected }
+    }
+
+    fn recall(&self, user: &str, fingerprint: &[u8]) -> Option<Verdict> {
+        let checked = self.checked.lock();
+        let was = |is_valid| {
+            checked.get(&(user.to_owned(), is_valid)).is_some_and(|last| last == fingerprint)
+        };
+        was(true).then_some(Verdict::Accepted).or_else(|| was(false).then_some(Verdict::Rejected))
     }
 }
 
@@ -117,6 +145,33 @@ fn md5_crypt(password: &[u8], prefix: &str, salt: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn wrong_passwords_delay_only_their_own_secret() {
+        let users = || Users::new([("ann".to_owned(), "{PLAIN}right".to_owned())].into());
+        let flooded = users();
+        let other = users();
+        let verdicts = Mutex::new(Vec::new());
+        let check = async |users: &Users, password: String| {
+            let header = format!("Basic {}", STANDARD.encode(format!("ann:{password}")));
+            let verdict = users.check(&header.parse().unwrap()).await;
+            verdicts.lock().push(verdict);
+        };
+        let busy = HASHING.acquire().await;
+        let flood = (0..=MAX_WAITING).map(|number| check(&flooded, number.to_string()));
+        let everything =
+            futures::future::join(futures::future::join_all(flood), check(&other, "right".into()));
+        tokio::join!(biased; tokio::task::unconstrained(everything), async {
+            while verdicts.lock().is_empty() {
+                tokio::task::yield_now().await;
+            }
+            drop(busy);
+        });
+        let verdicts = verdicts.into_inner();
+        assert_eq!(verdicts[0], Verdict::Overloaded);
+        assert!(verdicts[1..3].contains(&Verdict::Accepted), "{verdicts:?}");
+        assert_eq!(verdicts[3..], [Verdict::Rejected; MAX_WAITING - 1]);
+    }
+
     /// The hashes are from `htpasswd` and `openssl passwd`.
     #[test]
     fn only_the_right_password_matches_a_hash() {
@@ -131,7 +186,8 @@ mod tests {
             assert!(verify(b"a long secret: 17", hash), "{hash}");
             assert!(!verify(b"a long secret: 18", hash) && !verify(b"", hash), "{hash}");
         }
-        for unsupported in ["", "a long secret: 17", "{SHA}", "$apr1$", "$6$salt$x"] {
+        let slow = "$2y$31$zFIRmA/1x.3N3LyuYNuxROxaQ6EHqeO0iZWl93hIU.AG3eb3kyOca";
+        for unsupported in [slow, "", "a long secret: 17", "{SHA}", "$apr1$", "$6$salt$x"] {
             assert!(!verify(b"a long secret: 17", unsupported) && !verify(b"", unsupported));
         }
     }

@@ -1,12 +1,13 @@
 //! Listens on a port of the node and serves its connections.
 
+use crate::activity::{Activity, ObservedStream};
 use crate::certificates::ServerConfigs;
 use crate::client::{is_in, read_proxy_header};
 use crate::handover::Handover;
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{ClientConnection, Core};
-use crate::workers::{DRAIN_TIMEOUT, Worker, Workers, least_loaded};
+use crate::workers::{Clients, DRAIN_TIMEOUT, Worker, Workers, least_loaded};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -24,7 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -32,9 +33,10 @@ use tokio_util::task::TaskTracker;
 
 /// How long a client may take for the PROXY protocol header or the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a client may take to send a request's headers, and so also the keep-alive timeout. It is longer than the
-/// idle timeout of load balancers.
-const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(75);
+/// While the proxy has as many connections as it can hold, it closes those that have been idle for this long.
+const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long such a connection, or a stalled one, may take to shut down without progress.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a port that closes waits for the first request of a connection.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_HEADER_BYTES: u32 = 64 * 1024;
@@ -74,7 +76,7 @@ struct PortState {
     socket: Socket,
     workers: Arc<[Worker]>,
     tls: Option<ServerConfigs>,
-    permits: Arc<Semaphore>,
+    clients: Arc<Clients>,
     /// Those of all ports and threads.
     connections: TaskTracker,
     end: CancellationToken,
@@ -103,7 +105,7 @@ impl Port {
             workers: workers.all.clone(),
             tls,
             socket,
-            permits: workers.permits.clone(),
+            clients: workers.clients.clone(),
             connections: handover.connections.clone(),
             end: end.clone(),
         };
@@ -124,7 +126,6 @@ impl Port {
 
 async fn accept(state: Arc<PortState>) {
     loop {
-        let Ok(permit) = state.permits.clone().acquire_owned().await else { return };
         let (stream, from) = match state.listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -135,18 +136,32 @@ async fn accept(state: Arc<PortState>) {
             }
         };
         let Ok(stream) = stream.into_std() else { continue };
+        let permit = obtain_permit(&state.clients).await;
         let worker = least_loaded(&state.workers);
         let port = state.clone();
         let counted = ConnectionGuard::new(&port.workers, worker);
         let core = worker.core.clone();
         let serve = async move {
-            let _place = permit;
             let _counted = counted;
             if let Ok(stream) = TcpStream::from_std(stream) {
-                serve_connection(core, stream, from.ip(), &port).await;
+                serve_connection(core, stream, from.ip(), permit, &port).await;
             }
         };
         worker.connections.spawn_on(state.connections.track_future(serve), &worker.handle);
+    }
+}
+
+async fn obtain_permit(clients: &Clients) -> OwnedSemaphorePermit {
+    let close_idle_connections = async {
+        loop {
+            clients.crowded.notify_waiters();
+            tokio::time::sleep(CROWDED_IDLE_TIMEOUT).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        permit = clients.permits.clone().acquire_owned() => permit.expect("the semaphore stays open"),
+        never = close_idle_connections => never,
     }
 }
 
@@ -171,6 +186,7 @@ async fn serve_connection(
     core: Arc<Core>,
     mut stream: TcpStream,
     mut from: IpAddr,
+    permit: OwnedSemaphorePermit,
     state: &PortState,
 ) {
     rkube_process::tcp::configure(&stream, KEEPALIVE_IDLE_SECONDS);
@@ -185,26 +201,26 @@ async fn serve_connection(
             }
         }
     }
-    let Some(tls) = &state.tls else {
-        return serve(ClientConnection::new(core, from, state.socket), stream, &state.end).await;
-    };
-    if let Err(error) = serve_tls(core, stream, from, state, tls).await {
+    let downstream = ClientConnection::new(core, from, state.socket, permit);
+    let Some(tls) = &state.tls else { return serve(downstream, stream, state).await };
+    if let Err(error) = serve_tls(downstream, stream, from, state, tls).await {
         tracing::debug!(%error, %from, "TLS handshake failed");
     }
 }
 
 async fn serve_tls(
-    core: Arc<Core>,
+    mut downstream: ClientConnection,
     mut stream: TcpStream,
     from: IpAddr,
     state: &PortState,
     tls: &ServerConfigs,
 ) -> Result<()> {
+    let core = &downstream.core;
     let may_pass = core.routing.read().has_passthrough(state.socket);
     let (hello, backend) = if may_pass {
         let (server, hello) =
             timeout(HANDSHAKE_TIMEOUT, passthrough::read_hello(&mut stream)).await??;
-        (hello, passthrough::backend(&core, state.socket, server.as_deref(), from).await?)
+        (hello, passthrough::backend(core, state.socket, server.as_deref(), from).await?)
     } else {
         (Vec::new(), None)
     };
@@ -214,7 +230,6 @@ async fn serve_tls(
     if let Some(backend) = backend {
         passthrough::join(stream, backend).await;
     } else {
-        let mut downstream = ClientConnection::new(core, from, state.socket);
         let handshake = async {
             let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
             let server =
@@ -229,47 +244,71 @@ async fn serve_tls(
             Result::Ok(stream)
         };
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        serve(downstream, stream, &state.end).await;
+        serve(downstream, stream, state).await;
     }
     Ok(())
 }
 
-async fn serve<S>(downstream: ClientConnection, stream: S, end: &CancellationToken)
+async fn serve<S>(downstream: ClientConnection, stream: S, port: &PortState)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let shared = Arc::new(downstream);
+    let activity = Activity::new();
     let first_request = Notify::new();
     let service = service_fn(|request: Request<Incoming>| {
         first_request.notify_one();
         let client = shared.clone();
-        async move { Ok::<_, Infallible>(client.handle(request).await) }
+        let in_flight = activity.begin();
+        async move {
+            let (reply, reservation) = client.handle(request).await;
+            Ok::<_, Infallible>(reply.map(|body| in_flight.respond(body, reservation)))
+        }
     });
     let builder = builder();
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    let mut connection = pin!(connection);
-    let may_close = async {
-        end.cancelled().await;
+    let stream = TokioIo::new(ObservedStream { stream, activity: activity.clone() });
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
+    let port_closes = async {
+        port.end.cancelled().await;
         // A client repeats a request on a connection that was idle, but not on a new one.
         let _ = timeout(FIRST_REQUEST_TIMEOUT, first_request.notified()).await;
     };
-    tokio::select! {
+    let must_yield = async {
+        loop {
+            port.clients.crowded.notified().await;
+            if activity.is_idle_for(CROWDED_IDLE_TIMEOUT) {
+                return;
+            }
+        }
+    };
+    let grace = tokio::select! {
         ended = connection.as_mut() => {
             if let Err(error) = ended {
                 tracing::debug!(error, "Ingress connection failed");
             }
             return;
         }
-        () = may_close => {}
-    }
+        () = port_closes => DRAIN_TIMEOUT,
+        () = must_yield => SHUTDOWN_TIMEOUT,
+        () = activity.until_stalled_for(port.clients.timeout) => SHUTDOWN_TIMEOUT,
+    };
     connection.as_mut().graceful_shutdown();
-    let _ = timeout(DRAIN_TIMEOUT, connection).await;
+    // A request may cross the announcement of the shutdown, and then needs its response.
+    let stays_stalled = async {
+        tokio::time::sleep(grace).await;
+        activity.until_stalled_for(grace).await;
+    };
+    tokio::select! {
+        _ = timeout(DRAIN_TIMEOUT, connection) => {}
+        () = stays_stalled => {}
+    }
 }
 
 fn builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     let http1 = &mut builder.http1();
-    http1.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
+    // A client that is slow with its headers counts as stalled.
+    http1.header_read_timeout(None);
     http1.max_buf_size(MAX_HEADER_BYTES as usize);
     let http2 = &mut builder.http2();
     http2.timer(TokioTimer::new()).max_header_list_size(MAX_HEADER_BYTES);

@@ -8,6 +8,7 @@ use crate::port::{Port, listen};
 use crate::route_test::RouteTester;
 use crate::routing::{Routing, Shared};
 use crate::settings::Settings;
+use crate::shares::{Budget, Capacity};
 use crate::table::Table;
 use crate::upstream::Upstream;
 use crate::workers::Workers;
@@ -41,10 +42,20 @@ impl Proxy {
         tasks: Tasks,
         handover: Handover,
     ) -> Result<Self> {
+        Self::with_capacity(settings, Capacity::of_machine()?, metrics, tasks, handover)
+    }
+
+    pub(crate) fn with_capacity(
+        settings: &Settings,
+        capacity: Capacity,
+        metrics: Metrics,
+        tasks: Tasks,
+        handover: Handover,
+    ) -> Result<Self> {
         let own = Certificate::self_signed().map_err(Error::other)?;
-        let first = Routing::none(settings.sockets(), own, &metrics);
+        let first = Routing::none(settings.sockets(), own, &metrics, Budget::new(capacity.sites));
         let routing = Arc::new(RwLock::new(Arc::new(first)));
-        let workers = Workers::start(&routing, settings)?;
+        let workers = Workers::start(&routing, settings, capacity)?;
         Ok(Proxy {
             metrics,
             tasks,

@@ -6,6 +6,7 @@
 use crate::certificates::{Certificate, Certificates};
 use crate::listeners::{Entry, Misdirected, Socket, Target};
 use crate::metrics::{Counts, Metrics};
+use crate::shares::{Budget, Site};
 use crate::table::{Backend, Route, Table};
 use crate::upstream::Upstream;
 use http::request;
@@ -13,6 +14,7 @@ use parking_lot::RwLock;
 use rkube_api::gateway::BackendRef;
 use rkube_api::gateway::hostname::Specificity;
 use rustls::server::ClientHello;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
@@ -36,6 +38,9 @@ pub struct Routing {
     pub running: Vec<Running>,
     /// One for each of the table's owners, and a last one for unmatched requests.
     counts: Arc<[Counts]>,
+    /// In the same order as `counts`.
+    sites: Arc<[Arc<Site>]>,
+    budget: Arc<Budget>,
     pub certificates: Certificates,
     /// The sockets on which Ingresses are served.
     ingress_sockets: Vec<Socket>,
@@ -72,12 +77,19 @@ impl Found<'_> {
 
 impl Routing {
     /// An empty routing.
-    pub fn none(of_ingresses: Vec<Socket>, own: Certificate, metrics: &Metrics) -> Self {
+    pub fn none(
+        of_ingresses: Vec<Socket>,
+        own: Certificate,
+        metrics: &Metrics,
+        budget: Arc<Budget>,
+    ) -> Self {
         let table = Arc::default();
         let running = Vec::new();
         let certificates = Certificates::default();
         Routing {
             counts: counts(&table, metrics),
+            sites: [budget.new_site()].into(),
+            budget,
             table,
             running,
             certificates,
@@ -94,10 +106,10 @@ impl Routing {
         certificates: Certificates,
         metrics: &Metrics,
     ) -> Self {
-        let counts = if Arc::ptr_eq(&table, &self.table) {
-            self.counts.clone()
+        let (counts, sites) = if Arc::ptr_eq(&table, &self.table) {
+            (self.counts.clone(), self.sites.clone())
         } else {
-            counts(&table, metrics)
+            (counts(&table, metrics), self.sites_of(&table))
         };
         let pairs = table.backends.iter().cloned().zip(upstreams);
         let running = pairs.map(|(backend, upstream)| Running::new(backend, upstream)).collect();
@@ -107,10 +119,25 @@ impl Routing {
             table,
             running,
             counts,
+            sites,
+            budget: self.budget.clone(),
             certificates,
             ingress_sockets: of_ingresses,
             default_certificate: own,
         }
+    }
+
+    /// The sites of the next table. Those that stay keep what they hold.
+    fn sites_of(&self, table: &Table) -> Arc<[Arc<Site>]> {
+        let known: HashMap<_, _> = self.table.owners().zip(self.sites.iter()).collect();
+        let site =
+            |name| known.get(name).map_or_else(|| self.budget.new_site(), |site| Arc::clone(site));
+        table.owners().map(site).chain([self.site(None).clone()]).collect()
+    }
+
+    /// The share of an Ingress or a route. Load balancers behind the proxy's ports have one together.
+    pub fn site(&self, owner: Option<usize>) -> &Arc<Site> {
+        &self.sites[owner.unwrap_or(self.sites.len() - 1)]
     }
 
     /// The current endpoints of an earlier routing's backend, unless it was removed or its protocol has changed.

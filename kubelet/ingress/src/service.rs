@@ -10,10 +10,11 @@ use crate::mirror::Mirrors;
 use crate::pool::Pool;
 use crate::routing::{Found, Routing, Running, Shared};
 use crate::settings::Settings;
+use crate::shares::{Cost, Reservation};
 use crate::table::Table;
-use crate::tunnel;
+use crate::tunnel::{self, Tunnel};
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, UPGRADE};
+use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue, LOCATION, RETRY_AFTER, UPGRADE};
 use http::{Method, Request, Response, StatusCode, Uri, Version, request::Parts};
 use hyper::body::Incoming;
 use rkube_api::extensions::acme::CHALLENGE_PATH;
@@ -24,6 +25,7 @@ use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The state shared by the connections of one worker thread.
 pub struct Core {
@@ -43,18 +45,32 @@ pub struct ClientConnection {
     pub server: Option<String>,
     /// The client's unverified certificates; None if the TLS handshake did not request any.
     pub client_chain: Option<Vec<CertificateDer<'static>>>,
+    /// It passes to the tunnel after an upgrade.
+    permit: Arc<OwnedSemaphorePermit>,
 }
 
 pub type Reply = Response<ResponseBody>;
 
 impl ClientConnection {
-    pub fn new(core: Arc<Core>, address: IpAddr, socket: Socket) -> Self {
+    pub fn new(
+        core: Arc<Core>,
+        address: IpAddr,
+        socket: Socket,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
         let peer = Client::peer(address, socket.is_secure);
-        ClientConnection { core, peer, socket, server: None, client_chain: None }
+        ClientConnection {
+            core,
+            peer,
+            socket,
+            server: None,
+            client_chain: None,
+            permit: Arc::new(permit),
+        }
     }
 
-    /// Handles a request. Errors become responses.
-    pub async fn handle(&self, request: Request<Incoming>) -> Reply {
+    /// Handles a request. Errors become responses. The reservation must last until the response has ended.
+    pub async fn handle(&self, request: Request<Incoming>) -> (Reply, Option<Reservation>) {
         let began = Instant::now();
         let routing = self.core.routing.read().clone();
         let logged = self.core.settings.access_log.then(|| {
@@ -64,7 +80,15 @@ impl ClientConnection {
         });
         let mut client =
             self.peer.of_request(request.headers(), &self.core.settings.trusted_proxies);
-        let (owner, reply) = self.route(&routing, &mut client, request).await;
+        let mut reservation = None;
+        let (owner, mut reply) = self.route(&routing, &mut client, &mut reservation, request).await;
+        if let Some(tunnel) = reply.extensions_mut().remove::<Tunnel>() {
+            let held = (self.permit.clone(), reservation.take().map(Reservation::into_tunnel));
+            tokio::spawn(async move {
+                let _held = held;
+                tunnel::join(tunnel).await;
+            });
+        }
         routing.counts(owner).count(reply.status(), began.elapsed());
         if let Some((method, host, path)) = logged {
             let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
@@ -74,13 +98,14 @@ impl ClientConnection {
             let seconds = began.elapsed().as_secs_f64();
             tracing::info!(target: "ingress", %client, %method, host, path, status, seconds, ingress);
         }
-        reply
+        (reply, reservation)
     }
 
     async fn route(
         &self,
         routing: &Arc<Routing>,
         client: &mut Client,
+        reservation: &mut Option<Reservation>,
         request: Request<Incoming>,
     ) -> (Option<usize>, Reply) {
         let rejected = |status, why| (None, text_reply(status, why));
@@ -100,6 +125,14 @@ impl ClientConnection {
             }
             (found, routing.fallback(self.socket, &name))
         };
+        if found.is_some() || fallback.is_some() {
+            let owner =
+                if fallback.is_some() { None } else { found.as_ref().and_then(Found::owner) };
+            *reservation = routing.site(owner).reserve(Cost::REQUEST);
+            if reservation.is_none() {
+                return (owner, overloaded(head.version));
+            }
+        }
         if let Some(balancer) = fallback {
             // Boxed, so that the future for Ingress requests stays small.
             return (
@@ -257,8 +290,9 @@ impl ClientConnection {
                 );
             };
             let to = response.headers().get(UPGRADE).cloned();
-            tokio::spawn(tunnel::join(theirs, hyper::upgrade::on(&mut response)));
+            let application = hyper::upgrade::on(&mut response);
             let (mut head, _) = response.into_parts();
+            head.extensions.insert(Tunnel { client: theirs, application });
             headers::prepare_response(&mut head);
             head.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
             head.headers.extend(to.map(|to| (UPGRADE, to)));
@@ -321,6 +355,17 @@ pub fn blocked() -> Box<Reply> {
     let text =
         "the Ingress requires access control that this proxy does not support; see `rkubectl why`";
     Box::new(text_reply(StatusCode::SERVICE_UNAVAILABLE, text))
+}
+
+/// The response for a site that has used up its share. Its clients must not keep the proxy's connections either.
+fn overloaded(version: Version) -> Reply {
+    let mut reply =
+        text_reply(StatusCode::SERVICE_UNAVAILABLE, "the site has too many requests in progress");
+    reply.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    if version < Version::HTTP_2 {
+        reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    reply
 }
 
 fn misdirected() -> Reply {

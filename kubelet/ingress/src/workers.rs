@@ -7,13 +7,13 @@ use crate::pool::Pool;
 use crate::routing::Shared;
 use crate::service::Core;
 use crate::settings::Settings;
-use rkube_process::descriptors;
+use crate::shares::Capacity;
 use std::io::Result;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -37,14 +37,21 @@ pub struct Worker {
 /// All threads. When dropped, they finish the requests in flight.
 pub struct Workers {
     pub all: Arc<[Worker]>,
-    /// The limit for client connections, across all ports.
-    pub permits: Arc<Semaphore>,
+    pub clients: Arc<Clients>,
     _end: DropGuard,
+}
+
+/// The limits for the connections of clients, across all ports.
+pub struct Clients {
+    pub permits: Arc<Semaphore>,
+    /// Notified while a connection waits for a permit.
+    pub crowded: Notify,
+    pub timeout: Duration,
 }
 
 impl Workers {
     /// Starts a thread for each core.
-    pub fn start(routing: &Shared, settings: &Settings) -> Result<Self> {
+    pub fn start(routing: &Shared, settings: &Settings, capacity: Capacity) -> Result<Self> {
         let tls = for_endpoints();
         let cores = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         let end = CancellationToken::new();
@@ -76,9 +83,12 @@ impl Workers {
             thread.spawn(move || runtime.block_on(work))?;
             all.push(Worker { core, handle, connections, count: AtomicUsize::new(0) });
         }
-        // Each client connection needs a second descriptor for its endpoint. The last third is for the agent.
-        let permits = Arc::new(Semaphore::new((descriptors::limit() / 3).max(1)));
-        Ok(Workers { all: all.into(), permits, _end: end.drop_guard() })
+        let clients = Arc::new(Clients {
+            permits: Arc::new(Semaphore::new(capacity.clients)),
+            crowded: Notify::new(),
+            timeout: capacity.client_timeout,
+        });
+        Ok(Workers { all: all.into(), clients, _end: end.drop_guard() })
     }
 }
 

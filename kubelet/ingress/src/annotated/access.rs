@@ -3,6 +3,7 @@
 use super::{Edits, Exchange, Step, reject};
 use crate::client::is_in;
 use crate::credentials::Credentials;
+use crate::passwords::Verdict;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{StatusCode, request::Parts};
 use rkube_api::ingress::nginx::BasicAuth;
@@ -82,10 +83,17 @@ impl Exchange<'_> {
         let users = self.credentials(ingress, basic.secret.as_ref(), |secret| {
             if basic.is_map { &secret.user_map } else { &secret.user_file }.as_ref()
         })?;
-        if let Some(authorization) = head.headers.get(AUTHORIZATION)
-            && users.accept(authorization).await
-        {
-            return Ok(());
+        if let Some(authorization) = head.headers.get(AUTHORIZATION) {
+            match users.check(authorization).await {
+                Verdict::Accepted => return Ok(()),
+                Verdict::Overloaded => {
+                    return Err(reject(
+                        StatusCode::TOO_MANY_REQUESTS,
+                        "too many passwords wait for their check",
+                    ));
+                }
+                Verdict::Rejected => {}
+            }
         }
         let mut reply = reject(StatusCode::UNAUTHORIZED, "authentication is required");
         let challenge = format!("Basic realm=\"{}\"", basic.realm).parse();

@@ -3,6 +3,7 @@
 use crate::body::{AnyError, ResponseBody};
 use crate::headers::words;
 use crate::service::Reply;
+use crate::shares::{Cost, Reservation, Site};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::header::{
@@ -14,6 +15,7 @@ use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use std::io::Write;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 /// A shorter body gains less than the header of gzip costs.
@@ -32,8 +34,8 @@ pub fn is_accepted<B>(request: &Request<B>) -> bool {
     request.method() != Method::HEAD && words(request.headers(), ACCEPT_ENCODING).any(permits_gzip)
 }
 
-/// Compresses a response if that is worthwhile and the client accepts it.
-pub fn apply(mut reply: Reply, is_accepted: bool) -> Reply {
+/// Compresses a response if that is worthwhile, the client accepts it, and the site's share has memory for it.
+pub fn apply(mut reply: Reply, is_accepted: bool, site: &Arc<Site>) -> Reply {
     let is_short = reply.body().size_hint().upper().is_some_and(|size| size < MIN_BYTES);
     if is_short || !is_compressible(reply.headers()) {
         return reply;
@@ -45,6 +47,7 @@ pub fn apply(mut reply: Reply, is_accepted: bool) -> Reply {
     if !is_accepted {
         return reply;
     }
+    let Some(reservation) = site.reserve_spare(Cost::ENCODER) else { return reply };
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
@@ -58,7 +61,14 @@ pub fn apply(mut reply: Reply, is_accepted: bool) -> Reply {
     reply.map(|body| {
         let encoder = Some(GzEncoder::new(Vec::new(), LEVEL));
         ResponseBody::Boxed(
-            Compressed { body, encoder, needs_flush: false, trailers: None }.boxed_unsync(),
+            Compressed {
+                body,
+                encoder,
+                needs_flush: false,
+                trailers: None,
+                _reservation: reservation,
+            }
+            .boxed_unsync(),
         )
     })
 }
@@ -84,6 +94,7 @@ struct Compressed {
     /// Whether the encoder may hold data that the client has not received.
     needs_flush: bool,
     trailers: Option<Frame<Bytes>>,
+    _reservation: Reservation,
 }
 
 impl Body for Compressed {

@@ -84,7 +84,10 @@ pub async fn serve(
     let mut reply = exchange.run(request, is_preflight).await.unwrap_or_else(|reply| *reply);
     cors::apply(&options.cors, cors, reply.headers_mut());
     exchange.edit_response(reply.headers_mut());
-    if options.extensions.compresses { compression::apply(reply, accepts_gzip) } else { reply }
+    if !options.extensions.compresses {
+        return reply;
+    }
+    compression::apply(reply, accepts_gzip, routing.site(Some(route.ingress)))
 }
 
 impl Exchange<'_> {

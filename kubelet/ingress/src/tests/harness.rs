@@ -1,6 +1,7 @@
 //! The test harness: a proxy, and applications behind it.
 
 use crate::port::Port;
+use crate::shares::Capacity;
 use crate::{Certificate, Certificates, Metrics, Proxy, Settings, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
@@ -39,11 +40,17 @@ impl Harness {
     }
 
     pub fn with_settings(settings: Settings) -> Self {
+        Self::with_capacity(settings, Capacity::of_machine().unwrap())
+    }
+
+    pub fn with_capacity(settings: Settings, capacity: Capacity) -> Self {
         // The listeners bind ephemeral ports in place of 80 and 443.
         let settings = Settings { http_port: 80, https_port: 443, ..settings };
         let metrics = Metrics::default();
         let handover = crate::Handover::new("/nonexistent".as_ref());
-        let proxy = Proxy::new(&settings, metrics.clone(), Tasks::default(), handover).unwrap();
+        let proxy =
+            Proxy::with_capacity(&settings, capacity, metrics.clone(), Tasks::default(), handover)
+                .unwrap();
         let listeners =
             [(); 2].map(|()| PlainListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
         let [http, https] = [0, 1].map(|at: usize| listeners[at].local_addr().unwrap());

@@ -126,20 +126,56 @@ async fn unsent_request_is_retried_on_another_endpoint() {
 }
 
 #[tokio::test]
-async fn only_idempotent_requests_are_retried() {
-    let (silent, first_requests) = raw(vec![""; 1]).await;
-    let harness = Harness::with(&[silent], AppProtocol::Plain);
-    let post =
-        "POST / HTTP/1.1\r\nhost: app.example\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    assert!(send_raw(harness.http, post).await.starts_with("HTTP/1.1 502 "));
-    assert_eq!(first_requests.await.unwrap().len(), 1);
-
-    let (silent, second_requests) = raw(vec![""; 1]).await;
-    let harness = Harness::with(&[silent, named("alive").await], AppProtocol::Plain);
-    for _ in 0..2 {
-        assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("alive"));
+async fn request_that_an_application_has_received_reaches_no_other_replica() {
+    for response in ["", "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nal"] {
+        let (dying, requests) = raw(vec![response]).await;
+        let harness = Harness::with(&[dying, named("alive").await], AppProtocol::Plain);
+        let failed = send_raw(harness.http, &get("app.example", "/")).await;
+        assert!(
+            failed.starts_with("HTTP/1.1 502 ") && failed.contains("closed the connection"),
+            "{failed}"
+        );
+        assert_eq!(requests.await.unwrap().len(), 1);
     }
-    assert!(second_requests.await.unwrap()[0].starts_with("GET / "));
+}
+
+/// The first endpoint closes its connection at the second request. It then either has crashed, or accepts another.
+#[tokio::test]
+async fn request_on_a_closed_pooled_connection_stays_with_its_endpoint() {
+    for (has_crashed, status) in [(true, "502"), (false, "204")] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let harness = Harness::with(&[address], AppProtocol::Plain);
+        tokio::spawn(async move {
+            let (mut first, _) = listener.accept().await.unwrap();
+            read_head(&mut first).await.unwrap();
+            first.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+            read_head(&mut first).await.unwrap();
+            if has_crashed {
+                return drop(listener);
+            }
+            drop(first);
+            let (mut second, _) = listener.accept().await.unwrap();
+            read_head(&mut second).await.unwrap();
+            second.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+        });
+        let mut client = TcpStream::connect(harness.http).await.unwrap();
+        for status in ["204", status] {
+            client.write_all(b"GET / HTTP/1.1\r\nhost: app.example\r\n\r\n").await.unwrap();
+            let response = read_head(&mut client).await.unwrap();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+            harness.configure(&[address, named("other").await], AppProtocol::Plain, HashMap::new());
+        }
+    }
+}
+
+#[tokio::test]
+async fn idempotent_request_that_no_application_has_read_is_retried() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let harness =
+        Harness::with(&[listener.local_addr().unwrap(), named("alive").await], AppProtocol::Plain);
+    tokio::spawn(async move { listener.accept().await.unwrap().0.peek(&mut [0]).await });
+    assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("alive"));
 }
 
 #[tokio::test]
@@ -207,17 +243,6 @@ async fn request_fails_if_the_application_stays_busy() {
     let harness = Harness::with(&[address], AppProtocol::Plain);
     let response = send_raw(harness.http, &get("app.example", "/")).await;
     assert!(response.starts_with("HTTP/1.1 502 "), "{response}");
-}
-
-#[tokio::test]
-async fn truncated_short_response_is_retried() {
-    let half = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nal";
-    let (dying, requests) = raw(vec![half]).await;
-    let harness = Harness::with(&[dying, named("alive").await], AppProtocol::Plain);
-    for _ in 0..2 {
-        assert!(send_raw(harness.http, &get("app.example", "/")).await.ends_with("\r\n\r\nalive"));
-    }
-    assert_eq!(requests.await.unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -331,7 +356,7 @@ async fn responses_are_streamed_and_finish_after_the_port_closes() {
 }
 
 /// Reads up to the end of the headers.
-async fn read_head(stream: &mut TcpStream) -> std::io::Result<String> {
+pub async fn read_head(stream: &mut TcpStream) -> std::io::Result<String> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await?.into());

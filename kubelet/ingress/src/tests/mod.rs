@@ -9,4 +9,5 @@ mod http1;
 mod http2;
 mod route_test;
 mod shared_ports;
+mod shares;
 mod tls;
