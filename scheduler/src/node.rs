@@ -36,6 +36,8 @@ pub struct NodeState {
     pub ports: Vec<HostPort>,
     /// The node's pods by UID.
     pub pods: HashMap<Arc<str>, Arc<PodInfo>>,
+    /// How many of them count against `max_pods`.
+    pub active_pods: i64,
     /// The names of the node's images, sorted.
     pub images: Box<[images::Name]>,
     /// Free bytes for local volumes; `None` if the node provides none.
@@ -63,6 +65,7 @@ impl NodeState {
             non_zero_requested: (0, 0),
             ports: Vec::new(),
             pods: HashMap::new(),
+            active_pods: 0,
             nominated: Vec::new(),
             images: Box::default(),
             volume_capacity: None,
@@ -71,6 +74,7 @@ impl NodeState {
     }
 
     pub(crate) fn add(&mut self, pod: &Arc<PodInfo>) {
+        self.active_pods += i64::from(!pod.is_at_rest);
         self.requested.add(&pod.requests);
         self.non_zero_requested.0 += pod.non_zero_requests.0;
         self.non_zero_requested.1 += pod.non_zero_requests.1;
@@ -80,6 +84,7 @@ impl NodeState {
 
     pub(crate) fn remove(&mut self, pod: &PodInfo) {
         self.pods.remove(&pod.uid);
+        self.active_pods -= i64::from(!pod.is_at_rest);
         self.requested.subtract(&pod.requests);
         self.non_zero_requested.0 -= pod.non_zero_requests.0;
         self.non_zero_requested.1 -= pod.non_zero_requests.1;

@@ -53,6 +53,8 @@ pub struct PodInfo {
     pub labels: Box<[(Box<str>, Box<str>)]>,
     /// It has a deletion timestamp.
     pub terminating: bool,
+    /// Its kept containers are all at rest, so it does not count as one of its node's pods.
+    pub is_at_rest: bool,
     /// The node that the pod is bound to.
     pub node: Option<Arc<str>>,
     /// `status.nominatedNodeName`
@@ -165,6 +167,7 @@ impl PodInfo {
             priority: spec.priority.unwrap_or(0),
             preempts: profile.preempts && spec.preemption_policy.as_deref() != Some("Never"),
             created: meta.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |t| t.0),
+            is_at_rest,
             terminating: meta.deletion_timestamp.is_some(),
             node: pod.node().map(Into::into),
             nominated: pod
@@ -229,6 +232,7 @@ impl PodInfo {
             created: _,
             labels: _,
             terminating: _,
+            is_at_rest: _,
             node: _,
             nominated: _,
             non_zero_requests: _,

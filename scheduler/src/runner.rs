@@ -31,6 +31,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, ObjectReference};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::Patch;
+use rkube_api::extensions::kept::Rest;
 use rkube_runtime::{
     Caches, Client, ClientError, Delta, EventType, Pod, Recorder, Subscription, evict, is_terminal,
 };
@@ -693,7 +694,9 @@ fn bound_pod_events(old: Option<&Pod>, new: &Pod) -> Option<ClusterEvents> {
     let was_there = |old: &&Pod| old.metadata.uid == new.metadata.uid && old.node() == new.node();
     let Some(old) = old.filter(was_there) else { return Some(ClusterEvents::POD_ADDED) };
     let terminating = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
+    let is_at_rest = |pod: &Pod| Rest::of_status(pod.status.as_ref()).is_some();
     let changes = [
+        (is_at_rest(old) != is_at_rest(new), ClusterEvents::CAPACITY_FREED),
         (terminating(old) != terminating(new), ClusterEvents::POD_ADDED),
         (old.metadata.labels != new.metadata.labels, ClusterEvents::POD_REMOVED),
         // A resize frees resources only once the status reports it as done.

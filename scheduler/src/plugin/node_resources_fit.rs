@@ -33,7 +33,7 @@ impl Plugin for NodeResourcesFit {
     const BEST: i64 = scoring::BEST;
 
     fn filter(&self, pod: &PodInfo, node: &NodeState) -> Result<(), Shortage> {
-        if node.pods.len() as i64 >= node.max_pods {
+        if node.active_pods >= node.max_pods {
             return Err(Shortage::TooManyPods { max: node.max_pods });
         }
         if covers(pod, &node.requested, &node.allocatable) {

@@ -511,6 +511,28 @@ async fn one_successor_of_a_pod_with_kept_containers_gets_its_node() {
 }
 
 #[tokio::test]
+async fn exited_kept_containers_do_not_count_against_the_limit_of_pods() {
+    let mut r = start(&[]);
+    let mut small = node("n", "2");
+    small["status"]["allocatable"]["pods"] = "1".into();
+    r.nodes.apply(serde_json::from_value(small).unwrap());
+    let kept = |reason: &str| {
+        let mut a = pod("a", "1");
+        a["spec"]["nodeName"] = "n".into();
+        let condition =
+            json!({"type": "container.rkube.dev/c", "status": "False", "reason": reason});
+        a["status"] = json!({"phase": "Running", "conditions": [condition]});
+        a
+    };
+    r.add_pod(kept(""));
+    r.add_pod(pod("b", "1"));
+    assert_eq!(r.events(1).await, pairs(&[("FailedScheduling", "b")]));
+    r.add_pod(kept("Completed"));
+    assert_eq!(r.bound_to("b").await, "n");
+    r.end().await;
+}
+
+#[tokio::test]
 async fn completed_downsize_frees_resources() {
     let mut r = start(&[]);
     r.add_node("n", "2");
