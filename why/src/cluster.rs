@@ -11,6 +11,7 @@ use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
 use rkube_wire::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
+use rkube_wire::history::REDACTED_ANNOTATION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -119,6 +120,21 @@ impl<'a> Cluster<'a> {
             return known.map_or(Read::Absent, Read::Found);
         }
         self.json(Request::object(kind, namespace, name))
+    }
+
+    /// Reads a Secret for its values. They are unknown in the past, because the history does not retain them.
+    pub fn secret_with_values(&self, namespace: &str, name: &str) -> Read<&'a Value> {
+        match self.get(kinds::SECRET, namespace, name) {
+            Read::Found(secret)
+                if secret["metadata"]["annotations"].get(REDACTED_ANNOTATION).is_some() =>
+            {
+                let request = Request::other("", Format::Json, "check certificates and passwords");
+                let error = ReadError::Failed("the history has no values of Secrets".into());
+                self.hidden.borrow_mut().push((request, error));
+                Read::Unknown
+            }
+            read => read,
+        }
     }
 
     /// Lists a namespace, or all namespaces if it is empty. `None` corresponds to [`Read::Unknown`]. The objects stay

@@ -45,7 +45,7 @@ pub fn examine(cluster: &Cluster<'_>, object: &Value, diagnosis: &mut Diagnosis)
         }
         let cause =
             |why: &str| format!("browsers reject its certificate, because secret/{name} {why}");
-        let finding = match cluster.get(kinds::SECRET, within, name) {
+        let finding = match cluster.secret_with_values(within, name) {
             // A Gateway reports that in a condition.
             Read::Absent if object["spec"]["tls"].is_array() => {
                 let change = cluster.nearest(kinds::SECRET, within, name).map(|near| {

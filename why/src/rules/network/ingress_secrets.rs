@@ -25,7 +25,7 @@ pub fn credentials(cluster: &Cluster<'_>, object: &Value, ingress: &Ingress) -> 
             findings.push(finding.part(format!("secret/{name} {why}")).remedy(Remedy::new(action)));
         };
         const UNAVAILABLE: &str = "requests get 503";
-        let secret = match cluster.get(kinds::SECRET, within, name) {
+        let secret = match cluster.secret_with_values(within, name) {
             Read::Found(secret) => Secret::deserialize(secret).unwrap_or_default(),
             Read::Unknown => continue,
             Read::Absent => {

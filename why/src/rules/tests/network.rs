@@ -167,6 +167,22 @@ fn each_backend_and_conflict_of_an_ingress_is_reported() {
 }
 
 #[test]
+fn secrets_of_the_past_are_not_examined() {
+    let annotations = json!({"nginx.ingress.kubernetes.io/auth-type": "basic", "nginx.ingress.kubernetes.io/auth-secret": "s"});
+    let tls = json!([{"hosts": ["a.example"], "secretName": "s"}]);
+    let ingress =
+        site("i", 10, json!({"metadata": {"annotations": annotations}, "spec": {"tls": tls}}));
+    let secret = json!({"kind": "Secret", "data": {"tls.crt": "", "tls.key": "", "auth": ""},
+        "metadata": {"name": "s", "annotations": {rkube_wire::history::REDACTED_ANNOTATION: "true"}}});
+    let report = cluster([ingress, secret]).past().explain("Ingress", "i");
+    assert!(report.findings.is_empty(), "{}", report.text());
+    assert_has(
+        &report,
+        &["Not examined: failed to check certificates and passwords: the history has no values"],
+    );
+}
+
+#[test]
 fn certificate_is_checked_for_validity_and_hosts() {
     let explain = |host: &str, secret: &str, (from, to): (i32, i32)| {
         let mut params = rcgen::CertificateParams::new(vec!["*.example".to_owned()]).unwrap();
