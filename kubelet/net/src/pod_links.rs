@@ -6,7 +6,7 @@ use crate::devices::{POD_VETH_PREFIX, entries};
 use crate::links::gateway;
 use ipnet::IpNet;
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Where container runtimes keep the result of the CNI plugins for each sandbox, from its setup to its teardown.
@@ -41,24 +41,31 @@ struct Address {
     address: IpNet,
 }
 
-/// The pods in these CIDRs whose interface exists, but has no route to them. An interface that is down has no routes.
+/// The pods in these CIDRs whose interface exists, but is down or has no route to them.
 pub async fn disconnected(ranges: &[IpNet]) -> Result<Vec<PodLink>, NetError> {
     // In this order, a pod that starts or terminates meanwhile is not reported.
     let files = std::fs::read_dir(RESULTS_DIR).into_iter().flatten().flatten();
     let texts = files.filter_map(|file| std::fs::read(file.path()).ok());
     let mut pods = Vec::from_iter(texts.flat_map(|text| parse(&text, ranges)));
+    if pods.is_empty() {
+        return Ok(pods);
+    }
     let routes = ip_routes(&[]).await?;
     let routed = BTreeSet::from_iter(
         routes.iter().filter_map(|route| route["dst"].as_str()?.parse::<IpAddr>().ok()),
     );
-    pods.retain(|pod| !routed.contains(&pod.ip));
-    if !pods.is_empty() {
-        let links = ip_json(&["link", "show"]).await?;
-        // A bridge of an earlier version needs no route for each pod.
-        let unbridged = entries(&links).filter(|link| link["master"].is_null());
-        let names = BTreeSet::from_iter(unbridged.filter_map(|link| link["ifname"].as_str()));
-        pods.retain(|pod| names.contains(pod.interface.as_str()));
-    }
+    let links = ip_json(&["link", "show"]).await?;
+    // A bridge of an earlier version needs no route for each pod.
+    let unbridged = entries(&links).filter(|link| link["master"].is_null());
+    let is_up_by_name = BTreeMap::from_iter(unbridged.filter_map(|link| {
+        Some((link["ifname"].as_str()?, entries(&link["flags"]).any(|flag| flag == "UP")))
+    }));
+    // A route with the scope `host` stays in the table while its interface is down.
+    pods.retain(|pod| {
+        is_up_by_name
+            .get(pod.interface.as_str())
+            .is_some_and(|is_up| !is_up || !routed.contains(&pod.ip))
+    });
     Ok(pods)
 }
 

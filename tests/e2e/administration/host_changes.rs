@@ -114,7 +114,7 @@ const REPAIRED: &[Change] = &[
     heals("the loopback interface is configured again", "ip address flush dev lo scope global", ""),
     heals(
         "a network manager takes the pods' interfaces down",
-        "for link in $(ip -brief link | grep -o '^veth[0-9a-z]*'); do ip link set $link down; done",
+        "new_pod; for link in $(ip -brief link | grep -o '^veth[0-9a-z]*'); do ip link set $link down; done",
         "",
     ),
     heals("the interface is restarted", "ip link set eth0 down; ip link set eth0 up", ""),
