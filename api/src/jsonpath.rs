@@ -66,6 +66,8 @@ enum Test {
     GreaterOrEqual,
 }
 
+const MAX_NESTING: usize = 100;
+
 type Result<T> = std::result::Result<T, JsonPathError>;
 
 fn fail<T>(text: impl Into<String>) -> Result<T> {
@@ -75,8 +77,8 @@ fn fail<T>(text: impl Into<String>) -> Result<T> {
 impl Template {
     /// Parses a template.
     pub fn parse(text: &str) -> Result<Self> {
-        let mut parser = Parser { rest: text };
-        let nodes = parser.nodes(0)?;
+        let mut parser = Parser { rest: text, depth: 0 };
+        let nodes = parser.nodes()?;
         Ok(Template { text: text.into(), nodes, as_json: false })
     }
 
@@ -343,11 +345,23 @@ fn holds(test: Test, left: &Value, right: &Value) -> bool {
 
 struct Parser<'a> {
     rest: &'a str,
+    /// The number of open ranges and filters.
+    depth: usize,
 }
 
 impl Parser<'_> {
+    fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        if self.depth == MAX_NESTING {
+            return fail(format!("ranges and filters are nested more than {MAX_NESTING} deep"));
+        }
+        self.depth += 1;
+        let parsed = parse(self)?;
+        self.depth -= 1;
+        Ok(parsed)
+    }
+
     /// Parses nodes up to the end of the input or the `{end}` of the enclosing range.
-    fn nodes(&mut self, depth: usize) -> Result<Vec<Node>> {
+    fn nodes(&mut self) -> Result<Vec<Node>> {
         let mut nodes = Vec::new();
         loop {
             let open = self.rest.find('{').unwrap_or(self.rest.len());
@@ -356,7 +370,7 @@ impl Parser<'_> {
                 self.rest = &self.rest[open..];
             }
             if self.rest.is_empty() {
-                return if depth > 0 {
+                return if self.depth > 0 {
                     fail("unexpected end of range: {end} is missing")
                 } else {
                     Ok(nodes)
@@ -366,12 +380,16 @@ impl Parser<'_> {
             self.skip_spaces();
             if self.keyword("end") {
                 self.expect('}')?;
-                return if depth == 0 { fail("not in range, nothing to end") } else { Ok(nodes) };
+                return if self.depth == 0 {
+                    fail("not in range, nothing to end")
+                } else {
+                    Ok(nodes)
+                };
             }
             if self.keyword("range") {
                 let path = self.path()?;
                 self.expect('}')?;
-                nodes.push(Node::Range(path, self.nodes(depth + 1)?));
+                nodes.push(Node::Range(path, self.nested(Self::nodes)?));
                 continue;
             }
             nodes.push(Node::Action(self.exprs()?));
@@ -550,7 +568,7 @@ impl Parser<'_> {
     fn bracket(&mut self) -> Result<Step> {
         self.skip_spaces();
         if self.take("?(") {
-            let filter = self.filter()?;
+            let filter = self.nested(Self::filter)?;
             self.expect(')')?;
             self.expect(']')?;
             return Ok(Step::Filter(Box::new(filter)));
@@ -698,6 +716,16 @@ mod tests {
             if let Ok(template) = Template::parse(&text) {
                 let _ = template.render(&object());
             }
+        }
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        let ranges = |count| "{range .a}".repeat(count) + &"{end}".repeat(count);
+        let filters = |count| format!("{{.a{}{}}}", "[?(@.a".repeat(count), ")]".repeat(count));
+        assert!(Template::parse(&ranges(100)).is_ok() && Template::parse(&filters(100)).is_ok());
+        for text in [ranges(100_000), filters(20_000)] {
+            assert!(Template::parse(&text).unwrap_err().0.contains("more than 100 deep"));
         }
     }
 }

@@ -4,8 +4,8 @@ use super::functions::{self, show, truth};
 use super::parse::{Node, Operand, Pipeline};
 use serde_json::Value;
 
-/// The maximum nesting depth of templates, since one may include itself.
-const MAX_DEPTH: usize = 100;
+/// The depth of templates and blocks from which no further template is included, since one may include itself.
+const MAX_DEPTH: usize = 300;
 
 pub fn run(
     nodes: &[Node],
@@ -46,7 +46,9 @@ enum Flow {
 impl Run<'_> {
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<Flow, String> {
         for node in nodes {
+            self.depth += 1;
             let flow = self.node(node, dot)?;
+            self.depth -= 1;
             if flow != Flow::Next {
                 return Ok(flow);
             }
@@ -148,7 +150,6 @@ impl Run<'_> {
             Some(pipeline) => self.pipeline(pipeline, dot)?,
             None => Value::Null,
         };
-        self.depth += 1;
         if self.depth > MAX_DEPTH {
             return Err(format!(
                 "template: output: template {name:?} exceeds the maximum template depth"
@@ -157,7 +158,6 @@ impl Run<'_> {
         let outer = std::mem::replace(&mut self.variables, vec![(String::new(), value.clone())]);
         let result = self.nodes(body, &value);
         self.variables = outer;
-        self.depth -= 1;
         result.map(|_| ())
     }
 

@@ -1,5 +1,6 @@
 //! The built-in template functions, and the formatting of values.
 
+use super::printf::printf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rkube_api::object::list;
@@ -83,7 +84,9 @@ pub fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             let texts: Vec<String> = arguments.iter().map(show).collect();
             format!("{}\n", texts.join(" ")).into()
         }
-        "printf" => printf(&show(&arguments[0]), &arguments[1..]).into(),
+        "printf" => {
+            printf(&show(&arguments[0]), &arguments[1..]).map_err(|error| error.to_string())?.into()
+        }
         "html" => joined(arguments)
             .replace('&', "&amp;")
             .replace('\'', "&#39;")
@@ -128,7 +131,7 @@ pub fn show(value: &Value) -> String {
     }
 }
 
-fn nested(value: &Value) -> String {
+pub fn nested(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),
         Value::String(s) => s.clone(),
@@ -151,14 +154,15 @@ fn nested(value: &Value) -> String {
 
 /// Formats a float like `%v`, which uses an exponent from one million up.
 fn float(f: f64) -> String {
-    let scientific = format!("{f:e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let is_plain = f == 0.0 || (1e-4..1e6).contains(&f.abs());
+    if is_plain { format!("{f}") } else { with_go_exponent(&format!("{f:e}")) }
+}
+
+/// Go writes an exponent with its sign and at least two digits.
+pub fn with_go_exponent(scientific: &str) -> String {
+    let (digits, exponent) = scientific.split_once('e').unwrap_or((scientific, "0"));
     let exponent: i32 = exponent.parse().unwrap_or(0);
-    if (-4..6).contains(&exponent) {
-        return format!("{f}");
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{digits}e{sign}{:02}", exponent.abs())
+    format!("{digits}e{exponent:+03}")
 }
 
 /// Concatenates like Go's `Sprint`: adds a space between two operands if neither is a string.
@@ -257,58 +261,4 @@ fn decoded(value: &Value) -> Result<String, String> {
     let text = value.as_str().unwrap_or("");
     let bytes = BASE64.decode(text.trim()).map_err(|e| format!("base64 decode failed: {e}"))?;
     String::from_utf8(bytes).map_err(|_| "the decoded content is not valid UTF-8".into())
-}
-
-fn printf(format: &str, arguments: &[Value]) -> String {
-    let mut out = String::new();
-    let mut left = arguments.iter();
-    let mut chars = format.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c != '%' {
-            out.push(c);
-            continue;
-        }
-        let mut flags = String::new();
-        while let Some(f) =
-            chars.peek().copied().filter(|f| f.is_ascii_digit() || "-+# .".contains(*f))
-        {
-            flags.push(f);
-            chars.next();
-        }
-        match chars.next() {
-            Some('%') => out.push('%'),
-            Some(verb) => match left.next() {
-                Some(value) => out.push_str(&padded(&verb_text(verb, &flags, value), &flags)),
-                None => out.push_str(&format!("%!{verb}(MISSING)")),
-            },
-            None => out.push_str("%!(NOVERB)"),
-        }
-    }
-    out
-}
-
-fn verb_text(verb: char, flags: &str, value: &Value) -> String {
-    let precision = flags.split_once('.').and_then(|(_, p)| p.parse::<usize>().ok());
-    match verb {
-        'q' => format!("{:?}", nested(value)),
-        'd' => {
-            value.as_f64().map_or_else(|| format!("%!d({})", nested(value)), |f| format!("{f:.0}"))
-        }
-        'f' => format!("{:.*}", precision.unwrap_or(6), value.as_f64().unwrap_or(0.0)),
-        't' => (*value == true).to_string(),
-        _ => {
-            let text = nested(value);
-            match precision {
-                Some(length) if value.is_string() => text.chars().take(length).collect(),
-                _ => text,
-            }
-        }
-    }
-}
-
-fn padded(text: &str, flags: &str) -> String {
-    let left = flags.contains('-');
-    let digits = flags.trim_start_matches(['-', '+', '#', ' ', '0']);
-    let width: usize = digits.split('.').next().and_then(|w| w.parse().ok()).unwrap_or(0);
-    if left { format!("{text:<width$}") } else { format!("{text:>width$}") }
 }

@@ -5,6 +5,7 @@
 mod exec;
 mod functions;
 mod parse;
+mod printf;
 
 use serde_json::Value;
 
@@ -101,6 +102,23 @@ mod tests {
         ] {
             assert_eq!(render(template), want, "{template}");
         }
+    }
+
+    #[test]
+    fn nesting_is_limited() {
+        let parentheses = |count| format!("{{{{{}1{}}}}}", "(".repeat(count), ")".repeat(count));
+        let blocks =
+            |count, inner: &str| "{{if 1}}".repeat(count) + inner + &"{{end}}".repeat(count);
+        assert_eq!(render(&blocks(100, &parentheses(100))), "1");
+        assert!(render(&parentheses(10_000)).contains("nested more than 100 deep"));
+        assert!(render(&blocks(100_000, "")).contains("nested more than 100 deep"));
+        assert!(
+            render(&blocks(1, &"\n{{else if 1}}".repeat(100_000)))
+                .contains("output:101: blocks are nested")
+        );
+        let call = r#"{{template "t"}}"#;
+        let recursive = format!(r#"{{{{define "t"}}}}{}{{{{end}}}}{call}"#, blocks(99, call));
+        assert!(render(&recursive).contains("exceeds the maximum template depth"));
     }
 
     #[test]

@@ -2,6 +2,9 @@
 
 use serde_json::Value;
 
+/// How deeply blocks may be nested, and likewise parentheses. Each `else if` is a level.
+const MAX_NESTING: usize = 100;
+
 #[derive(Debug, Clone)]
 pub enum Node {
     Text(String),
@@ -49,7 +52,7 @@ enum End {
 }
 
 pub fn parse(text: &str, defined: &mut Vec<(String, Vec<Node>)>) -> Result<Vec<Node>, String> {
-    let mut parser = Parser { pieces: pieces(text)?, at: 0, defined };
+    let mut parser = Parser { pieces: pieces(text)?, at: 0, depth: 0, defined };
     match parser.nodes()? {
         (nodes, End::Eof) => Ok(nodes),
         (_, End::Closed) => Err(parser.error("unexpected {{end}}")),
@@ -68,6 +71,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     let mut trim = false;
+    let mut line = 1;
     loop {
         let (before, after) = match rest.find("{{") {
             Some(at) => (&rest[..at], Some(&rest[at + 2..])),
@@ -78,7 +82,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
             pieces.push(Piece::Text(before.into()));
             return Ok(pieces);
         };
-        let line = 1 + text[..text.len() - after.len()].matches('\n').count();
+        line += rest[..rest.len() - after.len()].matches('\n').count();
         let inner = match after.strip_prefix("- ").or(after.strip_prefix("-\n")) {
             Some(inner) => {
                 before = before.trim_end();
@@ -99,6 +103,7 @@ fn pieces(text: &str) -> Result<Vec<Piece>, String> {
         if !action.starts_with("/*") {
             pieces.push(Piece::Action(action.into(), line));
         }
+        line += after[..after.len() - rest.len()].matches('\n').count();
     }
 }
 
@@ -128,6 +133,7 @@ fn action_end(text: &str) -> Option<usize> {
 struct Parser<'a> {
     pieces: Vec<Piece>,
     at: usize,
+    depth: usize,
     defined: &'a mut Vec<(String, Vec<Node>)>,
 }
 
@@ -161,7 +167,7 @@ impl Parser<'_> {
                 "else" => return Ok((nodes, End::Else(rest.trim().into()))),
                 "if" | "with" | "range" => nodes.push(self.block(word, rest)?),
                 "define" | "block" => {
-                    let mut tokens = Tokens { rest };
+                    let mut tokens = Tokens { rest, depth: 0 };
                     let name = tokens
                         .string()
                         .ok_or_else(|| self.error("missing name of the template"))?;
@@ -174,7 +180,7 @@ impl Parser<'_> {
                     }
                 }
                 "template" => {
-                    let mut tokens = Tokens { rest };
+                    let mut tokens = Tokens { rest, depth: 0 };
                     let name = tokens
                         .string()
                         .ok_or_else(|| self.error("missing name of the template"))?;
@@ -202,7 +208,11 @@ impl Parser<'_> {
 
     /// Parses up to the matching `end`. Returns the nodes before and after `else`.
     fn body(&mut self) -> Result<(Vec<Node>, Vec<Node>), String> {
-        match self.nodes()? {
+        if self.depth == MAX_NESTING {
+            return Err(self.error(&format!("blocks are nested more than {MAX_NESTING} deep")));
+        }
+        self.depth += 1;
+        let branches = match self.nodes()? {
             (then, End::Closed) => Ok((then, Vec::new())),
             (then, End::Else(more)) => match more.split_once(char::is_whitespace) {
                 Some((word @ ("if" | "with"), condition)) => {
@@ -215,11 +225,13 @@ impl Parser<'_> {
                 },
             },
             (_, End::Eof) => Err(self.error("unexpected EOF")),
-        }
+        };
+        self.depth -= 1;
+        branches
     }
 
     fn pipeline(&self, text: &str) -> Result<Pipeline, String> {
-        let mut tokens = Tokens { rest: text };
+        let mut tokens = Tokens { rest: text, depth: 0 };
         let pipeline = tokens.pipeline().map_err(|e| self.error(&e))?;
         if !tokens.rest.trim().is_empty() {
             return Err(self.error(&format!("unexpected {:?} in operand", tokens.rest.trim())));
@@ -233,6 +245,8 @@ impl Parser<'_> {
 
 struct Tokens<'a> {
     rest: &'a str,
+    /// The number of open parentheses.
+    depth: usize,
 }
 
 impl Tokens<'_> {
@@ -353,7 +367,12 @@ impl Tokens<'_> {
             '|' | ')' => return Ok(None),
             '(' => {
                 self.rest = &self.rest[1..];
+                if self.depth == MAX_NESTING {
+                    return Err(format!("parentheses are nested more than {MAX_NESTING} deep"));
+                }
+                self.depth += 1;
                 let inner = self.pipeline()?;
+                self.depth -= 1;
                 if !self.take(")") {
                     return Err("unclosed left paren".into());
                 }
