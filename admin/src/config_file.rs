@@ -38,7 +38,7 @@ pub fn expand_for(
     is_set: impl Fn(&str) -> bool,
 ) -> Result<Vec<OsString>> {
     let Some(path) = config_path(&args) else { return Ok(args) };
-    let bytes = std::fs::read(cwd.join(&path))
+    let bytes = rkube_process::input::read(cwd.join(&path))
         .with_context(|| format!("failed to read the configuration file {path}"))?;
     let text = rkube_api::text::decode(bytes).map_err(anyhow::Error::from);
     let from_file = text
@@ -60,7 +60,7 @@ pub fn explain(error: &clap::Error, typed: &[OsString], expanded: &[OsString]) -
         return None;
     }
     let path = config_path(typed)?;
-    let text = rkube_api::text::decode(std::fs::read(&path).ok()?).ok()?;
+    let text = rkube_api::text::decode(rkube_process::input::read(&path).ok()?).ok()?;
     locate(error, &path, &text)
 }
 
@@ -95,7 +95,7 @@ fn line_of(text: &str, key: &str) -> Option<usize> {
 /// The settings of the installed service, without its token. Null unless it uses this data directory.
 pub fn of_service(data_dir: &Path) -> Result<serde_json::Value> {
     let read = || {
-        let bytes = match std::fs::read(SERVICE_FILE) {
+        let bytes = match rkube_process::input::read(SERVICE_FILE) {
             // Only root can read the file, and the service runs as root.
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) =>
@@ -137,11 +137,9 @@ fn config_path(args: &[OsString]) -> Option<String> {
 
 /// Converts a configuration file to flags, without the keys for which `is_set` returns true.
 pub fn flags(text: &str, is_set: impl Fn(&str) -> bool) -> Result<Vec<String>> {
-    let settings = serde_yaml::from_str(text).or_else(|error| {
-        // For a syntax error, this parser also names the likely cause.
-        yaml::parse_value(text)?;
-        Err(anyhow::Error::from(error))
-    })?;
+    // This parser names the likely cause of a syntax error, and rejects deep nesting at once.
+    yaml::parse_value(text)?;
+    let settings = serde_yaml::from_str(text)?;
     let map = match settings {
         Value::Null => return Ok(Vec::new()),
         Value::Mapping(map) => map,

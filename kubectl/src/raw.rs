@@ -16,7 +16,8 @@ pub async fn send(ctx: &Context, method: Method, path: &str, files: &FileFlags) 
     let body = match files.filename.as_slice() {
         [] if method == Method::DELETE => Vec::new(),
         [one] if one == "-" => ctx.io.read_stdin()?,
-        [one] => std::fs::read(one).map_err(|e| Error::msg(format!("error reading {one}: {e}")))?,
+        [one] => rkube_process::input::read(one)
+            .map_err(|e| Error::msg(format!("error reading {one}: {e}")))?,
         _ => return Err(Error::msg("--raw can only use a single local file or stdin")),
     };
     let response = ctx.http().await?.bytes(method, path, JSON, JSON, body).await?;

@@ -24,6 +24,8 @@ use std::collections::HashMap;
 pub const MAX_DEPTH: usize = 200;
 /// The maximum [`weight`] that aliases may add to one document. An alias bomb adds billions.
 pub const MAX_ALIASED: usize = 100_000;
+/// The same for all documents of a text together.
+const MAX_ALIASED_IN_STREAM: usize = 500_000;
 /// The limit on the total [`weight`] of anchored values, each of which is copied.
 const MAX_ANCHORED: usize = 1_000_000;
 /// The prefix that `!!` expands to.
@@ -212,9 +214,19 @@ fn read_yaml(text: &str, places: Positions) -> Result<Vec<Document>, YamlError> 
     reject_controls(text)?;
     let mut parser = Parser::new(text);
     let mut documents = Vec::new();
+    let mut aliased = 0;
     while let Some(at) = parser.next_document()? {
         let mut builder = Builder::new(at, places);
         parser.content(&mut builder)?;
+        aliased += builder.aliased;
+        if aliased > MAX_ALIASED_IN_STREAM {
+            return Err(error(
+                at,
+                format!(
+                    "the aliases of all documents expand to more than {MAX_ALIASED_IN_STREAM} values"
+                ),
+            ));
+        }
         if builder.document.value != Value::Null {
             documents.push(builder.document);
         }

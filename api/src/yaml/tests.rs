@@ -284,3 +284,11 @@ fn errors_name_a_tab_and_a_code_fence() {
         assert!(error.contains(hint), "{error}");
     }
 }
+
+#[test]
+fn aliases_of_all_documents_have_one_limit() {
+    let document =
+        format!("a: &a [{}]\nb: [{}]\n---\n", ["1"; 999].join(","), ["*a"; 100].join(","));
+    assert_eq!(parse_documents(&document.repeat(5)).unwrap().len(), 5);
+    assert!(parse_documents(&document.repeat(100)).unwrap_err().message.contains("all documents"));
+}

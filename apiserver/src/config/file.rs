@@ -27,7 +27,7 @@ pub fn read<T>(
 
 /// Reads a text file, decoding byte order marks and UTF-16.
 pub fn text(path: &Path) -> Result<String> {
-    let bytes = std::fs::read(path)?;
+    let bytes = rkube_process::input::read(path)?;
     Ok(rkube_api::text::decode(bytes)?)
 }
 
@@ -40,11 +40,9 @@ pub fn of_kind<T: DeserializeOwned>(text: &str, kind: &str, versions: &[&str]) -
         api_version: String,
         kind: String,
     }
-    let head: Head = serde_yaml::from_str(text).or_else(|error| {
-        // For a syntax error, this parser also names the likely cause.
-        rkube_api::yaml::parse_value(text)?;
-        Err(anyhow::Error::from(error))
-    })?;
+    // This parser names the likely cause of a syntax error, and rejects deep nesting at once.
+    rkube_api::yaml::parse_value(text)?;
+    let head: Head = serde_yaml::from_str(text)?;
     if head.kind != kind || !versions.contains(&head.api_version.as_str()) {
         let versions = versions.join(" or ");
         bail!(

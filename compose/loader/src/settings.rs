@@ -11,6 +11,8 @@ use std::path::Path;
 use toml_edit::{Document, Item, TableLike};
 
 const MAX_SETTINGS: usize = 10_000;
+/// The settings are counted after the parser, which needs a hundred times as much memory.
+const MAX_MIB: usize = 1;
 
 /// A value of a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +34,12 @@ pub enum Syntax {
 /// The settings of a file, without those that are null. `name` appears in locations.
 ///
 /// # Errors
-/// If the text is invalid, or has several documents or too many settings.
+/// If the text is invalid or too large, or has several documents or too many settings.
 pub fn parse_settings(name: &str, text: &str, syntax: Syntax) -> Result<Vec<Setting>, Error> {
     let start = Location { file: name.into(), line: 1 };
+    if text.len() > MAX_MIB << 20 {
+        return Err(start.error(format!("the file is larger than {MAX_MIB} MiB")));
+    }
     let documents = if syntax == Syntax::Toml {
         let line_ends = text.match_indices('\n').map(|(offset, _)| offset).collect();
         vec![Toml { start, line_ends }.parse(text)?]

@@ -5,8 +5,8 @@
 
 use rkube_api::terminal::{escape, escape_lines};
 use rkube_api::text;
+use rkube_process::input;
 use std::collections::HashSet;
-use std::fs;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -229,13 +229,14 @@ impl Io {
 
     /// Reads all of stdin.
     pub fn read_stdin(&self) -> io::Result<Vec<u8>> {
-        self.read_chunk(usize::MAX)
+        let read = input::read_all(&mut *lock(&self.stdin));
+        read.map_err(|error| io::Error::new(error.kind(), format!("failed to read stdin: {error}")))
     }
 }
 
 /// Reads a text file in any supported encoding.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    text::decode(fs::read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
+    text::decode(input::read(path)?).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
 fn sink(w: impl Write + Send + 'static) -> Sink {

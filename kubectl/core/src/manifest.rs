@@ -8,8 +8,6 @@ use std::path::{Path, PathBuf};
 
 /// How many characters of a line are shown in an error.
 const MAX_EXCERPT_WIDTH: usize = 100;
-/// Larger manifests are rejected. An API server accepts 3 MiB per object.
-const MAX_BYTES: usize = 64 << 20;
 
 /// The flags that name manifests.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -204,15 +202,12 @@ async fn texts(name: &str, recursive: bool, io: &Io) -> Result<Vec<Result<(Strin
 fn read_file(path: &Path) -> Result<(String, String)> {
     let name = path.display().to_string();
     let cannot = |e: &dyn std::fmt::Display| Error::msg(format!("error reading {name}: {e}"));
-    let bytes = std::fs::read(path).map_err(|e| cannot(&e))?;
-    if bytes.len() > MAX_BYTES {
-        return Err(cannot(&"larger than 64 MiB"));
-    }
+    let bytes = rkube_process::input::read(path).map_err(|e| cannot(&e))?;
     decoded(&name, bytes)
 }
 
 async fn fetched(url: &str) -> Result<(String, String)> {
-    let fetched = crate::fetch::fetch(url, MAX_BYTES).await;
+    let fetched = crate::fetch::fetch(url, rkube_process::input::MAX_BYTES).await;
     decoded(url, fetched.map_err(|e| Error::msg(format!("unable to read URL {url:?}, {e}")))?)
 }
 

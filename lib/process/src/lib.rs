@@ -15,6 +15,7 @@ pub mod dir;
 pub mod file;
 #[cfg(target_os = "linux")]
 pub mod host;
+pub mod input;
 #[cfg(target_os = "linux")]
 pub mod listener;
 pub mod manual;

@@ -8,10 +8,19 @@ use std::time::Duration;
 
 /// Unlike 301, it makes a client repeat its method and body.
 const REDIRECT_STATUS: u16 = 308;
+/// The limit for one service. Each domain of each route counts.
+const MAX_ROUTES: usize = 2000;
 
 /// The routes of a service, each with the key of its domain. `key` is that of `x-rkube`.
 pub fn routes<'a>(service: &str, extension: &Extension, key: &Key<'a>) -> Vec<(Key<'a>, Route)> {
     let first = &extension.route;
+    let domains_of = |own: &RouteKeys| {
+        if own.domains.is_empty() { first.domains.len() } else { own.domains.len() }
+    };
+    if first.domains.len() + extension.routes.iter().map(domains_of).sum::<usize>() > MAX_ROUTES {
+        key.reject(format!("the service has more than {MAX_ROUTES} pairs of a domain and a route"));
+        return Vec::new();
+    }
     let has_target = first.port.is_some() || first.redirect.is_some();
     let mut routes = Vec::new();
     if !first.domains.is_empty() && (has_target || extension.routes.is_empty()) {

@@ -53,7 +53,7 @@ pub async fn kube_config(
 fn inline_files(cluster: &mut Value, user: &mut Value) {
     let text = |entry: &Value, field: &str| {
         let path = entry[field].as_str().filter(|path| !path.is_empty())?;
-        Some((std::fs::read(path).ok()?, crate::io::read_text(path).ok()?))
+        Some((rkube_process::input::read(path).ok()?, crate::io::read_text(path).ok()?))
     };
     let inline = |entry: &mut Value, field: &str| {
         let data = format!("{field}-data");

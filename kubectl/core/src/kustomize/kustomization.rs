@@ -67,7 +67,8 @@ impl Kustomization {
                 self.dir.display()
             ));
         }
-        std::fs::read(&real).map_err(|e| format!("'{}': {}", real.display(), plain(&e)))
+        rkube_process::input::read(&real)
+            .map_err(|e| format!("'{}': {}", real.display(), plain(&e)))
     }
 
     /// Reads a referenced file as text.

@@ -26,6 +26,8 @@ const KUSTOMIZATION_FILE_NAMES: [&str; 3] =
     ["kustomization.yaml", "kustomization.yml", "Kustomization"];
 /// The maximum nesting depth of kustomizations.
 const MAX_DEPTH: usize = 50;
+/// How many kustomizations one build may read. One that is included twice counts twice.
+const MAX_LOADS: usize = 5000;
 
 /// Which files a kustomization may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +60,7 @@ pub fn build_with(
              directory"
         ));
     }
-    let mut builder = Builder { restrictor, warnings, ancestors: Vec::new() };
+    let mut builder = Builder { restrictor, warnings, ancestors: Vec::new(), loads: 0 };
     let layer = builder.layer(dir, Vec::new())?;
     let mut resources = layer.resources;
     hash::add(&mut resources)?;
@@ -85,6 +87,7 @@ struct Builder<'a> {
     warnings: &'a mut Vec<String>,
     /// The directories that are being built, outermost first.
     ancestors: Vec<PathBuf>,
+    loads: usize,
 }
 
 impl Builder<'_> {
@@ -101,6 +104,13 @@ impl Builder<'_> {
         if self.ancestors.len() >= MAX_DEPTH || self.ancestors.contains(&real) {
             return Err(format!(
                 "cycle detected: candidate root '{}' contains visited root",
+                real.display()
+            ));
+        }
+        self.loads += 1;
+        if self.loads > MAX_LOADS {
+            return Err(format!(
+                "{}: the build includes more than {MAX_LOADS} kustomizations",
                 real.display()
             ));
         }

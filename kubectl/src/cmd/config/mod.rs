@@ -276,8 +276,8 @@ fn flatten(value: &mut Value) -> Result<()> {
 }
 
 fn embedded(file: &str) -> Result<String> {
-    let bytes =
-        std::fs::read(file).map_err(|e| Error::msg(format!("could not read {file}: {e}")))?;
+    let bytes = rkube_process::input::read(file)
+        .map_err(|e| Error::msg(format!("could not read {file}: {e}")))?;
     Ok(base64::engine::general_purpose::STANDARD.encode(bytes))
 }
 

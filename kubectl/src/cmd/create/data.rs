@@ -139,7 +139,7 @@ impl DataFlags {
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>> {
-    std::fs::read(path).map_err(|e| {
+    rkube_process::input::read(path).map_err(|e| {
         let why = match e.kind() {
             std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
             _ => e.to_string(),
@@ -149,7 +149,7 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>> {
 }
 
 fn key_file(name: &str) -> Result<Vec<u8>> {
-    std::fs::read(name).map_err(|e| {
+    rkube_process::input::read(name).map_err(|e| {
         let why = match e.kind() {
             std::io::ErrorKind::NotFound => "no such file or directory".to_owned(),
             _ => e.to_string(),

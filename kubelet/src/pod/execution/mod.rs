@@ -11,7 +11,7 @@ pub(super) mod markers;
 pub(super) mod network;
 pub(super) mod options;
 pub(super) mod predecessors;
-pub(crate) mod runtime_queries;
+mod runtime_queries;
 mod sandbox;
 mod start;
 mod stop;

@@ -85,7 +85,7 @@ fn decompress(mut archive: impl Read, mut to: impl Write) -> io::Result<()> {
 fn ends_with_trailer(output: impl BufRead) -> bool {
     let mut zero_blocks = [None, None];
     let mut end = None;
-    for line in output.lines().map_while(Result::ok) {
+    for line in super::program::short_lines(output) {
         let Some((block, event)) =
             line.strip_prefix("block ").and_then(|rest| rest.split_once(": "))
         else {

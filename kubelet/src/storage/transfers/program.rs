@@ -4,8 +4,9 @@ use crate::host::mount_table::MountTable;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rkube_api::text::abbreviate;
 use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
@@ -13,6 +14,8 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const MAX_ERROR_LINES: usize = 6;
+/// tar prints the names in an archive, which have no limit.
+const MAX_LINE_BYTES: u64 = 64 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A mount that only the program has. The kernel follows no link and opens no device on it.
@@ -146,10 +149,25 @@ struct JsonError {
     message: String,
 }
 
+/// The lines of a program's output, each without what exceeds [`MAX_LINE_BYTES`].
+pub fn short_lines(mut from: impl BufRead) -> impl Iterator<Item = String> {
+    std::iter::from_fn(move || {
+        let mut line = Vec::new();
+        from.by_ref()
+            .take(MAX_LINE_BYTES)
+            .read_until(b'\n', &mut line)
+            .ok()
+            .filter(|count| *count > 0)?;
+        if line.pop_if(|last| *last == b'\n').is_none() {
+            from.skip_until(b'\n').ok()?;
+        }
+        Some(String::from_utf8_lossy(&line).into_owned())
+    })
+}
+
 fn last_lines(from: impl BufRead, observe: Observer) -> String {
     let mut lines = VecDeque::new();
-    for line in from.split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line).into_owned();
+    for line in short_lines(from) {
         observe(&line);
         let line = match serde_json::from_str(&line) {
             Ok(JsonError { message }) => message.replace('\n', " "),
@@ -157,7 +175,7 @@ fn last_lines(from: impl BufRead, observe: Observer) -> String {
         };
         // restic appends Go's stack trace to some errors. Its lines have no spaces.
         if line.contains(' ') {
-            lines.push_back(line);
+            lines.push_back(abbreviate(line));
         }
         if lines.len() > MAX_ERROR_LINES {
             lines.pop_front();
@@ -186,4 +204,18 @@ fn isolate(host: Option<&str>, view: Option<&View>) -> Result<()> {
         "Linux 5.10 or later is required"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_line_is_shortened_and_the_next_one_is_kept() {
+        let output = b"tar: "
+            .chain(io::repeat(b'n').take(10 << 20))
+            .chain(&b"\ntar: Exiting with failure"[..]);
+        let error = last_lines(BufReader::new(output), &mut |_| ());
+        assert!(error.len() < 3000 && error.ends_with("nnn tar: Exiting with failure"), "{error}");
+    }
 }
