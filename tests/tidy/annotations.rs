@@ -8,6 +8,8 @@ const TABLE: &str = "api/src/extensions/annotations.rs";
 
 /// The names that are no annotations of API objects. A final `*` stands for any suffix, as in the table.
 const OTHER_NAMES: &[&str] = &[
+    // Taints
+    "node.rkube.dev/disk-failed",
     // Labels
     "compose.rkube.dev/",
     "compose.rkube.dev/any-node",

@@ -5,6 +5,8 @@
 pub const NODE_IP_MISSING: &str = "NodeIPMissing";
 /// The host lacks something that the node needs and cannot repair.
 pub const HOST_MISCONFIGURED: &str = "HostMisconfigured";
+/// The file system of the data directory rejects writes, although it is not full.
+pub const DISK_FAILED: &str = "DiskFailed";
 /// The machine's clock differs from that of the API server.
 pub const CLOCK_SKEW: &str = "ClockSkew";
 /// Packets of this node's pods do not reach the pods of another node.
@@ -15,5 +17,11 @@ pub const NOT_SERVING: &str = "NotServing";
 pub const DUPLICATE_AGENT: &str = "DuplicateAgent";
 
 /// The conditions with which requests fail or pods cannot start. The others are warnings.
-pub const ERRORS: [&str; 5] =
-    [NODE_IP_MISSING, HOST_MISCONFIGURED, POD_NETWORK_BLOCKED, NOT_SERVING, DUPLICATE_AGENT];
+pub const ERRORS: [&str; 6] = [
+    NODE_IP_MISSING,
+    HOST_MISCONFIGURED,
+    DISK_FAILED,
+    POD_NETWORK_BLOCKED,
+    NOT_SERVING,
+    DUPLICATE_AGENT,
+];

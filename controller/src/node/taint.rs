@@ -14,11 +14,12 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 
 /// Node conditions, each with the `NoSchedule` taint that applies while it is true.
-const CONDITION_TAINTS: [(&str, &str); 4] = [
+const CONDITION_TAINTS: [(&str, &str); 5] = [
     ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
     ("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ("PIDPressure", "node.kubernetes.io/pid-pressure"),
     ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
+    ("DiskFailed", "node.rkube.dev/disk-failed"),
 ];
 
 /// The status of a node's condition, empty if it has none.

@@ -11,6 +11,7 @@ pub const STANDALONE_TESTS: &[StandaloneTest] = &[
     ("oom_scores_are_lowered_or_the_failure_is_logged", oom_scores),
     ("loaded_images_run_under_the_printed_names_and_survive_disk_pressure", loaded_images),
     ("log_mounts_leave_the_files_of_other_programs_alone", foreign_logs),
+    ("a_node_whose_file_system_has_failed_takes_no_pods", failed_disk),
 ];
 
 pub const TESTS: &[Test] = &[
@@ -213,4 +214,39 @@ fn mount_propagation(cluster: &Cluster) {
     assert_eq!(exec("exporter", &format!("cat /var/log{path}/disk/file")), "mounted\n");
     assert!(!dir.path().join("disk/file").exists(), "the mount propagated to the host");
     exec("mounter", "umount /var/log/disk");
+}
+
+/// The store of the control plane is on another disk.
+fn failed_disk() {
+    /// `rkube cleanup` cannot write to the failed disk.
+    struct RemoveDisk<'a>(&'a Machine);
+    impl Drop for RemoveDisk<'_> {
+        fn drop(&mut self) {
+            self.0.kill_server();
+            self.0.shell("pkill -KILL containerd; umount --lazy data/agent");
+        }
+    }
+    let machine = Machine::start();
+    let shell = |script: &str| machine.shell(script).ok();
+    shell(
+        "mkdir -p data/agent; truncate --size 1G disk; mkfs.ext4 -q disk
+        mount -o loop,errors=remount-ro disk data/agent",
+    );
+    machine.serve(&[]);
+    machine.container_after("");
+    let remove_disk = RemoveDisk(&machine);
+    shell("echo 1 >/sys/fs/ext4/$(basename $(findmnt -no SOURCE data/agent))/trigger_fs_error");
+    let taints = "rkubectl get node m -o jsonpath='{.spec.taints[*].key}'";
+    eventually("the node is tainted", 90, || shell(taints).contains("disk-failed").then_some(()));
+    let report = machine.shell("rkubectl why -A").stdout;
+    assert!(
+        report.contains("error: node/m: it reports DiskFailed: the file system of"),
+        "{report}"
+    );
+    shell("rkubectl run late --image=web:1");
+    let reason = "rkubectl get pod late -o jsonpath='{.status.conditions[0].message}'";
+    eventually("the pod waits", 30, || shell(reason).contains("taint").then_some(()));
+    assert!(machine.shell("rkube doctor server").stdout.contains("look for errors of the disk"));
+    drop(remove_disk);
+    machine.cleanup();
 }

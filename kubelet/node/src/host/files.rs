@@ -2,7 +2,6 @@
 
 use super::Host;
 use anyhow::{Result, ensure};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use rkube_kubelet::directory_id;
 use rkube_kubelet::logs::var_log;
 use rkube_net::cni;
@@ -16,17 +15,16 @@ pub fn check_data_dir(host: &Host) -> Result<()> {
         "{shown} is not the directory with which the node started, because it was unmounted, hidden by a mount or \
          deleted; restore it before rkube is restarted"
     );
-    let is_read_only = statvfs(dir).is_ok_and(|stat| stat.flags().contains(FsFlags::ST_RDONLY));
-    ensure!(
-        !is_read_only,
-        "the file system of {shown} is read-only; look for errors of the disk with `dmesg`, and mount it for writing"
-    );
     Ok(())
 }
 
+/// Otherwise a repair would fail, or create its files on the wrong disk.
+fn is_data_dir_usable(host: &Host) -> bool {
+    check_data_dir(host).is_ok() && !super::disk::is_mounted_read_only(&host.config.data_dir)
+}
+
 pub fn check_log_mounts(host: &Host) -> Result<()> {
-    // A repair would create the directories on the wrong disk.
-    let is_expected = host.has_log_mounts && check_data_dir(host).is_ok();
+    let is_expected = host.has_log_mounts && is_data_dir_usable(host);
     ensure!(
         !is_expected || var_log::is_published(&host.config, Path::new(var_log::ROOT)),
         "the logs of containers are no longer mounted below {}; restart rkube",
@@ -41,7 +39,7 @@ pub fn mount_logs(host: &Host) -> Result<()> {
 
 pub fn check_cni_configuration(host: &Host) -> Result<()> {
     let Some(containerd) = &host.containerd else { return Ok(()) };
-    let is_expected = host.pod_cidrs.borrow().is_some() && check_data_dir(host).is_ok();
+    let is_expected = host.pod_cidrs.borrow().is_some() && is_data_dir_usable(host);
     let file = containerd.cni_conf_dir().join(cni::CONFLIST_FILE);
     ensure!(!is_expected || file.exists(), "{} has been deleted; restart rkube", file.display());
     Ok(())

@@ -6,7 +6,7 @@ use crate::pod_network::Pods;
 use rkube_net::route_notices::ChangeNotices;
 use rkube_runtime::event::node_reference;
 use rkube_runtime::{EventType, Recorder};
-use rkube_wire::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
+use rkube_wire::node_conditions::{CLOCK_SKEW, DISK_FAILED, HOST_MISCONFIGURED};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -123,7 +123,7 @@ impl<'a> Keeper<'a> {
         };
         let blocking = all().find(|(requirement, status)| is_blocking(requirement, status));
         *self.pods.host_error.lock() = blocking.map(|(_, status)| status.message.clone());
-        for condition in [HOST_MISCONFIGURED, CLOCK_SKEW] {
+        for condition in [HOST_MISCONFIGURED, DISK_FAILED, CLOCK_SKEW] {
             let own = all().filter(|(requirement, _)| requirement.condition == condition);
             let failing = own.filter(|(requirement, status)| {
                 status.failures > 0 && !is_blocking(requirement, status)

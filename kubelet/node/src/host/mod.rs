@@ -3,6 +3,7 @@
 //! The nftables tables and the routes to other nodes are not in it: their owners write them again as soon as the kernel
 //! reports their loss.
 
+mod disk;
 mod files;
 pub(crate) mod keeper;
 mod network;
@@ -18,7 +19,7 @@ use futures::future::{BoxFuture, ready};
 use ipnet::IpNet;
 use rkube_api::family::{Dual, Family};
 use rkube_kubelet::{KubeletConfig, directory_id};
-use rkube_wire::node_conditions::{CLOCK_SKEW, HOST_MISCONFIGURED};
+use rkube_wire::node_conditions::{CLOCK_SKEW, DISK_FAILED, HOST_MISCONFIGURED};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -109,6 +110,7 @@ const REQUIREMENTS: &[Requirement] = &[
     Requirement::new("containerd", Always, |host| ready(runtime::check_containerd(host)).boxed())
         .repaired_by(|host| runtime::restart_containerd(host).boxed()),
     Requirement::new("data directory", Always, |host| ready(files::check_data_dir(host)).boxed()),
+    Requirement::new("writes", Always, |host| disk::check(host).boxed()).reported_as(DISK_FAILED),
     Requirement::new("log mounts", Always, |host| ready(files::check_log_mounts(host)).boxed())
         .repaired_by(|host| ready(files::mount_logs(host)).boxed()),
     Requirement::new("CNI configuration", Always, |host| {
