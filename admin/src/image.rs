@@ -16,7 +16,7 @@ use kube::api::{Api, ListParams};
 use kube::client::Body;
 use kube::{Client, ResourceExt};
 use rkube_api::uri::escape;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs a subcommand of `rkube image`.
 pub async fn run(command: ImageCommand) -> Result<()> {
@@ -127,7 +127,8 @@ impl Nodes {
         let before =
             sharing::edit(&self.client, |catalog| sharing::forget(catalog, image, nodes)).await?;
         let query = format!("?name={}", escape(image));
-        let responses = self.send_to_all(Method::DELETE, &query, None).await;
+        let mut responses = self.send_to_all(Method::DELETE, &query, None).await;
+        self.remove_by_digest(&mut responses).await;
         for (node, response) in &responses {
             match image_names(response) {
                 Some(names) => println!("{node}: removed {names}"),
@@ -139,9 +140,26 @@ impl Nodes {
         sharing::keep_remaining(&self.client, &before, image, &failed).await
     }
 
+    /// Repeats a removal by digest on the nodes that lack the name. Compose pins images, so most nodes have no tag for them.
+    async fn remove_by_digest(&mut self, responses: &mut BTreeMap<String, Bytes>) {
+        let digests =
+            BTreeSet::from_iter(responses.values().flat_map(|response| {
+                lines(response).into_iter().filter(|name| name.contains('@'))
+            }));
+        for digest in digests {
+            let lacking = responses.iter().filter(|(_, response)| response.is_empty());
+            let names = Vec::from_iter(lacking.map(|(node, _)| node.clone()));
+            let mut others = Nodes { client: self.client.clone(), names, ..*self };
+            let query = format!("?name={}", escape(&digest));
+            responses.retain(|_, response| !response.is_empty());
+            responses.extend(others.send_to_all(Method::DELETE, &query, None).await);
+            self.all_succeeded = others.all_succeeded;
+        }
+    }
+
     async fn list(&mut self) -> Result<()> {
         let mut images: BTreeMap<(String, u64), Vec<String>> = BTreeMap::new();
-        for (node, response) in self.send_to_all(Method::GET, "", None).await {
+        for (node, response) in self.send_to_all(Method::GET, "?untagged=true", None).await {
             for image in serde_json::from_slice::<BTreeMap<String, u64>>(&response)? {
                 images.entry(image).or_default().push(node.clone());
             }
@@ -155,7 +173,13 @@ impl Nodes {
     }
 }
 
-/// Joins the lines of a response with commas.
+fn lines(response: &[u8]) -> Vec<String> {
+    String::from_utf8_lossy(response).lines().map(str::to_owned).collect()
+}
+
+/// The tags in the response to a removal, or else the digests.
 fn image_names(response: &[u8]) -> Option<String> {
-    (!response.is_empty()).then(|| String::from_utf8_lossy(response).replace('\n', ", "))
+    let (digests, tags): (Vec<_>, Vec<_>) =
+        lines(response).into_iter().partition(|name| name.contains('@'));
+    [tags, digests].into_iter().find(|names| !names.is_empty()).map(|names| names.join(", "))
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 /// The kubelet root directory that nearly every driver's manifest expects.
 pub const KUBELET_ROOT: &str = "/var/lib/kubelet";
 /// The default hard eviction thresholds.
-const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,\
-    imagefs.available<15%,imagefs.inodesFree<5%,pid.available<1000";
+const DEFAULT_EVICTION_HARD: &str = "memory.available<100Mi,nodefs.available<5%,nodefs.inodesFree<5%,\
+    imagefs.available<5%,imagefs.inodesFree<5%,pid.available<1000";
 const DEFAULT_BUILD_CACHE_MIB: u64 = 10 << 10;
 const DELETED_POD_LOG_MAX_AGE_SECONDS: u64 = 24 * 3600;
 const DELETED_POD_LOG_MAX_BYTES: u64 = 256 << 20;

@@ -147,6 +147,8 @@ pub struct Context {
     pub user_namespaces: UserNamespaces,
     /// The node's current pressure conditions, each with its message.
     pub pressures: watch::Sender<BTreeMap<Pressure, String>>,
+    /// The message of the condition `DiskAlmostFull`, while that is true.
+    pub disk_warning: watch::Sender<Option<String>>,
     /// Whether the node is shutting down.
     pub shutdown: watch::Sender<ShutdownState>,
     pub network: Arc<dyn PodNetwork>,
@@ -217,6 +219,7 @@ impl Context {
             dra: Dra::new(&config, client.clone(), &boot_id)?,
             user_namespaces: UserNamespaces::new(&config),
             pressures: watch::Sender::default(),
+            disk_warning: watch::Sender::default(),
             shutdown: watch::Sender::default(),
             starts: Starts::new(config.start_stall_timeout),
             allocations: Allocations::default(),

@@ -26,6 +26,7 @@ mod poll_delays;
 mod recorder;
 pub mod server;
 pub mod shutdown;
+mod space;
 pub mod storage;
 mod streams;
 mod tenants;
@@ -147,6 +148,8 @@ async fn run_node(
     let _day = tasks.spawn("usage", move || day.clone().run(sampled.clone()));
     let _almost_full =
         tasks.spawn("full-volumes", move || usage::almost_full::run(measured.clone()));
+    let observed = context.clone();
+    let _disks = tasks.spawn("full-disks", move || space::warning::run(observed.clone()));
     let tokens = (stop, shutdown.clone());
     let last = shutdown::handle_stop(tokens, context.clone(), order.clone());
     let _last = AbortOnDropHandle::new(tokio::spawn(last));

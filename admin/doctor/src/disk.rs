@@ -10,8 +10,9 @@ pub const SUBJECT: &str = "disk";
 const OTHER_DIR: &str = "choose another directory with --data-dir";
 /// containerd's limit, which is slightly below the kernel's.
 const MAX_SOCKET_PATH_BYTES: usize = 104;
-/// The default eviction threshold of a node, `imagefs.available`.
-const MIN_FREE_PERCENT: u64 = 15;
+/// A node's default threshold of disk pressure, and the space that satisfies it on any disk.
+const MIN_FREE_PERCENT: u64 = 5;
+const AMPLE_BYTES: u64 = 4 << 30;
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
 pub fn check(setup: &Setup) -> Vec<Finding> {
@@ -36,8 +37,9 @@ fn judge_space(setup: &Setup, free: u64, total: u64) -> Finding {
     let percent = free * 100 / total.max(1);
     let detail = format!("{gib:.1} GiB ({percent}%) free for {}", setup.data_dir.display());
     let remedy = format!("delete files, or {OTHER_DIR}");
-    if setup.runs_containers() && percent < MIN_FREE_PERCENT {
-        let detail = format!("{detail}; by default, a node evicts pods below {MIN_FREE_PERCENT}%");
+    if setup.runs_containers() && percent < MIN_FREE_PERCENT && free < AMPLE_BYTES {
+        let detail =
+            format!("{detail}; by default, a node takes no new pods below {MIN_FREE_PERCENT}%");
         return Finding::warning(SUBJECT, detail, remedy);
     }
     if free < MIN_FREE_BYTES {

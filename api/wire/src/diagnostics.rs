@@ -26,6 +26,10 @@ pub const ALMOST_FULL_REASON: &str = "VolumeAlmostFull";
 /// How often a node repeats that event, which is as often as the rate limit of events allows.
 pub const ALMOST_FULL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
 
+/// The reason of the event about a pod whose kept containers the node has stopped for a shortage, and of their waiting
+/// state until it ends.
+pub const STOPPED_BY_NODE_REASON: &str = "StoppedByNode";
+
 /// The query parameter of `pods/log` that requests the logs of the most recently deleted pod of that name.
 pub const DELETED_POD_PARAMETER: &str = "deleted";
 

@@ -10,6 +10,7 @@ pub mod notifications;
 pub mod plan;
 pub mod rehearsal;
 pub mod routes;
+pub mod space;
 pub mod status;
 pub mod usage;
 pub mod users;

@@ -7,6 +7,8 @@ pub const NODE_IP_MISSING: &str = "NodeIPMissing";
 pub const HOST_MISCONFIGURED: &str = "HostMisconfigured";
 /// The file system of the data directory rejects writes, although it is not full.
 pub const DISK_FAILED: &str = "DiskFailed";
+/// A disk of the node has little space or few inodes left.
+pub const DISK_ALMOST_FULL: &str = "DiskAlmostFull";
 /// The machine's clock differs from that of the API server.
 pub const CLOCK_SKEW: &str = "ClockSkew";
 /// Packets of this node's pods do not reach the pods of another node.

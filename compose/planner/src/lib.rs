@@ -46,7 +46,7 @@ pub use inputs::{Binds, Image, Inputs};
 pub use labels::PublishedPort;
 pub use model::Model;
 pub use node_paths::{NodePaths, PathGroup, paths_overlap};
-pub use one_off::{OneOff, OneOffPlan, plan_one_off};
+pub use one_off::{OneOff, OneOffPlan, plan_one_off, tolerate_full_disk};
 pub use order::dependency_order;
 pub use plan::{External, Plan, ServicePlan, Upload, Workload, WorkloadKind, plan};
 pub use report::{Diagnostic, Rejections};

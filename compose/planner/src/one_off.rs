@@ -72,6 +72,17 @@ pub fn plan_one_off(
     report.finish(plan).map(|(plan, _)| plan)
 }
 
+/// Lets a pod that runs once start on a node with disk pressure, if it mounts data in which it could delete files.
+pub fn tolerate_full_disk(spec: &mut Value) {
+    let is_data = |volume: &Value| {
+        volume["persistentVolumeClaim"].is_object() || volume["hostPath"].is_object()
+    };
+    if rkube_api::object::list(&spec["volumes"]).iter().any(is_data) {
+        let key = "node.kubernetes.io/disk-pressure";
+        spec["tolerations"] = json!([{"key": key, "operator": "Exists", "effect": "NoSchedule"}]);
+    }
+}
+
 impl OneOff {
     fn applied_to(&self, service: &Service) -> Service {
         let mut service = service.clone();
@@ -137,6 +148,7 @@ impl Planner<'_> {
         let mut needs = Needs::default();
         let mut spec = self.pod_spec(&members, &bindings, &self.sharing(), &mut pod, &mut needs);
         spec["restartPolicy"] = json!("Never");
+        tolerate_full_disk(&mut spec);
         pod.metadata
             .set_json(labels::RECORD, &WorkloadRecord::new(1, self.records(&members, &bindings)));
         let object = self.object("Pod", &name, &pod.metadata, json!({"spec": spec}));

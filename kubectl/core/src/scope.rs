@@ -33,6 +33,12 @@ impl Scope {
         Ok(scope)
     }
 
+    /// Makes the command act on what belongs to a namespace, also for an administrator.
+    pub async fn confine(ctx: &Context, namespace: &str) {
+        let scope = Scope::Namespace(namespace.to_owned());
+        ctx.scopes.lock().await.insert(namespace.to_owned(), scope);
+    }
+
     async fn find(http: &Http, namespace: &str) -> Result<Self> {
         let attributes = json!({"verb": "create", "resource": "nodes", "subresource": "proxy"});
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",

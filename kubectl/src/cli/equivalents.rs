@@ -5,12 +5,12 @@ use rkube_process::manual;
 
 /// The commands that `rkubectl docker` has under Docker's names.
 const OF_DOCKER: &str = "build run ps logs exec kill stop start restart rm pull push tag images rmi cp inspect login logout \
-    load save network volume";
+    load save network volume system";
 /// The commands of `rkube`. A test there compares them.
 pub const OF_RKUBE: &str = "up server agent doctor install upgrade stop uninstall token member snapshot backup rotate image \
     kubeconfig node cleanup hollow";
 /// Further meanings of Docker's words.
-const OTHERS: [(&str, &[&str]); 15] = [
+const OTHERS: [(&str, &[&str]); 14] = [
     ("buildx", &["rkubectl build"]),
     ("container", &["rkubectl docker ps"]),
     ("context", &["rkubectl config get-contexts"]),
@@ -23,14 +23,13 @@ const OTHERS: [(&str, &[&str]); 15] = [
     ("stack", &["rkubectl compose up"]),
     ("stats", &["rkubectl top pods"]),
     ("swarm", &["rkubectl cluster create"]),
-    ("system", &["rkubectl builder du", "rkubectl builder prune"]),
     ("up", &["rkubectl compose up"]),
     ("version", &["rkube --version"]),
 ];
 const WITHOUT_EQUIVALENT: &str =
     "commit export import pause port rename search service unpause update";
 /// The other commands of Docker that `rkubectl docker` lacks.
-const ELSEWHERE: &str = "attach context create events info stack stats swarm system top wait";
+const ELSEWHERE: &str = "attach context create events info stack stats swarm top wait";
 /// The flags of `docker run` that `rkubectl run` lacks, or that mean something else to it.
 const RUN_FLAGS: &str = "-d -e -p -P -u -v -w --detach --entrypoint --env-file --mount --name --net --network --publish \
     --volume --workdir";

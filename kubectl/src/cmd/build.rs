@@ -12,6 +12,7 @@ use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::images;
 use rkube_kubectl_core::printers::tabwriter;
+use rkube_kubectl_core::scope::Scope;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -235,6 +236,9 @@ fn extra_host(text: &str) -> Result<ExtraHost, String> {
 
 /// Shows or prunes the build cache of each node. A node that fails does not stop the others.
 pub async fn builder(ctx: &Context, args: &BuilderArgs) -> Result<()> {
+    if let Some(namespace) = &ctx.flags.namespace {
+        Scope::confine(ctx, namespace).await;
+    }
     if let Action::Prune { images: true, .. } = args.action {
         images::prune(ctx).await?.iter().for_each(|name| ctx.io.line(format!("removed {name}")));
     }

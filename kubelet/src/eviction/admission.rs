@@ -16,22 +16,29 @@ pub fn admit(pod: &Pod, pressures: &BTreeMap<Pressure, String>) -> Result<(), Re
     if pressures.is_empty() || is_critical {
         return Ok(());
     }
-    let taint = Taint {
-        key: "node.kubernetes.io/memory-pressure".to_owned(),
-        effect: "NoSchedule".to_owned(),
-        ..Taint::default()
+    let is_bearable = |pressure: &Pressure| match pressure {
+        Pressure::Memory => qos_class(pod) != "BestEffort" || has_toleration(pod, "memory"),
+        // Such a pod can delete files. A DaemonSet's would be evicted and replaced without end.
+        Pressure::Disk => runs_once(pod) && has_toleration(pod, "disk"),
+        Pressure::Pids => false,
     };
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_ref());
-    let has_memory = || {
-        qos_class(pod) != "BestEffort"
-            || tolerations.into_iter().flatten().any(|one| tolerates(one, &taint))
-    };
-    if pressures.keys().all(|pressure| *pressure == Pressure::Memory) && has_memory() {
+    if pressures.keys().all(is_bearable) {
         return Ok(());
     }
     let names: Vec<&str> = pressures.keys().map(|pressure| pressure.condition()).collect();
     let message = format!("The node had condition: [{}]. ", names.join(" "));
     Err(Rejection { reason: "Evicted".to_owned(), message })
+}
+
+fn has_toleration(pod: &Pod, resource: &str) -> bool {
+    let key = format!("node.kubernetes.io/{resource}-pressure");
+    let taint = Taint { key, effect: "NoSchedule".to_owned(), ..Taint::default() };
+    let mut tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
+    tolerations.any(|toleration| tolerates(toleration, &taint))
+}
+
+fn runs_once(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref()) == Some("Never")
 }
 
 #[cfg(test)]
@@ -40,7 +47,7 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn memory_pressure_rejects_only_best_effort_pods_without_a_toleration() {
+    fn pressure_rejects_the_pods_that_would_worsen_it() {
         let admit = |spec: Value, pressures: &[Pressure]| {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
             let pressures = pressures.iter().map(|pressure| (*pressure, String::new())).collect();
@@ -63,5 +70,11 @@ mod tests {
         let rejected = Err("The node had condition: [MemoryPressure DiskPressure]. ".to_owned());
         assert_eq!([admit(sized, &both), admit(tolerant, &both)], [rejected.clone(), rejected]);
         assert_eq!(admit(critical, &both), Ok(()));
+        let tolerates_all = |policy: &str| {
+            let tolerations = json!([{"operator": "Exists"}]);
+            json!({"containers": [], "tolerations": tolerations, "restartPolicy": policy})
+        };
+        assert_eq!(admit(tolerates_all("Never"), &both), Ok(()));
+        assert!(admit(tolerates_all("Always"), &both).is_err());
     }
 }

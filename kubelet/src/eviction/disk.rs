@@ -5,6 +5,8 @@ use crate::config::KubeletConfig;
 use crate::node::machine::{DiskUsage, try_disk_usage};
 use crate::pod::spec::containers::{Role, specs};
 use crate::pod::spec::resources::whole;
+use crate::pod::volumes::disk_backed_empty_dirs;
+use crate::space::layers::Layers;
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use kube::ResourceExt;
 use std::collections::BTreeMap;
@@ -20,43 +22,26 @@ pub struct StorageUsage {
 }
 
 impl StorageUsage {
-    /// Walks the pod's files. The sizes of writable layers come from the runtime.
-    pub fn measure(
-        config: &KubeletConfig,
-        pod: &Pod,
-        layers: &BTreeMap<String, u64>,
-    ) -> io::Result<Self> {
+    /// Walks the pod's files, except its `layers`.
+    pub fn measure(config: &KubeletConfig, pod: &Pod, layers: &Layers) -> io::Result<Self> {
         let uid = pod.uid().unwrap_or_default();
         let logs = config.log_dir(&pod.namespace().unwrap_or_default(), &pod.name_any(), &uid);
         let mut usage = Self::default();
         for (container, _) in specs(pod) {
-            let logs = try_disk_usage(&logs.join(&container.name))?;
-            let layer = layers.get(&container.name).copied().unwrap_or(0);
-            let used = DiskUsage { bytes: logs.bytes + layer, ..logs };
+            let mut used = try_disk_usage(&logs.join(&container.name))?;
+            used += layers.get(&container.name).copied().unwrap_or_default();
             usage.containers.insert(container.name.clone(), used);
         }
         let volumes = config.pod_dir(&uid).join("volumes");
-        for volume in empty_dirs(pod) {
+        for volume in disk_backed_empty_dirs(pod) {
             usage.volumes.insert(volume.name.clone(), try_disk_usage(&volumes.join(&volume.name))?);
         }
         Ok(usage)
     }
 
     pub fn total(&self) -> DiskUsage {
-        self.containers.values().chain(self.volumes.values()).fold(
-            DiskUsage::default(),
-            |sum, one| DiskUsage { bytes: sum.bytes + one.bytes, inodes: sum.inodes + one.inodes },
-        )
+        self.containers.values().chain(self.volumes.values()).sum()
     }
-}
-
-/// The disk-backed emptyDirs; a memory-backed one cannot exceed its limit.
-fn empty_dirs(pod: &Pod) -> impl Iterator<Item = &Volume> {
-    let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_ref()).into_iter().flatten();
-    volumes.filter(|volume| {
-        let source = volume.empty_dir.as_ref();
-        source.is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
-    })
 }
 
 fn size_limit(volume: &Volume) -> Option<u64> {
@@ -81,7 +66,7 @@ pub fn request(container: &Container) -> u64 {
 /// Whether a pod has any ephemeral storage limit.
 pub fn is_limited(pod: &Pod) -> bool {
     specs(pod).any(|(container, _)| limit(container).is_some())
-        || empty_dirs(pod).any(|volume| size_limit(volume).is_some())
+        || disk_backed_empty_dirs(pod).any(|volume| size_limit(volume).is_some())
 }
 
 /// The pod's total limit: the sum of its containers' limits, or the largest limit of an init container if that is
@@ -97,7 +82,7 @@ fn pod_limit(pod: &Pod) -> Option<u64> {
 
 /// The eviction message for a pod that exceeds a limit.
 pub fn excess(pod: &Pod, written: &StorageUsage) -> Option<String> {
-    for volume in empty_dirs(pod) {
+    for volume in disk_backed_empty_dirs(pod) {
         let name = &volume.name;
         let limit = size_limit(volume);
         let used = written.volumes.get(name).map_or(0, |usage| usage.bytes);
@@ -177,8 +162,8 @@ mod tests {
             std::fs::create_dir_all(&subdir).unwrap();
             std::fs::write(subdir.join("file"), vec![1; 2 * MIB as usize]).unwrap();
         }
-        let written =
-            StorageUsage::measure(&config, &pod(), &[("b".to_owned(), 3 * MIB)].into()).unwrap();
+        let layers = [("b".to_owned(), DiskUsage { bytes: 3 * MIB, inodes: 0 })].into();
+        let written = StorageUsage::measure(&config, &pod(), &layers).unwrap();
         assert!(
             written.containers["a"].bytes >= 2 * MIB && written.volumes["free"].bytes >= 2 * MIB
         );

@@ -1,6 +1,7 @@
 //! Node-pressure eviction. When memory, disk or PIDs run low, builds are cancelled first, then images and dead
 //! containers are removed, then pods are evicted one at a time. Pods that exceed their ephemeral storage limits are evicted
-//! regardless of node pressure.
+//! regardless of node pressure. Kept containers are [stopped in place](crate::pod::rules::kept::Hold) instead, which frees no
+//! disk space, so a full disk stops them only while they keep filling it (`exhaustion`).
 //!
 //! The decisions are in pure modules: `thresholds` parses the settings, `evaluator` finds the met thresholds, `condition`
 //! decides how long a pressure is reported, `rank` selects the pod to evict, `disk` checks storage limits, and `admission`
@@ -10,10 +11,12 @@
 
 pub mod admission;
 pub mod builds;
+mod candidates;
 mod condition;
 mod deleted_volumes;
 mod disk;
 mod evaluator;
+mod exhaustion;
 pub mod preemption;
 mod rank;
 mod reclaim;
@@ -24,21 +27,19 @@ use crate::context::Context;
 use crate::node::machine::{pids, storage};
 use crate::node::memory::Memory;
 use crate::pod::evicted::Eviction;
-use crate::pod::spec::containers::specs;
-use crate::pod::spec::labels::{CONTAINER_NAME, POD_UID};
-use crate::pod::spec::resources::{pod_requests, requests};
+use crate::pod::execution::layer::empty_private_tmpfs;
+use crate::pod::spec::labels::POD_UID;
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{PodEvent, WorkerMessage};
-use crate::usage::measure;
-use disk::StorageUsage;
 use evaluator::{Evaluation, Evaluator, Observation, Observations, describe, is_met};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use rank::{Candidate, ContainerUsage};
+use rank::Candidate;
+use rkube_api::extensions::kept;
 use rkube_cri::ContainerState;
 use rkube_runtime::EventType;
+use rkube_wire::space::Consumer;
 use signal::Signal;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -53,8 +54,8 @@ const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
 const BUILD_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for cancelled builds to stop.
 const BUILD_STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait after that for the kernel and the runtime to free what the builds have used.
-const BUILD_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the kernel and the runtime may take to free what a build or a removed container has used.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay between checks is at least this multiple of a check's duration.
 const MIN_IDLE_FACTOR: u32 = 20;
 /// How long to wait for an evicted pod to stop and free its resources.
@@ -71,6 +72,10 @@ struct Manager {
     images: Option<PathBuf>,
     /// The signal that was last reported as starved.
     reported: Option<Signal>,
+    /// Whether an event has reported that no eviction can end that shortage.
+    has_reported_futility: bool,
+    /// What occupied the disk when a portion of the reserve was last released.
+    at_last_release: Option<Vec<Consumer>>,
 }
 
 /// Runs the eviction manager until dropped. Evictions are sent to `orders`.
@@ -78,8 +83,16 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     // The thresholds were validated at startup.
     let thresholds = thresholds::thresholds(&context.config).unwrap_or_default();
     let evaluator = Evaluator::default();
-    let mut manager =
-        Manager { context, orders, thresholds, evaluator, images: None, reported: None };
+    let mut manager = Manager {
+        context,
+        orders,
+        thresholds,
+        evaluator,
+        images: None,
+        reported: None,
+        has_reported_futility: false,
+        at_last_release: None,
+    };
     loop {
         let evaluation = manager.evaluate().await;
         // A soft threshold cancels builds only after its grace period.
@@ -91,13 +104,15 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
         let began = Instant::now();
         let evicted = manager.act(&evaluation).await;
         let took = began.elapsed();
-        if let Some(uid) = &evicted {
-            manager.wait_until_stopped(uid).await;
+        match &evicted {
+            Some(uid) => manager.wait_until_stopped(uid).await,
+            None => manager.maintain_reserve(&evaluation).await,
         }
         // Before the first pod list there is no pod to evict.
         let is_known = manager.context.known.is_complete();
         let has_no_candidate = evaluation.starved.is_some() && evicted.is_none() && is_known;
-        let delay = if evaluation.pressures.is_empty() || has_no_candidate {
+        let uses_reserve = manager.at_last_release.is_some();
+        let delay = if evaluation.pressures.is_empty() || (has_no_candidate && !uses_reserve) {
             NORMAL_INTERVAL
         } else {
             PRESSURE_INTERVAL
@@ -107,6 +122,16 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
             () = manager.wait_for_shortage_during_builds() => {}
         }
     }
+}
+
+fn has_kept_containers(pod: &Pod) -> bool {
+    !kept::controls(&pod.metadata).is_empty()
+}
+
+fn has_running_container(pod: &Pod) -> bool {
+    let mut statuses =
+        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    statuses.any(|status| status.state.as_ref().is_some_and(|state| state.running.is_some()))
 }
 
 fn observe_memory() -> Option<Observation> {
@@ -169,12 +194,17 @@ impl Manager {
         if threshold.signal.is_disk_signal() {
             reclaim::build_cache(&self.context).await;
         }
+        self.wait_for_relief(threshold).await
+    }
+
+    /// Waits for the effect of a removal, and returns whether it has ended the shortage.
+    async fn wait_for_relief(&self, threshold: &Threshold) -> bool {
         let released = async {
             while is_met(threshold, &self.observe(), true) {
                 tokio::time::sleep(BUILD_INTERVAL).await;
             }
         };
-        tokio::time::timeout(BUILD_RELEASE_TIMEOUT, released).await.is_ok()
+        tokio::time::timeout(RELEASE_TIMEOUT, released).await.is_ok()
     }
 
     /// Observes the node and publishes its pressure conditions.
@@ -223,19 +253,16 @@ impl Manager {
             return None;
         }
         let pods = self.context.known.all();
-        let active: Vec<Arc<Pod>> = pods
-            .iter()
-            .filter(|pod| !already_terminal(pod) && pod.metadata.deletion_timestamp.is_none())
-            .filter(|pod| !self.context.dra.is_releasing(&pod.uid().unwrap_or_default()))
-            .cloned()
-            .collect();
+        let active = self.active_pods();
         if self.evict_over_storage_limit(&active).await {
             return None;
         }
         let threshold = evaluation.starved.as_ref()?;
-        let config = &self.context.config;
+        let context = self.context.clone();
+        let config = &context.config;
         let resource = threshold.signal.resource();
         if is_new_signal {
+            self.has_reported_futility = false;
             let text = format!("Attempting to reclaim {resource}");
             let recorder = &self.context.recorder;
             recorder.node(&config.node_name, EventType::Warning, "EvictionThresholdMet", text);
@@ -244,23 +271,62 @@ impl Manager {
             if reclaim::deleted_logs(&self.context).await && self.is_relieved() {
                 return None;
             }
-            reclaim::reclaim(&self.context, &pods).await;
+            if reclaim::reclaim(&self.context, &pods).await {
+                self.wait_for_relief(threshold).await;
+            }
             if self.is_relieved() {
                 return None;
             }
         }
-        let candidates = self.candidates(threshold.signal, &active).await?;
-        let first = rank::first(candidates, threshold.signal)?;
-        let seen = self.observe().remove(&threshold.signal)?;
+        let (first, seen) = self.choose(threshold, active).await?;
         let grace_seconds = match threshold.grace {
             None => IMMEDIATE_GRACE_SECONDS,
             Some(_) => config.eviction_max_pod_grace_period.max(IMMEDIATE_GRACE_SECONDS),
         };
         let message = rank::message(threshold, seen, &first);
-        let eviction = Eviction { reason: "Evicted", message, grace_seconds, is_disruption: true };
-        self.orders.send((first.uid.clone(), PodEvent::Evicted(eviction))).await.ok()?;
-        crate::metrics::count_eviction(threshold.signal.to_string());
+        self.evict(&first.uid, threshold.signal, message, grace_seconds).await;
         Some(first.uid)
+    }
+
+    /// The pods that an eviction can stop.
+    fn active_pods(&self) -> Vec<Arc<Pod>> {
+        let mut pods = self.context.known.all();
+        pods.retain(|pod| !already_terminal(pod) && pod.metadata.deletion_timestamp.is_none());
+        pods.retain(|pod| !self.context.dra.is_releasing(&pod.uid().unwrap_or_default()));
+        pods.retain(|pod| !has_kept_containers(pod) || has_running_container(pod));
+        pods
+    }
+
+    /// The pod to evict, and the state of the starved resource after the pods were measured.
+    async fn choose(
+        &mut self,
+        threshold: &Threshold,
+        mut active: Vec<Arc<Pod>>,
+    ) -> Option<(Candidate, Observation)> {
+        let signal = threshold.signal;
+        if signal.is_disk_signal() {
+            active.retain(|pod| !has_kept_containers(pod));
+        }
+        let mut candidates = self.candidates(signal, &active).await?;
+        let seen = self.observe().remove(&signal)?;
+        if signal.is_disk_signal() {
+            candidates = rank::worth_evicting(candidates, threshold, seen);
+            if candidates.is_empty() && !std::mem::replace(&mut self.has_reported_futility, true) {
+                let text = format!("No eviction would free enough {}", signal.noun());
+                let Context { recorder, config, .. } = &*self.context;
+                recorder.node(&config.node_name, EventType::Warning, "NothingToEvict", text);
+            }
+        }
+        Some((rank::first(candidates, signal)?, seen))
+    }
+
+    async fn evict(&self, uid: &str, signal: Signal, message: String, grace_seconds: i64) {
+        let pressure = Some(signal.pressure());
+        let eviction =
+            Eviction { reason: "Evicted", message, grace_seconds, is_disruption: true, pressure };
+        if self.orders.send((uid.to_owned(), PodEvent::Evicted(eviction))).await.is_ok() {
+            crate::metrics::count_eviction(signal.to_string());
+        }
     }
 
     /// Whether reclaiming has freed enough, so that no pod needs to be evicted.
@@ -281,97 +347,12 @@ impl Manager {
                 message,
                 grace_seconds: IMMEDIATE_GRACE_SECONDS,
                 is_disruption: false,
+                pressure: None,
             };
             let order = (pod.uid().unwrap_or_default(), PodEvent::Evicted(eviction));
             ended |= self.orders.send(order).await.is_ok();
         }
         ended
-    }
-
-    /// The ephemeral storage usage of pods; `None` if it is unknown for any of them.
-    async fn storage_usage(&self, pods: Vec<Arc<Pod>>) -> Option<Vec<(Arc<Pod>, StorageUsage)>> {
-        if pods.is_empty() {
-            return Some(Vec::new());
-        }
-        let stats = self.context.runtime.stats().await.ok()?;
-        let mut layers: BTreeMap<String, BTreeMap<String, u64>> = BTreeMap::new();
-        for one in stats {
-            let label = |key: &str| one.labels.get(key).cloned().unwrap_or_default();
-            let of_pod = layers.entry(label(POD_UID)).or_default();
-            of_pod.insert(label(CONTAINER_NAME), one.writable_bytes);
-        }
-        let config = self.context.config.clone();
-        let look = move || {
-            let look = |pod: Arc<Pod>| {
-                let layers = layers.remove(&pod.uid().unwrap_or_default()).unwrap_or_default();
-                let written = StorageUsage::measure(&config, &pod, &layers).ok()?;
-                Some((pod, written))
-            };
-            pods.into_iter().map(look).collect::<Option<Vec<_>>>()
-        };
-        tokio::task::spawn_blocking(look).await.ok()?
-    }
-
-    /// All pods with their usage of the starved resource.
-    async fn candidates(&self, signal: Signal, active: &[Arc<Pod>]) -> Option<Vec<Candidate>> {
-        let candidate = |pod: &Pod, used, requested, containers| Candidate {
-            uid: pod.uid().unwrap_or_default(),
-            priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            used,
-            requested,
-            containers,
-        };
-        let bytes = |amount: Option<i64>| amount.and_then(|n| u64::try_from(n).ok()).unwrap_or(0);
-        match signal {
-            Signal::Memory => {
-                let measured = measure(&self.context).await.ok()?;
-                let of_pod = |used: &crate::usage::Pod| {
-                    let pod = active.iter().find(|pod| pod.uid().as_ref() == Some(&used.uid))?;
-                    let part = |one: &crate::usage::Container| {
-                        let spec = specs(pod).find(|(spec, _)| spec.name == one.name);
-                        let requested = bytes(spec.and_then(|(spec, _)| requests(spec).memory));
-                        ContainerUsage {
-                            name: one.name.clone(),
-                            used: one.usage.working_set,
-                            requested,
-                        }
-                    };
-                    let parts = used.containers.iter().map(part).collect();
-                    let requested = bytes(pod_requests(pod).memory);
-                    Some(candidate(pod, used.usage.working_set, requested, parts))
-                };
-                Some(measured.pods.iter().filter_map(of_pod).collect())
-            }
-            Signal::Pids => {
-                let count = |pod: &Arc<Pod>| {
-                    let cgroup = self.context.config.cgroup_of(&pod.uid().unwrap_or_default());
-                    let used = self.context.cgroups.processes(&cgroup).ok()?.len() as u64;
-                    Some(candidate(pod, used, 0, Vec::new()))
-                };
-                active.iter().map(count).collect()
-            }
-            Signal::NodeFsInodes | Signal::ImageFsInodes => {
-                let written = self.storage_usage(active.to_vec()).await?;
-                let of = |(pod, written): &(Arc<Pod>, StorageUsage)| {
-                    candidate(pod, written.total().inodes, 0, Vec::new())
-                };
-                Some(written.iter().map(of).collect())
-            }
-            Signal::NodeFs | Signal::ImageFs => {
-                let written = self.storage_usage(active.to_vec()).await?;
-                let of = |(pod, written): &(Arc<Pod>, StorageUsage)| {
-                    let parts = specs(pod).map(|(spec, _)| ContainerUsage {
-                        name: spec.name.clone(),
-                        used: written.containers.get(&spec.name).map_or(0, |taken| taken.bytes),
-                        requested: disk::request(spec),
-                    });
-                    let parts: Vec<ContainerUsage> = parts.collect();
-                    let requested = parts.iter().map(|part| part.requested).sum();
-                    candidate(pod, written.total().bytes, requested, parts)
-                };
-                Some(written.iter().map(of).collect())
-            }
-        }
     }
 
     /// Waits until no container of a pod runs; until then its resources are not freed.
@@ -392,6 +373,15 @@ impl Manager {
                 uid,
                 "timed out waiting for an evicted pod to stop; another pod may be evicted"
             );
+            return;
+        }
+        let Some(pod) = self.context.known.get(uid).filter(|pod| has_kept_containers(pod)) else {
+            return;
+        };
+        let context = self.context.clone();
+        let empty = move || empty_private_tmpfs(&context.config, &pod);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(empty).await {
+            tracing::warn!(%error, uid, "failed to empty the tmpfs of a stopped container");
         }
     }
 }

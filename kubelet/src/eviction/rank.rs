@@ -7,6 +7,9 @@ use crate::pod::spec::resources::CRITICAL_PRIORITY;
 use rkube_api::quantity::{Format, Quantity};
 use std::cmp::Reverse;
 
+/// A pod is evicted for a full disk only if it uses this part of the threshold.
+const MIN_SHARE_DIVISOR: u64 = 20;
+
 /// A pod and its usage of the starved resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
@@ -35,6 +38,23 @@ pub fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
         let above = i128::from(pod.used) - i128::from(pod.requested);
         (!is_above, pod.priority, Reverse(above))
     })
+}
+
+/// The pods whose eviction helps against a full disk: none unless together they can end the shortage, and none that has
+/// only a small part of the threshold.
+pub fn worth_evicting(
+    mut candidates: Vec<Candidate>,
+    threshold: &Threshold,
+    seen: Observation,
+) -> Vec<Candidate> {
+    let required = threshold.required(seen.capacity);
+    candidates.retain(|pod| pod.priority < CRITICAL_PRIORITY);
+    candidates.retain(|pod| pod.used > 0 && pod.used >= required / MIN_SHARE_DIVISOR);
+    let evictable: u64 = candidates.iter().map(|pod| pod.used).sum();
+    if seen.available.saturating_add(evictable) < required {
+        candidates.clear();
+    }
+    candidates
 }
 
 /// The status message of an evicted pod.
@@ -95,6 +115,25 @@ mod tests {
         ];
         assert_eq!(order(pods.clone(), Signal::Memory), "greedy less-greedy important modest");
         assert_eq!(order(pods, Signal::Pids), "greedy less-greedy modest important");
+    }
+
+    #[test]
+    fn pod_is_evicted_for_a_full_disk_only_if_that_helps() {
+        let thresholds = thresholds(&KubeletConfig::default()).unwrap();
+        let disk = thresholds.iter().find(|t| t.signal == Signal::NodeFs).unwrap();
+        let pods = vec![
+            pod("innocent", -1, 32 << 10, 0),
+            pod("writer", 0, 30 << 20, 0),
+            pod("critical", CRITICAL_PRIORITY, 500 << 20, 0),
+        ];
+        // The threshold is 50 MiB.
+        let worth = |available: u64| {
+            let seen = Observation { available, capacity: 1000 << 20 };
+            Vec::from_iter(worth_evicting(pods.clone(), disk, seen).into_iter().map(|pod| pod.uid))
+        };
+        assert_eq!(worth((50 << 20) - 1), ["writer"]);
+        assert_eq!(worth(20 << 20), ["writer"]);
+        assert!(worth(19 << 20).is_empty());
     }
 
     #[test]

@@ -2,16 +2,14 @@
 //! the containers and volumes of terminated pods. The logs of terminated pods are kept.
 
 use crate::context::Context;
-use crate::images::gc::uses_image;
-use crate::images::pull::is_collectable;
+use crate::images::gc::remove_unused_images;
 use crate::logs::deleted_logs::DeletedLogs;
-use crate::pod::spec::containers::specs;
 use crate::pod::spec::labels::POD_UID;
 use crate::pod::status::already_terminal;
-use crate::pod::volumes::{self, image};
+use crate::pod::volumes;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use rkube_cri::{Container, ContainerState, Image};
+use rkube_cri::{Container, ContainerState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -28,10 +26,11 @@ pub async fn build_cache(context: &Context) {
     }
 }
 
-/// Reclaims disk space. A failed removal is retried at the next call.
-pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
+/// Reclaims disk space. Returns whether the runtime has removed something, whose space it frees only after a while. A
+/// failed removal is retried at the next call.
+pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) -> bool {
     build_cache(context).await;
-    let Ok(mut containers) = context.runtime.list_containers().await else { return };
+    let Ok(containers) = context.runtime.list_containers().await else { return false };
     let ended = ended(&containers, pods);
     let is_dead = |container: &Container| {
         container.labels.get(POD_UID).is_some_and(|uid| ended.contains(uid))
@@ -54,23 +53,11 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) {
     };
     // A panic would be a bug, and is logged where it happens.
     let _ = tokio::task::spawn_blocking(remove).await;
-    containers.retain(|container| !dead.contains(&container.id));
-    let Some(wanted) = wanted(context, pods).await else { return };
-    let Ok(images) = context.images.list().await else { return };
-    for image in unused(&images, &containers, &wanted) {
-        match context.runtime.remove_image(&image.id).await {
-            Ok(()) => {
-                context.images.mark_changed();
-                tracing::info!(
-                    image = image.id,
-                    "removed an unused image to relieve disk pressure"
-                );
-            }
-            Err(error) => {
-                tracing::debug!(%error, image = image.id, "failed to remove unused image")
-            }
-        }
-    }
+    let had_images = remove_unused_images(context).await.unwrap_or_else(|error| {
+        tracing::debug!(error = format!("{error:#}"), "failed to remove unused images");
+        false
+    });
+    had_images || !dead.is_empty()
 }
 
 /// UIDs of pods in a terminal phase whose containers have all exited.
@@ -83,46 +70,19 @@ fn ended(containers: &[Container], pods: &[Arc<Pod>]) -> BTreeSet<String> {
     ended.filter(|uid| !runs(uid)).collect()
 }
 
-/// IDs of the images that active pods need; `None` if the runtime or the disk does not show them.
-async fn wanted(context: &Context, pods: &[Arc<Pod>]) -> Option<BTreeSet<String>> {
-    let active = pods.iter().filter(|pod| !already_terminal(pod));
-    let names = active.flat_map(|pod| {
-        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
-        specs(pod).filter_map(|(one, _)| one.image.clone()).chain(volumes)
-    });
-    let mut ids = image::in_use(&context.config.pods_dir()).ok()?;
-    for name in names.collect::<BTreeSet<String>>() {
-        ids.extend(context.images.inspect(&name).await.ok()?.map(|image| image.id));
-    }
-    Some(ids)
-}
-
-fn unused<'a>(
-    images: &'a [Image],
-    containers: &[Container],
-    wanted: &BTreeSet<String>,
-) -> impl Iterator<Item = &'a Image> {
-    images.iter().filter(move |image| {
-        let is_used = containers.iter().any(|container| uses_image(container, image));
-        is_collectable(image) && !is_used && !wanted.contains(&image.id)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
 
     #[test]
-    fn only_terminated_pods_and_unneeded_images_are_reclaimed() {
+    fn only_terminated_pods_are_reclaimed() {
         let pod = |uid: &str, phase: &str| -> Arc<Pod> {
             let pod = json!({"metadata": {"uid": uid}, "status": {"phase": phase}});
             Arc::new(serde_json::from_value(pod).unwrap())
         };
         let container = |id: &str, uid: &str, state| Container {
             id: id.into(),
-            image: format!("image-of-{id}"),
             state,
             labels: [(POD_UID.to_owned(), uid.to_owned())].into(),
             ..Container::default()
@@ -135,17 +95,5 @@ mod tests {
         ];
         let pods = [pod("active", "Running"), pod("ended", "Succeeded"), pod("ending", "Failed")];
         assert_eq!(ended(&containers, &pods), ["ended".to_owned()].into());
-        let image = |id: &str, pinned| Image { id: id.into(), pinned, ..Image::default() };
-        let images = [
-            image("image-of-runs", false),
-            image("pause", true),
-            image("next", false),
-            image("old", false),
-            Image { tags: vec!["localhost/app:1".into()], ..image("loaded", false) },
-        ];
-        let wanted = ["next".to_owned()].into();
-        let found: Vec<&str> =
-            unused(&images, &containers, &wanted).map(|i| i.id.as_str()).collect();
-        assert_eq!(found, ["old"]);
     }
 }

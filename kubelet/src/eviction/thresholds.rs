@@ -45,7 +45,7 @@ pub struct Threshold {
     pub grace: Option<Duration>,
     /// The minimum reclaim beyond the threshold.
     pub min_reclaim: Value,
-    /// An upper bound for a percentage: a large disk does not need a tenth free.
+    /// An upper bound for a percentage: a large disk needs only a small part free.
     max_required: Option<u64>,
 }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_match_upstream_except_on_large_disks() {
+    fn default_for_disks_is_five_percent_up_to_a_limit() {
         let config = KubeletConfig::default();
         let all = thresholds(&config).unwrap();
         let wanted = |signal: Signal, capacity| {
@@ -140,8 +140,8 @@ mod tests {
         };
         assert!(all.iter().all(|threshold| threshold.grace.is_none()));
         assert_eq!(wanted(Signal::Memory, 8 << 30), 100 << 20);
-        assert_eq!(wanted(Signal::NodeFs, 100 << 20), 10 << 20);
-        assert_eq!(wanted(Signal::ImageFs, 100 << 20), 15 << 20);
+        assert_eq!(wanted(Signal::NodeFs, 100 << 20), 5 << 20);
+        assert_eq!(wanted(Signal::ImageFs, 100 << 20), 5 << 20);
         assert_eq!(wanted(Signal::NodeFs, 1 << 40), 4 << 30);
         assert_eq!(wanted(Signal::NodeFsInodes, 1000), 50);
         assert_eq!(disk_reserve(&config, 1 << 40), 4 << 30);

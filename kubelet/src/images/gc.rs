@@ -5,12 +5,14 @@ use crate::host::files;
 use crate::images::pull::is_collectable;
 use crate::logs::{log_files, rotation, var_log};
 use crate::node::machine::storage;
+use crate::pod::spec::containers::specs;
 use crate::pod::spec::labels::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID};
+use crate::pod::status::already_terminal;
 use crate::pod::volumes::image;
 use jiff::Timestamp;
 use rkube_cri::{Container, ContainerState, Image};
 use rkube_runtime::EventType;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -79,6 +81,50 @@ async fn collect_images(context: &Context, last_used: &mut BTreeMap<String, Time
             }
         }
     }
+}
+
+/// The IDs of the images that can be pulled again, and that neither a container nor an active pod needs.
+pub async fn unused_images(context: &Context) -> anyhow::Result<BTreeSet<String>> {
+    anyhow::ensure!(context.known.is_complete(), "the node does not know its pods yet");
+    let containers = context.runtime.list_containers().await?;
+    let pods = context.known.all();
+    let active = pods.iter().filter(|pod| !already_terminal(pod));
+    let names = BTreeSet::from_iter(active.flat_map(|pod| {
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let volumes = volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone());
+        specs(pod).filter_map(|(one, _)| one.image.clone()).chain(volumes)
+    }));
+    let mut wanted = image::in_use(&context.config.pods_dir())?;
+    for name in names {
+        wanted.extend(context.images.inspect(&name).await?.map(|image| image.id));
+    }
+    let images = context.images.list().await?;
+    Ok(unused(&images, &containers, &wanted).map(|image| image.id.clone()).collect())
+}
+
+fn unused<'a>(
+    images: &'a [Image],
+    containers: &[Container],
+    wanted: &BTreeSet<String>,
+) -> impl Iterator<Item = &'a Image> {
+    images.iter().filter(move |image| {
+        let is_used = containers.iter().any(|container| uses_image(container, image));
+        is_collectable(image) && !is_used && !wanted.contains(&image.id)
+    })
+}
+
+/// Removes the [unused images](unused_images), and returns whether there were any. A failure does not spare the others.
+pub async fn remove_unused_images(context: &Context) -> anyhow::Result<bool> {
+    let unused = unused_images(context).await?;
+    let mut outcome = Ok(!unused.is_empty());
+    for id in unused {
+        match context.runtime.remove_image(&id).await {
+            Ok(()) => tracing::info!(image = id, "removed an unused image"),
+            Err(error) => outcome = Err(error.into()),
+        }
+        context.images.mark_changed();
+    }
+    outcome
 }
 
 /// Whether a container was created from an image.
@@ -157,6 +203,22 @@ fn log_of(context: &Context, container: &Container) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_pulled_images_that_nothing_needs_are_unused() {
+        let containers = [Container { image: "runs".into(), ..Container::default() }];
+        let image = |id: &str, pinned| Image { id: id.into(), pinned, ..Image::default() };
+        let images = [
+            image("runs", false),
+            image("pause", true),
+            image("next", false),
+            image("old", false),
+            Image { tags: vec!["localhost/app:1".into()], ..image("loaded", false) },
+        ];
+        let wanted = ["next".to_owned()].into();
+        let found = Vec::from_iter(unused(&images, &containers, &wanted).map(|image| &image.id));
+        assert_eq!(found, ["old"]);
+    }
 
     #[test]
     fn images_are_removed_oldest_first_until_enough_is_free() {

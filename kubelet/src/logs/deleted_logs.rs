@@ -55,6 +55,11 @@ impl DeletedLogs {
         remove_dir_if_exists(logs)
     }
 
+    /// The space that all kept logs occupy.
+    pub fn bytes(&self) -> u64 {
+        names(&self.root).filter_map(|name| measure(&self.root.join(name))).map(|logs| logs.1).sum()
+    }
+
     /// Removes all kept logs, and returns whether there were any.
     pub fn clear(&self) -> bool {
         names(&self.root).filter(|name| self.remove(name)).count() > 0

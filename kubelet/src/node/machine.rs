@@ -104,6 +104,21 @@ pub struct DiskUsage {
     pub inodes: u64,
 }
 
+impl std::ops::AddAssign for DiskUsage {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.inodes += other.inodes;
+    }
+}
+
+impl<'a> std::iter::Sum<&'a DiskUsage> for DiskUsage {
+    fn sum<I: Iterator<Item = &'a DiskUsage>>(parts: I) -> Self {
+        let mut sum = Self::default();
+        parts.for_each(|part| sum += *part);
+        sum
+    }
+}
+
 /// The disk usage of a directory tree, without what cannot be read. Walks all its files.
 pub fn disk_usage(dir: &Path) -> DiskUsage {
     walk(dir, |_| {})

@@ -97,6 +97,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
     let images = context.images.reported();
     let mut volumes = context.volumes.changes();
     let mut pressures = context.pressures.subscribe();
+    let mut disk_warning = context.disk_warning.subscribe();
     let mut in_use = context.csi.in_use();
     let mut devices = context.devices.changes();
     let mut shutdown = context.shutdown.subscribe();
@@ -129,6 +130,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
         refresh_view(&context, &mut view).await;
         view.images.clone_from(&images.borrow());
         view.pressures.clone_from(&pressures.borrow_and_update());
+        view.disk_warning.clone_from(&disk_warning.borrow_and_update());
         view.volumes_in_use.clone_from(&in_use.borrow_and_update());
         view.devices = context.devices.counts();
         view.is_shutting_down = *shutdown.borrow_and_update() != ShutdownState::Running;
@@ -138,6 +140,7 @@ pub async fn run(context: Arc<Context>, machine: Machine) {
             change = changes.next() => reporter.on_node(&context, change, &mut view),
             Ok(()) = volumes.changed() => reporter.reported_free_bytes = None,
             Ok(()) = pressures.changed() => {}
+            Ok(()) = disk_warning.changed() => {}
             Ok(()) = in_use.changed() => {}
             Ok(()) = devices.changed() => {}
             Ok(()) = shutdown.changed() => {}

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use rkube_cri::{HandlerFeatures, Readiness, RuntimeStatus, Version};
+use rkube_wire::node_conditions::DISK_ALMOST_FULL;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,8 @@ pub struct View {
     pub machine: Machine,
     /// The active pressure conditions, each with its message.
     pub pressures: BTreeMap<Pressure, String>,
+    /// Describes a disk that is almost full.
+    pub disk_warning: Option<String>,
     /// Bytes that can still be allocated to local volumes.
     pub volume_free_bytes: u64,
     /// Whether the node can store volumes with a standby copy.
@@ -210,19 +213,23 @@ fn conditions(view: &View, before: Option<&NodeStatus>, now: Timestamp) -> Vec<N
         Some(why) => ("Ready", "False", "KubeletNotReady".to_owned(), why),
     };
     let known = || before.and_then(|s| s.conditions.as_ref()).into_iter().flatten();
-    // Only a node that has stalled has this condition. Ready stays last, where scripts expect it.
-    let stalled = match &view.start_stall {
-        Some(why) => Some(("True", "RuntimeNotResponding", why.as_str())),
-        None if known().any(|c| c.type_ == POD_START_STALLED) => {
-            Some(("False", "PodStartsProgressing", "no sandbox or container start is stalled"))
-        }
-        None => None,
-    };
-    let stalled = stalled.map(|(status, reason, message)| {
-        (POD_START_STALLED, status, reason.to_owned(), message.to_owned())
-    });
+    // Only a node that has had the fault has such a condition.
+    let occasional =
+        |name, fault: &Option<String>, reason: &str, recovery: (&str, &str)| match fault {
+            Some(why) => Some((name, "True", reason.to_owned(), why.clone())),
+            None if known().any(|c| c.type_ == name) => {
+                Some((name, "False", recovery.0.to_owned(), recovery.1.to_owned()))
+            }
+            None => None,
+        };
+    let progressing = ("PodStartsProgressing", "no sandbox or container start is stalled");
+    let stalled =
+        occasional(POD_START_STALLED, &view.start_stall, "RuntimeNotResponding", progressing);
+    let has_space = ("DisksHaveSpace", "no disk is almost full");
+    let almost_full = occasional(DISK_ALMOST_FULL, &view.disk_warning, "LowOnSpace", has_space);
     let pressures = [Pressure::Memory, Pressure::Disk, Pressure::Pids].map(pressure);
-    let all = pressures.into_iter().chain(stalled).chain([ready]);
+    // Ready stays last, where scripts expect it.
+    let all = pressures.into_iter().chain(stalled).chain(almost_full).chain([ready]);
     all.map(|(name, status, reason, message)| {
         let mut same = known().filter(|c| c.type_ == name && c.status == status);
         let since = same.find_map(|c| c.last_transition_time.clone());

@@ -1,6 +1,8 @@
 //! The eviction request that is sent to a pod's worker.
 
-/// The reason and the grace period of an eviction.
+use crate::eviction::signal::Pressure;
+
+/// The reason and the grace period of an eviction. Kept containers are [held](super::rules::kept::Hold) instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eviction {
     /// The reason in the pod's status.
@@ -11,4 +13,6 @@ pub struct Eviction {
     pub grace_seconds: i64,
     /// The eviction is caused by node pressure, not by the pod, so a Job need not count it as a failure.
     pub is_disruption: bool,
+    /// The pressure that has caused it.
+    pub pressure: Option<Pressure>,
 }

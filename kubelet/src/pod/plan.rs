@@ -170,6 +170,9 @@ impl Draft<'_> {
         if self.state.is_resting() {
             return self.rest();
         }
+        if let Some(hold) = &self.state.kept.hold {
+            return self.hold(hold.deadline);
+        }
         self.prepare();
         self.sandbox();
         self.pulls();
@@ -484,6 +487,15 @@ impl Draft<'_> {
             {
                 self.is_released();
             }
+        }
+    }
+
+    /// The sandbox stops too, which frees its shared memory.
+    fn hold(&mut self, deadline: Timestamp) {
+        let state = self.state;
+        state.running().for_each(|container| self.stop(container, deadline));
+        if state.running().next().is_none() && !state.busy("start/") {
+            self.stop_sandbox();
         }
     }
 

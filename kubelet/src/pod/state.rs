@@ -10,7 +10,7 @@ use super::evicted::Eviction;
 use super::probes::{Count, Kind};
 use super::rules::admission::Rejection;
 use super::rules::backoff::{BackOff, Limits, delay};
-use super::rules::kept::Kept;
+use super::rules::kept::{Hold, Kept};
 use super::rules::resize::{self, Amounts, Pending};
 use super::rules::restarts;
 use super::spec::mounted;
@@ -416,10 +416,16 @@ impl State {
         };
     }
 
-    /// The pod is evicted.
+    /// The pod is evicted. One with kept containers stays, because those would lose their files.
     pub fn on_evicted(&mut self, eviction: Eviction, now: Timestamp) {
+        let deadline = after(now, eviction.grace_seconds);
+        if self.is_kept() {
+            let Eviction { message, pressure, .. } = eviction;
+            self.kept.hold = Some(Hold { message, pressure, deadline });
+            return;
+        }
         self.ending = Some(Ending::Evicted);
-        self.deadline = Some(after(now, eviction.grace_seconds));
+        self.deadline = Some(deadline);
         self.eviction = Some(eviction);
     }
 
@@ -431,8 +437,13 @@ impl State {
         if self.ending.is_none() && !super::status::is_terminal(self) {
             let message = "Pod was terminated in response to imminent node shutdown.".to_owned();
             self.ending = Some(ending);
-            let eviction =
-                Eviction { reason: "Terminated", message, grace_seconds, is_disruption: true };
+            let eviction = Eviction {
+                reason: "Terminated",
+                message,
+                grace_seconds,
+                is_disruption: true,
+                pressure: None,
+            };
             let continues = self.is_kept() || ending == Ending::Halt;
             self.eviction = if continues { None } else { Some(eviction) };
         }

@@ -21,6 +21,7 @@ use rkube_api::extensions::kept;
 use rkube_api::object::typed::container_statuses;
 use rkube_cri::{self as cri, ContainerState as Cri};
 use rkube_runtime::clock::whole_seconds;
+use rkube_wire::diagnostics::STOPPED_BY_NODE_REASON;
 use std::collections::BTreeMap;
 
 /// The node information in every pod status.
@@ -501,6 +502,9 @@ fn waiting(
     }
     if state.rest(&spec.name).is_some() {
         return Some(wait("Stopped", ""));
+    }
+    if let Some(hold) = &state.kept.hold {
+        return Some(wait(STOPPED_BY_NODE_REASON, &hold.message));
     }
     if let Some(failed @ ImageState::Failed { .. }) = state.images.get(&spec.name) {
         return image_wait(failed, now);

@@ -17,6 +17,7 @@ use super::state::{Ending, ImageState, State, after, may_run};
 use super::status::{self, Node};
 use super::volumes;
 use crate::context::Context;
+use crate::eviction::signal::Pressure;
 use crate::pod::spec::containers::{find, find_any, specs};
 use anyhow::Result;
 use futures::FutureExt;
@@ -25,6 +26,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use rkube_cri::{self as cri, ContainerState, Sandbox};
 use rkube_runtime::EventType;
+use rkube_wire::diagnostics::STOPPED_BY_NODE_REASON;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -138,6 +140,7 @@ pub fn spawn(context: Arc<Context>, init: WorkerInit, ended: mpsc::Sender<Worker
     let past: Vec<_> = ids.filter(|id| context.own(id, &state.uid())).cloned().collect();
     let mut worker = Worker {
         allocation_changes: context.allocations.watch(),
+        pressures: context.pressures.subscribe(),
         pending_since: state.sandbox.is_none().then(std::time::Instant::now),
         context,
         node,
@@ -207,6 +210,7 @@ struct Worker {
     early_exits: BTreeSet<String>,
     /// Signals when another pod releases resources.
     allocation_changes: watch::Receiver<()>,
+    pressures: watch::Receiver<BTreeMap<Pressure, String>>,
     /// The senders of [`PodEvent::Shutdown`].
     ended: Option<oneshot::Sender<()>>,
     reported: Option<oneshot::Sender<()>>,
@@ -235,6 +239,7 @@ impl Worker {
     async fn wait(&mut self, recheck: Option<Duration>) {
         let recheck = recheck.unwrap_or(Duration::from_secs(3600));
         let pending = self.state.resize_pending.is_some();
+        let is_held = self.state.kept.hold.is_some();
         tokio::select! {
             Some(event) = self.mailbox.recv() => self.handle_event(event),
             Some(done) = self.running.join_next_with_id() => match done {
@@ -246,6 +251,7 @@ impl Worker {
                 Err(error) => self.release(error.id()),
             },
             Ok(()) = self.allocation_changes.changed(), if pending => {}
+            Ok(()) = self.pressures.changed(), if is_held => {}
             () = tokio::time::sleep(recheck) => {}
         }
     }
@@ -269,6 +275,7 @@ impl Worker {
         let now = Timestamp::now();
         self.check_deadline(now);
         self.check_addresses();
+        self.check_hold();
         self.allocate();
         if self.state.ending.is_some() {
             self.terminating.cancel();
@@ -336,6 +343,17 @@ impl Worker {
             let message = format!("The pod's address {ip} is outside its node's new pod CIDR");
             let recorder = &self.context.recorder;
             recorder.pod(&self.state.pod, None, EventType::Warning, "SandboxChanged", message);
+        }
+    }
+
+    /// Lifts a hold whose pressure has ended, but only after it has taken effect.
+    fn check_hold(&mut self) {
+        let Some(pressure) = self.state.kept.hold.as_ref().and_then(|hold| hold.pressure) else {
+            return;
+        };
+        let has_ended = !self.pressures.borrow_and_update().contains_key(&pressure);
+        if has_ended && self.state.running().next().is_none() {
+            self.state.kept.hold = None;
         }
     }
 
@@ -434,7 +452,8 @@ impl Worker {
     fn on_evicted(&mut self, eviction: Eviction, now: Timestamp) {
         if self.state.ending.is_none() && !status::is_terminal(&self.state) {
             let recorder = &self.context.recorder;
-            recorder.pod(&self.state.pod, None, EventType::Warning, "Evicted", &eviction.message);
+            let reason = if self.state.is_kept() { STOPPED_BY_NODE_REASON } else { "Evicted" };
+            recorder.pod(&self.state.pod, None, EventType::Warning, reason, &eviction.message);
             self.state.on_evicted(eviction, now);
         }
     }
@@ -712,7 +731,7 @@ impl Worker {
         if ended {
             self.cancel(&format!("inspect/{id}"));
         }
-        if ended && self.state.ending.is_none() {
+        if ended && self.state.ending.is_none() && self.state.kept.hold.is_none() {
             self.record_back_off_event(&name);
         }
     }

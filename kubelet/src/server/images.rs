@@ -13,12 +13,16 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use tokio_util::io::StreamReader;
 
-/// The sizes of all images by name; the Node's status lists only the largest.
-pub async fn list(shared: &Shared) -> Response<Body> {
+/// The sizes of all images by tag; the Node's status lists only the largest. With `untagged`, an image without a tag has
+/// its digests as names.
+pub async fn list(shared: &Shared, query: &Query) -> Response<Body> {
     match shared.context.runtime.list_images().await {
         Ok(images) => {
-            let named =
-                images.iter().flat_map(|image| image.tags.iter().map(|tag| (tag, image.size)));
+            let named = images.iter().flat_map(|image| {
+                let by_digest = image.tags.is_empty() && query.flag("untagged");
+                let names = if by_digest { &image.digests } else { &image.tags };
+                names.iter().map(|name| (name, image.size))
+            });
             json(&named.collect::<BTreeMap<_, _>>())
         }
         Err(error) => text(StatusCode::BAD_GATEWAY, error.to_string()),
@@ -85,6 +89,7 @@ pub async fn remove(shared: &Shared, name: &str) -> Result<Response<Body>, CriEr
     }
     runtime.remove_image(&image.id).await?;
     context.images.mark_changed();
-    let names = if image.tags.is_empty() { image.id.clone() } else { image.tags.join("\n") };
+    let names = [image.tags.as_slice(), &image.digests].concat();
+    let names = if names.is_empty() { image.id.clone() } else { names.join("\n") };
     Ok(text(StatusCode::OK, names))
 }

@@ -17,6 +17,7 @@ mod node_logs;
 mod processes;
 mod sessions;
 mod sharing;
+mod space;
 mod stream;
 mod tenants;
 mod tls;
@@ -226,7 +227,11 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
         }
         ["volumes", name] => volumes::serve(&shared, name, request).await,
         ["transfers"] => volumes::transfer(shared, request),
-        ["images"] if is_get => images::list(&shared).await,
+        [rkube_wire::space::ROUTE] if is_get => space::report(&shared).await,
+        [rkube_wire::space::ROUTE] if request.method() == Method::DELETE => {
+            space::prune(&shared, &Query::of(&request)).await
+        }
+        ["images"] if is_get => images::list(&shared, &Query::of(&request)).await,
         ["images"] if request.method() == Method::POST => images::load(&shared, request).await,
         ["images"] if request.method() == Method::DELETE => match Query::of(&request).get("name") {
             Some(name) if !name.is_empty() => images::remove(&shared, name)

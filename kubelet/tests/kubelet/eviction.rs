@@ -3,10 +3,8 @@
 use crate::support::Api;
 use crate::{Node, condition, phase};
 use nix::mount::{MsFlags, mount};
-use rkube_cri::Call;
 use rkube_kubelet::KubeletConfig;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 pub fn pairs(name: &str, value: &str) -> Vec<(String, String)> {
     vec![(name.to_owned(), value.to_owned())]
@@ -108,37 +106,4 @@ async fn pod_exceeding_its_empty_dir_limit_is_evicted() {
         "",
         "exceeding its own limit is not a disruption"
     );
-}
-
-#[tokio::test]
-async fn disk_pressure_reclaims_images_and_the_volumes_of_evicted_pods() {
-    let mut node = Node::start().await;
-    node.runtime.add_image("web:1");
-    node.runtime.add_image("unused:1");
-    let mut writer = spec(0);
-    writer["volumes"] = json!([{"name": "cache", "emptyDir": {}}]);
-    writer["containers"][0]["volumeMounts"] = json!([{"name": "cache", "mountPath": "/cache"}]);
-    let pod = node.pod("writer", writer);
-    running(&node.api, &pod).await;
-    let uid = node.api.get(&pod).unwrap()["metadata"]["uid"].as_str().unwrap().to_owned();
-    let volumes = node.dir.join("pods").join(uid).join("volumes");
-    std::fs::write(volumes.join("cache/file"), vec![1; 1 << 20]).unwrap();
-    node.settings =
-        |config| KubeletConfig { eviction_hard: pairs("nodefs.available", "1Ei"), ..config };
-    node.restart().await;
-    let evicted = node.api.until(&pod, "evicted", |pod| phase(pod) == "Failed").await;
-    let message = evicted["status"]["message"].as_str().unwrap();
-    assert!(message.starts_with("The node was low on resource: ephemeral-storage. "), "{message}");
-    let is_free = async {
-        while volumes.exists() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), is_free).await.expect("its volumes are removed");
-    let is_removal = |call: &Call| matches!(call, Call::RemoveImage(_));
-    assert!(node.runtime.calls().iter().any(is_removal), "images are removed first");
-    let late = node.pod("late", spec(0));
-    let rejected = node.api.until(&late, "rejected", |pod| phase(pod) == "Failed").await;
-    let expected = "Pod was rejected: The node had condition: [DiskPressure]. ";
-    assert_eq!(rejected["status"]["message"], expected);
 }

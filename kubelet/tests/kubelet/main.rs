@@ -5,6 +5,7 @@ mod csi;
 mod devices;
 mod dra;
 mod eviction;
+mod full_disk;
 mod images;
 mod kept;
 mod lifecycle;

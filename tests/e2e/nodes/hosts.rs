@@ -120,13 +120,12 @@ fn loaded_images() {
     let rejected = machine.shell("rkube image load invalid.tar").fails();
     assert!(rejected.contains("\"Upper:2\" is not a valid image name"), "{rejected}");
 
-    // The agent removes unused images before it evicts a pod.
+    // Under disk pressure, the agent removes unused images, but no loaded ones.
     machine.cleanup();
     machine.serve(&["--eviction-hard=nodefs.available<1Ei", "--eviction-transition-seconds=0"]);
-    shell("rkubectl wait --for=jsonpath={.status.reason}=Evicted pod/p --timeout=60s");
-    shell(
-        r#"rkubectl get --raw /api/v1/nodes/m/proxy/metrics | grep 'kubelet_evictions{eviction_signal="nodefs.available"} 1'"#,
-    );
+    eventually("the agent has removed what it can", 60, || {
+        shell("rkubectl get events").contains("NothingToEvict").then_some(())
+    });
     machine.cleanup();
     machine.serve(&[]);
     shell(

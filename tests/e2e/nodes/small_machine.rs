@@ -9,7 +9,7 @@ use crate::run::eventually;
 use crate::support::machine::Machine;
 
 pub const TESTS: &[StandaloneTest] =
-    &[("builds_yield_to_the_site_and_an_evicted_service_returns", builds_and_eviction)];
+    &[("site_survives_shortages_of_memory_and_disk_space", shortages)];
 
 const COMPOSE: &str = "name: site
 services:
@@ -67,12 +67,19 @@ impl Site {
         found.stdout.lines().next().map(str::to_owned)
     }
 
+    fn wait_for_why(&self, arguments: &str, expected: &str) {
+        eventually(&format!("why reports {expected:?}"), 60, || {
+            let report = self.0.shell(&format!("rkubectl why {arguments}")).stdout;
+            report.contains(expected).then_some(())
+        });
+    }
+
     fn running_pods(&self) -> String {
         self.shell("rkubectl -n site get pods --field-selector=status.phase=Running -o name")
     }
 }
 
-fn builds_and_eviction() {
+fn shortages() {
     let site = Site::start();
     let memory =
         "rkubectl get node m -o 'jsonpath={.status.capacity.memory} {.status.allocatable.memory}'";
@@ -87,7 +94,11 @@ fn builds_and_eviction() {
     let events = site.shell("rkubectl get events -A");
     assert!(!events.contains("EvictionThresholdMet"), "{events}");
 
-    evicted_service_returns(&site, &first_pod);
+    site.shell("rkubectl compose exec -T web sh -c 'echo precious >/state'");
+    stopped_service_returns(&site);
+    volume_that_fills_the_disk_harms_nothing_else(&site);
+    assert_eq!(site.running_pods(), first_pod);
+    assert_eq!(site.shell("rkubectl compose exec -T web cat /state"), "precious\n");
     site.0.cleanup();
 }
 
@@ -127,17 +138,31 @@ fn build_is_cancelled_when_the_disk_runs_low(site: &Site) {
     });
 }
 
-fn evicted_service_returns(site: &Site, first_pod: &str) {
+fn stopped_service_returns(site: &Site) {
     site.set_available_mib(60);
-    eventually("the service is evicted", 60, || site.running_pods().is_empty().then_some(()));
+    site.wait_for_why("-n site", "node m stopped container web for a shortage");
+    site.shell(
+        r#"rkubectl get --raw /api/v1/nodes/m/proxy/metrics | grep 'kubelet_evictions{eviction_signal="memory.available"}'"#,
+    );
     site.set_available_mib(70);
-    eventually("why has the present figure", 30, || {
-        let report = site.0.shell("rkubectl why node/m").stdout;
-        report.contains("70 MiB available, 100 MiB required").then_some(())
-    });
+    site.wait_for_why("node/m", "70 MiB available, 100 MiB required");
     site.set_available_mib(300);
-    let replacement = eventually("the service runs", 60, || {
-        Some(site.running_pods()).filter(|pod| !pod.is_empty())
-    });
-    assert_ne!(replacement, first_pod);
+    site.shell("rkubectl -n site wait --for=condition=Ready pod --all --timeout=60s");
+}
+
+fn volume_that_fills_the_disk_harms_nothing_else(site: &Site) {
+    site.shell("rkubectl docker run -d --name uploader -v uploads:/data base sleep 9999");
+    let fill = "rkubectl docker exec uploader dd if=/dev/zero of=/data/big bs=1M";
+    let error = site.0.shell(fill).fails();
+    assert!(error.contains("No space left on device"), "{error}");
+    site.wait_for_why("node/m", "Largest: volume docker-run/uploads");
+    site.shell("rkubectl wait --for=condition=DiskPressure node/m --timeout=60s");
+    let report = site.shell("rkubectl docker system df -v");
+    let is_listed = |line: &str| line.starts_with("Local Volumes") && line.contains("/uploads");
+    assert!(report.lines().any(is_listed), "{report}");
+    site.shell(
+        "rkubectl docker system prune --all --force
+        rkubectl docker run --rm -v uploads:/data base rm /data/big
+        rkubectl docker exec uploader true",
+    );
 }

@@ -138,6 +138,8 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
     let pressure = |resource: &str, action: &str| {
         let cause = if message.contains("so the condition ends") {
             format!("it was low on {resource}, and accepts few new pods until its condition ends")
+        } else if kind == "DiskPressure" {
+            format!("it is low on {resource}, so it accepts few new pods")
         } else {
             format!("it is low on {resource}, so it evicts pods and accepts few new ones")
         };
@@ -152,7 +154,20 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
             pressure("memory", "set memory requests that match what its pods use, or add memory")
         }
         "DiskPressure" => {
-            pressure("disk space", "free space on the file system of the agent's data directory")
+            let warning = condition(node, node_conditions::DISK_ALMOST_FULL);
+            let consumers = text(&warning["message"]).split_once("; ").map(|(state, _)| state);
+            let action =
+                "delete files; `compose run` and `docker run --rm` can still mount its volumes";
+            pressure("disk space", action).all_evidence(consumers.map(str::to_owned)).remedy(
+                Remedy::new("see what occupies the disk").run(
+                    "",
+                    "docker system df --verbose",
+                    &[],
+                ),
+            )
+        }
+        node_conditions::DISK_ALMOST_FULL => {
+            Finding::warning("DiskAlmostFull", node, state).remedy(Remedy::new(advice))
         }
         "PIDPressure" => pressure("process IDs", "stop the pod that creates too many processes"),
         _ => Finding::error("NodeCondition", node, format!("it reports {kind}: {state}"))

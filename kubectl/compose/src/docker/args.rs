@@ -60,6 +60,9 @@ pub enum DockerVerb {
     /// Manage networks
     #[command(subcommand)]
     Network(NetworkVerb),
+    /// Show and free the disk space of the nodes
+    #[command(subcommand)]
+    System(SystemVerb),
     /// Print the version of rkubectl
     #[command(long_flag = "version")]
     Version,
@@ -69,6 +72,25 @@ pub enum DockerVerb {
 pub enum ImageVerb {
     /// Print the details of images
     Inspect(InspectArgs),
+}
+
+#[derive(Subcommand, Debug)]
+pub enum SystemVerb {
+    /// Show what occupies the disks of each node
+    Df {
+        /// List each volume, image and container
+        #[arg(long, short = 'v')]
+        verbose: bool,
+    },
+    /// Remove the build caches and the logs of deleted pods, but no container or volume
+    Prune {
+        /// Also remove the pulled and the built images that nothing uses
+        #[arg(long, short = 'a')]
+        all: bool,
+        /// Do not prompt for confirmation
+        #[arg(long, short = 'f')]
+        force: bool,
+    },
 }
 
 #[derive(Subcommand, Debug)]

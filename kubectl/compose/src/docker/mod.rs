@@ -24,6 +24,7 @@ mod output;
 mod ps;
 mod run;
 mod start;
+mod system;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -34,7 +35,7 @@ pub use args::DockerVerb;
 pub(crate) use host::{PROJECT, home_namespace};
 pub use start::DOCKER_FAILED;
 
-use args::{ImageVerb, NetworkVerb, Selection, VolumeVerb};
+use args::{ImageVerb, NetworkVerb, Selection, SystemVerb, VolumeVerb};
 use guests::{for_each_host, host_of};
 use host::Host;
 use rkube_kubectl_core::context::Context;
@@ -95,6 +96,10 @@ pub async fn run(ctx: &Context, verb: &DockerVerb) -> Result<()> {
             networks::inspect(&host().await?, args).await
         }
         DockerVerb::Network(NetworkVerb::Rm(args)) => networks::rm(&host().await?, args).await,
+        DockerVerb::System(SystemVerb::Df { verbose }) => system::df(ctx, *verbose).await,
+        DockerVerb::System(SystemVerb::Prune { all, force }) => {
+            system::prune(ctx, *all, *force).await
+        }
         DockerVerb::Version => {
             ctx.io.line(format!("rkubectl docker version v{}", env!("CARGO_PKG_VERSION")));
             Ok(())

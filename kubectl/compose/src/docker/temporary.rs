@@ -8,14 +8,15 @@ use crate::tracker::Tracker;
 use futures::future::try_join_all;
 use rkube_api::extensions::temporary::TEMPORARY;
 use rkube_api::object::{name, uid};
-use rkube_compose_planner::labels;
+use rkube_compose_planner::{labels, tolerate_full_disk};
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Value, json};
 
-/// Annotates a planned Job and its pods.
+/// Marks a planned Job and its pods as temporary.
 pub fn mark(job: &mut OwnedWorkload) {
     job.object["metadata"]["annotations"][TEMPORARY] = "true".into();
     job.object["spec"]["template"]["metadata"]["annotations"][TEMPORARY] = "true".into();
+    tolerate_full_disk(&mut job.object["spec"]["template"]["spec"]);
 }
 
 /// Makes a Job that was just created the owner of the objects that only it uses.

@@ -25,13 +25,15 @@
 
 use super::actions::Job;
 use super::runtime_queries::retry_until_response;
+use crate::config::KubeletConfig;
 use crate::context::Context;
 use crate::host::files::{read_versioned, remove_dir_if_exists};
 use crate::pod::state::is_outdated;
 use crate::pod::volumes::image::{InitialLayer, initial_layer};
 use crate::pod::volumes::{in_background, source_path};
 use anyhow::{Context as _, Result, ensure};
-use k8s_openapi::api::core::v1::{Container, PodSpec, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
+use kube::ResourceExt;
 use rkube_cri as cri;
 use rkube_cri::ContainerState;
 use rkube_process::file;
@@ -95,6 +97,21 @@ fn is_private_tmpfs(pod: &PodSpec, volume: &Volume, container: &str) -> bool {
     medium == Some("Memory") && users.map(|spec| spec.name.as_str()).eq([container])
 }
 
+fn private_tmpfs_paths(config: &KubeletConfig, pod: &Pod, container: &str) -> Vec<PathBuf> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let pod_dir = config.pod_dir(&pod.uid().unwrap_or_default());
+    let volumes = spec.volumes.iter().flatten();
+    let private = volumes.filter(|volume| is_private_tmpfs(spec, volume, container));
+    private.map(|volume| source_path(&pod_dir, volume)).collect()
+}
+
+/// Frees the memory of the volumes that the next start of a pod's stopped containers would empty anyway.
+pub fn empty_private_tmpfs(config: &KubeletConfig, pod: &Pod) -> io::Result<()> {
+    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let mut paths = containers.flat_map(|spec| private_tmpfs_paths(config, pod, &spec.name));
+    paths.try_for_each(|path| empty_directory(&path))
+}
+
 /// Removes the content of a directory. A directory or an entry that cannot be read is skipped.
 fn empty_directory(directory: &Path) -> io::Result<()> {
     let Ok(entries) = fs::read_dir(directory) else { return Ok(()) };
@@ -127,15 +144,8 @@ impl Job {
     /// Before a kept container restarts, saves its earlier logs and empties the volumes in memory that only it mounts.
     pub(crate) async fn prepare_restart(&self, spec: &Container) {
         let Some(holder) = self.holder(&spec.name) else { return };
-        let Some(pod) = &self.pod.spec else { return };
         let config = &self.context.config;
-        let pod_dir = config.pod_dir(&self.uid());
-        let mut tmpfs_paths = Vec::new();
-        for volume in pod.volumes.iter().flatten() {
-            if is_private_tmpfs(pod, volume, &spec.name) {
-                tmpfs_paths.push(source_path(&pod_dir, volume));
-            }
-        }
+        let tmpfs_paths = private_tmpfs_paths(config, &self.pod, &spec.name);
         let attempt = holder.attempt;
         let log = self.log_of(&spec.name, attempt);
         let max_bytes = config.container_log_max_size;

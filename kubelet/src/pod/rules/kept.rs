@@ -8,15 +8,17 @@
 //! - A container is not at rest while its current instance may be running or a start is in flight, whatever its control
 //!   requests.
 //! - The deadline of a stop never moves to a later time, and remains if the control is withdrawn during the stop.
+//! - An eviction only stops the containers: see [`Hold`].
 //! - [`State::has_kept_files_in`] includes an instance that is only created, because the layer moves before the start.
 //!
 //! # Assumptions
 //!
 //! - [`State::containers`] lists the instances of each container from the oldest to the newest.
 //! - The plan does not remove a sandbox that has kept files, unless the pod is deleted.
-//! - Deadlines and health exist only in memory. After a restart of the agent, both begin again.
+//! - Deadlines, holds and health exist only in memory. After a restart of the agent, they begin again.
 
 use super::backoff::BackOff;
+use crate::eviction::signal::Pressure;
 use crate::pod::probes::{Kind, Timing};
 use crate::pod::spec::containers::{Role, find, specs};
 use crate::pod::state::{State, after, may_run, time};
@@ -33,8 +35,20 @@ pub struct Kept {
     controls: BTreeMap<String, Control>,
     /// The end of the grace period of each running instance that its control stops, by ID.
     pub deadlines: BTreeMap<String, Timestamp>,
+    pub hold: Option<Hold>,
     /// By container name.
     health: BTreeMap<String, Health>,
+}
+
+/// The node has stopped the containers in place of an eviction. Their restart policies apply again once the pressure has
+/// ended, or a user has requested a start.
+#[derive(Clone, Debug)]
+pub struct Hold {
+    pub message: String,
+    /// `None` if the pod has exceeded its own limit.
+    pub pressure: Option<Pressure>,
+    /// The end of the grace period.
+    pub deadline: Timestamp,
 }
 
 /// The results of one instance's probes, counted as Docker counts those of a health check.
@@ -75,6 +89,7 @@ impl State {
             if requests_start {
                 self.start_errors.remove(&name);
                 self.backoff.insert(name, BackOff::nth(0, now));
+                self.kept.hold = None;
                 self.sandbox_error = None;
                 self.released = false;
                 self.prepare_again();

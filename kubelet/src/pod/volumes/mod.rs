@@ -269,6 +269,15 @@ pub fn remove(pod_dir: &Path) -> io::Result<()> {
     removal::remove_tree(pod_dir)
 }
 
+/// The emptyDirs that occupy the node's disk.
+pub fn disk_backed_empty_dirs(pod: &Pod) -> impl Iterator<Item = &Volume> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter(|volume| {
+        let source = volume.empty_dir.as_ref();
+        source.is_some_and(|source| source.medium.as_deref().unwrap_or_default().is_empty())
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,6 +17,7 @@
 mod activation;
 mod btrfs;
 mod capacity;
+mod consumers;
 mod deleted;
 mod device;
 mod directory;

@@ -63,6 +63,12 @@ pub fn is_retired(name: &str) -> bool {
     retirement_time(name).is_some()
 }
 
+/// The volume that an entry of the directory of volumes belongs to.
+pub(super) fn volume_of(entry: &str) -> &str {
+    let mut splits = [INCOMING, PREVIOUS, DELETED].into_iter().map(|infix| entry.split_once(infix));
+    splits.find_map(|split| split).map_or(entry, |(volume, _)| volume)
+}
+
 pub(super) fn previous_name(volume: &str, time: Timestamp) -> String {
     format!("{volume}{PREVIOUS}{}", time.as_nanosecond())
 }

@@ -5,18 +5,20 @@ use super::logs::pattern;
 use super::{crash, image, probe, references};
 use crate::finding::{Diagnosis, Finding};
 use crate::nearest::nearest;
-use crate::object::{counted, data_keys, duration_text};
+use crate::object::{counted, data_keys, duration_text, last_seen, time};
 use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::object::{condition, is_finished, list, name, text};
-use rkube_wire::diagnostics::is_runtime_unanswered;
+use rkube_wire::diagnostics::{STOPPED_BY_NODE_REASON, is_runtime_unanswered};
 use serde_json::{Value, json};
 
 /// How long an init container may run before it is suspected of waiting in vain.
 const INIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 /// How long a kubelet may fail to set up a pod. A first attempt often fails for a transient reason.
 const SETUP_TIMEOUT: SignedDuration = SignedDuration::from_secs(10);
+/// How long after its event a node has stopped a container.
+const NODE_STOP_TIMEOUT: SignedDuration = SignedDuration::from_secs(30);
 
 /// Examines the containers of a pod that has a node.
 pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {
@@ -52,6 +54,25 @@ pub fn diagnose_all(case: &Case, diagnosis: &mut Diagnosis) {
     }
 }
 
+/// Explains a kept container that its node has stopped in place of an eviction.
+fn stopped_by_node(case: &Case, container: Container) -> Option<Finding> {
+    let (message, remedy) = if container.waiting_reason() == STOPPED_BY_NODE_REASON {
+        let remedy = "free the resource; the container starts again when the shortage ends, or when you restart it";
+        (container.waiting_message(), remedy)
+    } else {
+        let event = case.event(&[STOPPED_BY_NODE_REASON])?;
+        let finished = time(&container.state("terminated")["finishedAt"])?;
+        if finished.duration_since(last_seen(event)?).abs() > NODE_STOP_TIMEOUT {
+            return None;
+        }
+        (text(&event["message"]), "free the resource, and start the container again")
+    };
+    let node = text(&case.pod["spec"]["nodeName"]);
+    let cause = format!("node {node} stopped {container} for a shortage, and keeps its files");
+    let finding = Finding::error("StoppedByNode", &case.workload, cause).evidence(message.trim());
+    Some(finding.remedy(Remedy::new(remedy)))
+}
+
 fn diagnose<'a>(
     case: &Case<'_, 'a>,
     container: Container<'a>,
@@ -62,6 +83,9 @@ fn diagnose<'a>(
     let may_finish = container.is_init || policy != "Always";
     if Rest::of_container(case.pod, container.name()) == Some(Rest::Stopped) {
         return None;
+    }
+    if let Some(finding) = stopped_by_node(case, container) {
+        return Some(finding);
     }
     // A sidecar is stopped when its pod finishes.
     if container.has_succeeded() && may_finish || is_finished(case.pod) && !may_finish {

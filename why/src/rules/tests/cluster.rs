@@ -113,6 +113,12 @@ fn node_conditions_are_reported_with_their_remedy() {
         "NodePressure",
         &["disk space"],
     );
+    let full = "the disk of /d is 80% full. Largest: volume shop/db (9Gi); delete files";
+    assert_finds(
+        &explain(json!({"type": "DiskAlmostFull", "status": "True", "message": full})),
+        "DiskAlmostFull",
+        &["volume shop/db", "delete files"],
+    );
     let message = "900 MiB available, 100 MiB required, so the condition ends in about 4 s";
     assert_finds(
         &explain(json!({"type": "MemoryPressure", "status": "True", "message": message})),

@@ -1,0 +1,71 @@
+//! Keeps rkube able to write while the disk of its data directory is full.
+//!
+//! The pod that has filled the disk gets `ENOSPC`, and usually stops writing. The node then releases a portion of its
+//! [reserve](crate::space::reserve). If that is used up too, it first stops the pods that have taken it.
+
+use super::Manager;
+use super::evaluator::Evaluation;
+use super::signal::{Pressure, Signal};
+use crate::space::report;
+use crate::space::reserve::Reserve;
+use anyhow::Result;
+use kube::ResourceExt;
+use rkube_wire::space::Consumer;
+
+/// Enough for a database to shut down.
+const GRACE_SECONDS: i64 = 10;
+
+impl Manager {
+    pub(super) async fn maintain_reserve(&mut self, evaluation: &Evaluation) {
+        let reserve = Reserve::new(&self.context.config);
+        let outcome = if evaluation.pressures.contains_key(&Pressure::Disk) {
+            self.release_if_exhausted(reserve).await
+        } else {
+            self.at_last_release = None;
+            let filled = tokio::task::spawn_blocking(move || reserve.fill()).await;
+            filled.map_err(anyhow::Error::from).flatten()
+        };
+        if let Err(error) = outcome {
+            tracing::warn!(error = format!("{error:#}"), "failed to maintain the reserve of space");
+        }
+    }
+
+    async fn release_if_exhausted(&mut self, reserve: Reserve) -> Result<()> {
+        let probed = reserve.clone();
+        let is_needed = move || anyhow::Ok(!probed.is_empty() && probed.is_disk_exhausted()?);
+        if !tokio::task::spawn_blocking(is_needed).await?? {
+            return Ok(());
+        }
+        // The runtime may need space to respond, so a failure must not prevent the release.
+        let stopped = self.stop_takers(&reserve).await;
+        tracing::warn!("the disk is full; releasing a part of the reserve");
+        tokio::task::spawn_blocking(move || reserve.release()).await??;
+        stopped
+    }
+
+    async fn stop_takers(&mut self, reserve: &Reserve) -> Result<()> {
+        let consumers = self.consumers().await?;
+        let Some(earlier) = self.at_last_release.replace(consumers.clone()) else { return Ok(()) };
+        let mut takers = reserve.takers(&earlier, &consumers)?;
+        let active = self.active_pods();
+        takers.retain(|uid, _| active.iter().any(|pod| pod.uid().as_deref() == Some(uid)));
+        for (uid, filled) in &takers {
+            let message = format!(
+                "The node's disk is full, and the pod kept writing to the {}. ",
+                filled.description()
+            );
+            self.evict(uid, Signal::NodeFs, message, GRACE_SECONDS).await;
+        }
+        for uid in takers.keys() {
+            self.wait_until_stopped(uid).await;
+        }
+        Ok(())
+    }
+
+    /// What occupies the disk of the data directory.
+    async fn consumers(&self) -> Result<Vec<Consumer>> {
+        let path = self.context.config.data_dir.display().to_string();
+        let disks = report::measure(&self.context).await?.into_iter();
+        Ok(disks.filter(|disk| disk.path == path).flat_map(|disk| disk.consumers).collect())
+    }
+}
