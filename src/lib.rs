@@ -73,6 +73,10 @@ fn try_main() -> Result<ExitCode> {
             scheduler_file::read(args.scheduler.scheduler_config.as_deref())?;
             Some(Launch::prepare(*args.clone())?)
         }
+        Command::IngressProxy { .. } => {
+            rkube_node::proxy::confine().context("failed to drop the proxy's privileges")?;
+            None
+        }
         _ => None,
     };
     let repeats = start_logging(&cli.log, cli.log_format)?;
@@ -110,6 +114,7 @@ async fn dispatch(cli: Cli) -> Result<()> {
     match cli.command {
         Command::Server(args) => server::run(*args).await,
         Command::Agent(args) => agent::run(*args).await,
+        Command::IngressProxy { settings, .. } => Ok(rkube_node::proxy::run(&settings).await?),
         Command::Token(command) => token::run(command).await,
         Command::Member(command) => member::run(command).await,
         Command::Snapshot(command) => snapshot::run(command).await,
@@ -142,6 +147,9 @@ async fn dispatch(cli: Cli) -> Result<()> {
 }
 
 fn start_logging(filter: &str, format: LogFormat) -> Result<Repeats> {
+    let format_name = if format == LogFormat::Json { "json" } else { "text" };
+    rkube_node::LOG_FLAGS
+        .get_or_init(|| vec![format!("--log={filter}"), format!("--log-format={format_name}")]);
     let filter =
         EnvFilter::try_new(filter).with_context(|| format!("invalid --log filter {filter:?}"))?;
     let repeats = Repeats::default();

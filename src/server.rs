@@ -31,6 +31,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+/// How long the node may take to stop, beyond the grace periods of its pods.
+const NODE_STOP_MARGIN: Duration = Duration::from_secs(5);
+
 /// How long backups and operations on volumes wait for this member's settings of volume backups.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -134,8 +137,7 @@ pub async fn run(args: ServerArgs) -> Result<()> {
         // On a machine shutdown, pods terminate while the controllers can still replace them.
         let needed = rkube_kubelet::shutdown::time_needed(&args.node.kubelet).await;
         node_stop.cancel();
-        let _ =
-            tokio::time::timeout(needed.saturating_add(rkube_node::PROXY_STOP_TIMEOUT), node).await;
+        let _ = tokio::time::timeout(needed.saturating_add(NODE_STOP_MARGIN), node).await;
     }
     components.cancel();
     tasks.close();

@@ -37,6 +37,7 @@ use rkube_net::PortMapping;
 use rkube_net::dns::embedded;
 use rkube_process::Tasks;
 use rkube_wire::diagnostics::Socket;
+use rkube_wire::requests::LoggedRequest;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::io;
@@ -74,6 +75,10 @@ pub trait PodNetwork: Send + Sync + 'static {
     /// Tests a route of an Ingress in `namespace` through the node's proxy.
     async fn test_route(&self, _namespace: &str, _test: RouteTest) -> RouteOutcome {
         RouteOutcome::NotRouted
+    }
+    /// The failed and slow requests of a site, in the node's proxy.
+    async fn logged_requests(&self, _namespace: &str, _site: &str) -> Result<Vec<LoggedRequest>> {
+        Ok(Vec::new())
     }
     /// What the host has lacked to start pods since the agent started.
     fn host_error(&self) -> Option<String> {

@@ -154,6 +154,16 @@ pub enum Command {
     /// Run the init process of a node of `rkube up` (internal)
     #[command(hide = true)]
     NodeInit(NodeInitArgs),
+    /// Run the Ingress proxy of a node (internal)
+    #[command(hide = true, name = rkube_node::PROXY_COMMAND)]
+    IngressProxy {
+        /// The agent's directory, by which the agent finds the process
+        dir: PathBuf,
+        /// The identity of the program, by which a later agent notices an upgrade
+        build: String,
+        /// The settings in JSON
+        settings: String,
+    },
     /// Remove a directory that holds files of this user's subordinate IDs (internal)
     #[command(hide = true)]
     RemoveDir { dir: PathBuf },

@@ -3,7 +3,7 @@
 use crate::ingress::seniority;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub const CLASS: &str = "rkube";
 pub type Name = (String, String);
 
 /// The Gateway API kinds that rkube reads, spelled as in `kind`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub enum Kind {
     /// Selects the controller of a Gateway.
     GatewayClass,
@@ -79,7 +79,7 @@ impl Kind {
 }
 
 /// A Gateway API object of any [`Kind`].
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Object {
     /// The API version in which the object was read.

@@ -9,6 +9,7 @@ pub mod node_conditions;
 pub mod notifications;
 pub mod plan;
 pub mod rehearsal;
+pub mod requests;
 pub mod routes;
 pub mod space;
 pub mod status;

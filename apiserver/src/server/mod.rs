@@ -15,6 +15,7 @@ pub(crate) mod filters;
 mod history;
 mod issuer_discovery;
 pub mod local;
+mod request_log;
 pub(crate) mod routes;
 mod sandboxed;
 mod tenancy;

@@ -73,6 +73,10 @@ pub async fn route(
         let response = Box::pin(super::usage::day(api, identity, &query)).await;
         return response.unwrap_or_else(|error| plain_error(&error));
     }
+    if info.path == rkube_wire::requests::PATH && request.method() == Method::GET {
+        let response = Box::pin(super::request_log::serve(api, identity, &query)).await;
+        return response.unwrap_or_else(|error| plain_error(&error));
+    }
     let selector = query.get("fieldSelector").unwrap_or("");
     let attributes = Attributes::of(&info, selector);
     let audit: AuditContext = request.extensions().get().cloned().unwrap_or_default();

@@ -17,10 +17,11 @@ use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
 use rkube_store::{Key, Object, Scope, View};
 use rkube_wire::usage::{AGENT_PATH, Day, Series};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::sync::Arc;
 
-const MAX_CONCURRENT_FETCHES: usize = 16;
+pub(super) const MAX_CONCURRENT_FETCHES: usize = 16;
 /// The pods of a namespace may have run on any node, so all nodes get the request.
 const MAX_NODES: usize = 200;
 const MAX_SAMPLES: usize = 1_000_000;
@@ -49,17 +50,14 @@ pub async fn day(
 
     let view = api.storage.view();
     let nodes: Vec<Arc<Object>> = match node {
-        "" => view.range(&Scope::all("nodes"), None).take(MAX_NODES + 1).collect(),
+        "" => all_nodes(&view)?,
         _ => Vec::from_iter(view.get(&Key::new("nodes", "", node))),
     };
-    if nodes.len() > MAX_NODES {
-        return Err(ApiError::bad_request(format!("the cluster has more than {MAX_NODES} nodes")));
-    }
     let first_minute = if node.is_empty() { creation_minute(&view, namespace) } else { 0 };
     drop(view);
     let path =
         &format!("{AGENT_PATH}?namespace={}&labelSelector={}", escape(namespace), escape(selector));
-    let fetches = Vec::from_iter(nodes.iter().map(|node| fetch(api, node, path)));
+    let fetches = Vec::from_iter(nodes.iter().map(|node| fetch::<Vec<Series>>(api, node, path)));
     let mut results = futures::stream::iter(fetches).buffered(MAX_CONCURRENT_FETCHES);
     let mut day = Day::default();
     let mut samples = 0;
@@ -81,18 +79,34 @@ pub async fn day(
     Ok(response::bytes(StatusCode::OK, "application/json", json))
 }
 
-async fn fetch(api: &Core, node: &Object, path: &str) -> (String, Option<Vec<Series>>) {
+/// The name of a node, and its agent's response if there is one.
+pub(super) async fn fetch<T: DeserializeOwned>(
+    api: &Core,
+    node: &Object,
+    path: &str,
+) -> (String, Option<T>) {
     let name = node.key.name.to_string();
     let body = if is_reachable(node) { api.usages.get(&name, path).await.ok() } else { None };
     (name, body.and_then(|body| serde_json::from_slice(&body).ok()))
 }
 
+/// All nodes, unless they are too many to send each a request.
+pub(super) fn all_nodes(view: &View) -> Result<Vec<Arc<Object>>, ApiError> {
+    let nodes = Vec::from_iter(view.range(&Scope::all("nodes"), None).take(MAX_NODES + 1));
+    if nodes.len() > MAX_NODES {
+        return Err(ApiError::bad_request(format!("the cluster has more than {MAX_NODES} nodes")));
+    }
+    Ok(nodes)
+}
+
+/// When a namespace was created. An earlier one of that name may have had another tenant.
+pub(super) fn creation_time(view: &View, namespace: &str) -> Option<Timestamp> {
+    let object = view.get(&Key::new("namespaces", "", namespace))?;
+    let object: Value = serde_json::from_slice(&object.json()).ok()?;
+    text(&object["metadata"]["creationTimestamp"]).parse().ok()
+}
+
 /// The first whole minute after a namespace was created.
 fn creation_minute(view: &View, namespace: &str) -> i64 {
-    let created = || {
-        let object = view.get(&Key::new("namespaces", "", namespace))?;
-        let object: Value = serde_json::from_slice(&object.json()).ok()?;
-        text(&object["metadata"]["creationTimestamp"]).parse::<Timestamp>().ok()
-    };
-    created().map_or(i64::MAX, |time| time.as_second() / 60 + 1)
+    creation_time(view, namespace).map_or(i64::MAX, |time| time.as_second() / 60 + 1)
 }

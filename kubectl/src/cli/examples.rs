@@ -126,6 +126,9 @@ pub const LOGS: &str = "Examples:
   # Read the log of a container from before its last restart
   rkubectl logs db-0 -c postgres --previous
 
+  # List the failed and the slow requests of an Ingress
+  rkubectl logs ingress/web
+
   # Read the last hour of a deployment across its updates
   rkubectl logs deploy/web --replaced --since=1h --prefix
 

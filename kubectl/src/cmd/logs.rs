@@ -1,6 +1,7 @@
 //! `logs`: prints and follows container logs.
 
 mod replaced;
+mod requests;
 
 use futures::future::try_join_all;
 use futures::{Stream, StreamExt};
@@ -12,7 +13,7 @@ use rkube_kubectl_core::resource::{self, Info};
 use rkube_wire::diagnostics::{CONTAINERS_SEGMENT, DELETED_POD_PARAMETER};
 use std::time::Duration;
 
-/// Print the logs of a container in a pod.
+/// Print the logs of a container in a pod, or the failed and slow requests of an Ingress or a route.
 #[derive(clap::Args, Debug)]
 pub struct LogsArgs {
     /// POD or TYPE/NAME, optionally followed by CONTAINER
@@ -108,6 +109,9 @@ struct Source {
 pub async fn run(ctx: &Context, args: &LogsArgs) -> Result<()> {
     if args.replaced {
         return replaced::run(ctx, args).await;
+    }
+    if let Some(site) = requests::named_site(ctx, args).await? {
+        return requests::run(ctx, args, &site).await;
     }
     let (pods, is_deleted) = chosen_pods(ctx, args).await?;
     let mut sources = Vec::new();

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use ppp::{HeaderResult, v1, v2};
 use std::io::{Error, Result};
 use std::net::IpAddr;
+use std::sync::OnceLock;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The length of the shortest PROXY protocol header, `PROXY UNKNOWN\r\n`.
@@ -28,6 +29,8 @@ pub struct Client {
     /// The host and port that a trusted proxy reports.
     pub forwarded_host: Option<HeaderValue>,
     pub forwarded_port: Option<HeaderValue>,
+    /// The pod that has failed the request, or was slow.
+    pub pod: OnceLock<String>,
 }
 
 impl Client {
@@ -46,6 +49,7 @@ impl Client {
             host,
             forwarded_host: None,
             forwarded_port: None,
+            pod: OnceLock::new(),
         }
     }
 

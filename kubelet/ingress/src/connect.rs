@@ -10,7 +10,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use nix::sys::socket::{setsockopt, sockopt};
-use rkube_net::policy::kernel::PROXY_MARK;
 use rkube_net::services::AppProtocol;
 use rkube_process::tcp;
 use rkube_transport::tls::{self, Verifier};
@@ -123,7 +122,6 @@ pub async fn open(
 ) -> Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(source) = source {
-        setsockopt(&socket, sockopt::Mark, &PROXY_MARK)?;
         // Without this option, all endpoints would share one range of ephemeral ports.
         setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;

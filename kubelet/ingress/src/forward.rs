@@ -44,13 +44,15 @@ pub struct Delivery {
     pub client: IpAddr,
     /// The endpoint to try first. [`forward`] replaces it with the endpoint that responded, if any.
     pub endpoint: Option<SocketAddr>,
+    /// The endpoint of the latest attempt.
+    pub attempted: Option<SocketAddr>,
     /// The timeout that the user set. Unlike the default, it excludes an endpoint from further attempts.
     pub connect_timeout: Option<Duration>,
 }
 
 impl Delivery {
     pub fn new(client: IpAddr) -> Self {
-        Delivery { client, endpoint: None, connect_timeout: None }
+        Delivery { client, endpoint: None, attempted: None, connect_timeout: None }
     }
 }
 
@@ -109,6 +111,7 @@ pub async fn forward(
     let mut suspect = None;
     let mut was_reset = false;
     while let Some(endpoint) = attempts.next(suspect.or(preferred)) {
+        delivery.attempted = Some(endpoint);
         let is_suspect = suspect.take() == Some(endpoint);
         let place = PoolKey { endpoint, app_protocol, is_bulk };
         let source = running.upstream.source(endpoint);

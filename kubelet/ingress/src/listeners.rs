@@ -5,11 +5,12 @@ use rkube_api::gateway::hostname::{ByHostname, Specificity};
 use rkube_api::gateway::matching::Match;
 use rkube_api::gateway::{self, Action, Gateway, Name, Object, Protocol};
 use rkube_api::ingress::canonical;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A port, and whether it expects TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Socket {
     pub port: u16,
     /// Whether connections begin with a TLS handshake.

@@ -3,7 +3,6 @@
 use crate::activity::{Activity, ObservedStream};
 use crate::certificates::ServerConfigs;
 use crate::client::{is_in, read_proxy_header};
-use crate::handover::Handover;
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{ClientConnection, Core};
@@ -67,7 +66,8 @@ fn lacks_ipv6(error: &Error) -> bool {
 /// An open port. Dropping it closes the port, and connections end after their requests in flight.
 pub struct Port {
     _end: DropGuard,
-    _registration: Arc<PlainListener>,
+    /// A copy, for the next agent.
+    pub listener: PlainListener,
 }
 
 /// The state shared by all connections of a port.
@@ -90,9 +90,9 @@ impl Port {
         workers: &Workers,
         tls: Option<ServerConfigs>,
         tasks: &Tasks,
-        handover: &Handover,
+        connections: &TaskTracker,
     ) -> Result<Self> {
-        let registration = handover.register(&listener)?;
+        let copy = listener.try_clone()?;
         listener.set_nonblocking(true)?;
         let first = &workers.all[0].handle;
         let listener = {
@@ -106,7 +106,7 @@ impl Port {
             tls,
             socket,
             clients: workers.clients.clone(),
-            connections: handover.connections.clone(),
+            connections: connections.clone(),
             end: end.clone(),
         };
         let tasks = tasks.clone();
@@ -119,8 +119,8 @@ impl Port {
             let accept = || accept(shared.clone());
             shared.end.run_until_cancelled(tasks.supervise("ingress-port", accept)).await;
         };
-        handover.connections.spawn_on(accepting, first);
-        Ok(Port { _end: end.drop_guard(), _registration: registration })
+        connections.spawn_on(accepting, first);
+        Ok(Port { _end: end.drop_guard(), listener: copy })
     }
 }
 

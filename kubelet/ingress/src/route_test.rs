@@ -11,7 +11,6 @@ use crate::table::{Backend, Port};
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request, StatusCode};
 use rkube_wire::routes::{RESPONSE_TIMEOUT, RouteOutcome, RouteTest};
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -22,8 +21,6 @@ pub struct RouteTester {
     pub(crate) core: Arc<Core>,
     /// The thread that owns the connections of `core`.
     pub(crate) thread: Handle,
-    /// Why each port that the routing needs is not open.
-    pub(crate) closed_ports: BTreeMap<Socket, String>,
 }
 
 impl RouteTester {
@@ -40,9 +37,6 @@ impl RouteTester {
         let Some(socket) = sockets.into_iter().find(|s| s.is_secure == test.is_secure) else {
             return RouteOutcome::PortClosed { cause: "the port is disabled".into() };
         };
-        if let Some(cause) = self.closed_ports.get(&socket) {
-            return RouteOutcome::PortClosed { cause: format!("port {}: {cause}", socket.port) };
-        }
         let routing = self.core.routing.read().clone();
         if routing.fallback(socket, &test.host).is_some() {
             let cause =

@@ -5,14 +5,13 @@
 
 use crate::certificates::{Certificate, Certificates};
 use crate::listeners::{Entry, Misdirected, Socket, Target};
-use crate::metrics::{Counts, Metrics};
 use crate::shares::{Budget, Site};
 use crate::table::{Backend, Route, Table};
 use crate::upstream::Upstream;
 use http::request;
 use parking_lot::RwLock;
-use rkube_api::gateway::BackendRef;
 use rkube_api::gateway::hostname::Specificity;
+use rkube_api::gateway::{BackendRef, Name};
 use rustls::server::ClientHello;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,8 +36,6 @@ pub struct Routing {
     /// One for each of the table's backends.
     pub running: Vec<Running>,
     /// One for each of the table's owners, and a last one for unmatched requests.
-    counts: Arc<[Counts]>,
-    /// In the same order as `counts`.
     sites: Arc<[Arc<Site>]>,
     budget: Arc<Budget>,
     pub certificates: Certificates,
@@ -77,17 +74,11 @@ impl Found<'_> {
 
 impl Routing {
     /// An empty routing.
-    pub fn none(
-        of_ingresses: Vec<Socket>,
-        own: Certificate,
-        metrics: &Metrics,
-        budget: Arc<Budget>,
-    ) -> Self {
+    pub fn none(of_ingresses: Vec<Socket>, own: Certificate, budget: Arc<Budget>) -> Self {
         let table = Arc::default();
         let running = Vec::new();
         let certificates = Certificates::default();
         Routing {
-            counts: counts(&table, metrics),
             sites: [budget.new_site()].into(),
             budget,
             table,
@@ -104,13 +95,9 @@ impl Routing {
         table: Arc<Table>,
         upstreams: Vec<Upstream>,
         certificates: Certificates,
-        metrics: &Metrics,
     ) -> Self {
-        let (counts, sites) = if Arc::ptr_eq(&table, &self.table) {
-            (self.counts.clone(), self.sites.clone())
-        } else {
-            (counts(&table, metrics), self.sites_of(&table))
-        };
+        let is_same_table = Arc::ptr_eq(&table, &self.table);
+        let sites = if is_same_table { self.sites.clone() } else { self.sites_of(&table) };
         let pairs = table.backends.iter().cloned().zip(upstreams);
         let running = pairs.map(|(backend, upstream)| Running::new(backend, upstream)).collect();
         let of_ingresses = self.ingress_sockets.clone();
@@ -118,7 +105,6 @@ impl Routing {
         Routing {
             table,
             running,
-            counts,
             sites,
             budget: self.budget.clone(),
             certificates,
@@ -146,19 +132,9 @@ impl Routing {
         (running.upstream.app_protocol == earlier.upstream.app_protocol).then_some(running)
     }
 
-    /// The metrics of an Ingress or a route.
-    pub fn counts(&self, owner: Option<usize>) -> &Counts {
-        &self.counts[owner.unwrap_or(self.counts.len() - 1)]
-    }
-
-    /// The sockets that have routes or challenges, Ingress sockets first.
-    pub fn sockets(&self) -> Vec<Socket> {
-        let has_challenges = self.table.acme_hosts.values().any(|host| !host.responses.is_empty());
-        let is_used =
-            |socket: &&Socket| self.has_ingresses(**socket) || has_challenges && !socket.is_secure;
-        let first = Vec::from_iter(self.ingress_sockets.iter().filter(is_used));
-        let others = self.table.listeners.keys().filter(|socket| !first.contains(socket));
-        first.iter().copied().chain(others).copied().collect()
+    /// The sites with their names. The empty name stands for the requests that match no rule.
+    pub fn sites(&self) -> impl Iterator<Item = (Name, &Arc<Site>)> {
+        self.table.owners().cloned().chain([Name::default()]).zip(self.sites.iter())
     }
 
     /// The HTTPS port for Ingresses.
@@ -237,9 +213,4 @@ fn closer<T>(gateway: Option<(Specificity, T)>, ingress: Option<(Specificity, T)
     // `max_by_key` returns the last of equal elements, so the Gateway wins a tie.
     let closest = ingress.into_iter().chain(gateway).max_by_key(|(specificity, _)| *specificity);
     closest.map(|(_, found)| found)
-}
-
-fn counts(table: &Table, metrics: &Metrics) -> Arc<[Counts]> {
-    let none = Default::default();
-    table.owners().chain([&none]).map(|name| metrics.of(name)).collect()
 }

@@ -3,6 +3,7 @@
 use crate::annotated::{self, Limiter};
 use crate::body::{ResponseBody, Upload};
 use crate::client::Client;
+use crate::exchange::{Cause, Exchange, Forwarding};
 use crate::forward::{Delivery, ForwardError, forward};
 use crate::headers;
 use crate::listeners::{Entry, Misdirected, Socket};
@@ -24,7 +25,7 @@ use rkube_api::ingress::normalized;
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// The state shared by the connections of one worker thread.
@@ -71,17 +72,14 @@ impl ClientConnection {
 
     /// Handles a request. Errors become responses. The reservation must last until the response has ended.
     pub async fn handle(&self, request: Request<Incoming>) -> (Reply, Option<Reservation>) {
-        let began = Instant::now();
+        let settings = &self.core.settings;
         let routing = self.core.routing.read().clone();
-        let logged = self.core.settings.access_log.then(|| {
-            let host = request.headers().get("host").and_then(|host| host.to_str().ok());
-            let host = request.uri().host().or(host).unwrap_or_default().to_owned();
-            (request.method().clone(), host, request.uri().path().to_owned())
-        });
-        let mut client =
-            self.peer.of_request(request.headers(), &self.core.settings.trusted_proxies);
-        let mut reservation = None;
-        let (owner, mut reply) = self.route(&routing, &mut client, &mut reservation, request).await;
+        let client = self.peer.of_request(request.headers(), &settings.trusted_proxies);
+        let mut exchange =
+            Exchange::new(routing, client, request.method().clone(), request.uri().clone());
+        let mut reply = self.route(&mut exchange, request).await;
+        exchange.finish(&reply, settings.access_log);
+        let mut reservation = exchange.reservation.take();
         if let Some(tunnel) = reply.extensions_mut().remove::<Tunnel>() {
             let held = (self.permit.clone(), reservation.take().map(Reservation::into_tunnel));
             tokio::spawn(async move {
@@ -89,70 +87,52 @@ impl ClientConnection {
                 tunnel::join(tunnel).await;
             });
         }
-        routing.counts(owner).count(reply.status(), began.elapsed());
-        if let Some((method, host, path)) = logged {
-            let ingress = owner.and_then(|owner| routing.table.owners().nth(owner));
-            let ingress = ingress.map(|(namespace, name)| format!("{namespace}/{name}"));
-            let client = client.ip;
-            let status = reply.status().as_u16();
-            let seconds = began.elapsed().as_secs_f64();
-            tracing::info!(target: "ingress", %client, %method, host, path, status, seconds, ingress);
-        }
         (reply, reservation)
     }
 
-    async fn route(
-        &self,
-        routing: &Arc<Routing>,
-        client: &mut Client,
-        reservation: &mut Option<Reservation>,
-        request: Request<Incoming>,
-    ) -> (Option<usize>, Reply) {
-        let rejected = |status, why| (None, text_reply(status, why));
+    async fn route(&self, exchange: &mut Exchange, request: Request<Incoming>) -> Reply {
+        let Exchange { routing, client, owner, reservation, .. } = exchange;
+        let routing = &*routing;
         if request.method() == Method::CONNECT {
-            return rejected(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported");
+            return text_reply(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported");
         }
         let (mut head, body) = request.into_parts();
         client.host = match headers::host(&head) {
             Ok(host) => host,
-            Err(why) => return rejected(StatusCode::BAD_REQUEST, why),
+            Err(why) => return text_reply(StatusCode::BAD_REQUEST, why),
         };
         let (found, fallback) = {
             let name = headers::name(client.host.to_str().unwrap_or_default());
             let found = routing.find(self.socket, self.server.as_deref(), &name, &head);
             if let Some(reply) = challenge(&routing.table, &name, head.uri.path(), found.as_ref()) {
-                return (None, reply);
+                return reply;
             }
             (found, routing.fallback(self.socket, &name))
         };
         if found.is_some() || fallback.is_some() {
-            let owner =
-                if fallback.is_some() { None } else { found.as_ref().and_then(Found::owner) };
-            *reservation = routing.site(owner).reserve(Cost::REQUEST);
+            *owner = if fallback.is_some() { None } else { found.as_ref().and_then(Found::owner) };
+            *reservation = routing.site(*owner).reserve(Cost::REQUEST);
             if reservation.is_none() {
-                return (owner, overloaded(head.version));
+                return overloaded(head.version);
             }
         }
         if let Some(balancer) = fallback {
             // Boxed, so that the future for Ingress requests stays small.
-            return (
-                None,
-                Box::pin(self.pass_unknown(balancer, client, Request::from_parts(head, body)))
-                    .await,
-            );
+            let request = Request::from_parts(head, body);
+            return Box::pin(self.pass_unknown(balancer, client, request)).await;
         }
         if normalize(&mut head.uri, found.as_ref().map_or(0, Found::path_len)).is_err() {
-            return rejected(
+            return text_reply(
                 StatusCode::URI_TOO_LONG,
                 "the path is too long once it is normalized",
             );
         }
         match found {
-            None => rejected(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
+            None => text_reply(StatusCode::NOT_FOUND, "nothing is served at this host and path"),
             Some(Found::Ingress(route)) => {
-                let Some(backend) = route.backend else { return (Some(route.ingress), *blocked()) };
+                let Some(backend) = route.backend else { return *blocked() };
                 let request = Request::from_parts(head, body);
-                let reply = match route.annotated.map(|index| &routing.table.annotated[index]) {
+                match route.annotated.map(|index| &routing.table.annotated[index]) {
                     Some(rule) => {
                         Box::pin(annotated::serve(self, routing, (route, rule), client, request))
                             .await
@@ -162,17 +142,13 @@ impl ClientConnection {
                         let delivery = &mut Delivery::new(client.ip);
                         self.pass(running, client, delivery, request, |_, _| Ok(())).await
                     }
-                };
-                (Some(route.ingress), reply)
+                }
             }
             Some(Found::Gateway(Ok(entry))) => {
                 // Boxed, so that the future for Ingress requests stays small.
-                (
-                    Some(entry.1.owner),
-                    Box::pin(self.apply_route(routing, entry, client, head, body)).await,
-                )
+                Box::pin(self.apply_route(routing, entry, client, head, body)).await
             }
-            Some(Found::Gateway(Err(Misdirected))) => (None, misdirected()),
+            Some(Found::Gateway(Err(Misdirected))) => misdirected(),
         }
     }
 
@@ -278,10 +254,15 @@ impl ClientConnection {
             );
         }
         let request = Request::from_parts(head, upload);
-        let mut response = match forward(&self.core.pool, running, delivery, request).await {
+        let mut forwarding = Forwarding::new(delivery, running, client);
+        let forwarded = forward(&self.core.pool, running, forwarding.delivery, request).await;
+        let mut response = match forwarded {
             Ok(response) => response,
             Err(failure) => return failed(&failure),
         };
+        if !response.status().is_server_error() {
+            forwarding.succeed();
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let (Some(theirs), Some(_)) = (theirs, upgrade) else {
                 return text_reply(
@@ -378,21 +359,21 @@ pub fn empty(status: StatusCode) -> Reply {
     reply
 }
 
+/// The details are only for the log, because clients are unauthenticated.
 fn failed(failure: &ForwardError) -> Reply {
-    let (status, text) = match failure {
+    let (text, details) = match failure {
         ForwardError::NoEndpoints => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the application has no instance that is ready")
+            let text = "the application has no instance that is ready";
+            return text_reply(StatusCode::SERVICE_UNAVAILABLE, text);
         }
-        ForwardError::Unreachable(why) => {
-            tracing::debug!(why, "failed to connect to any endpoint of an Ingress backend");
-            (StatusCode::BAD_GATEWAY, "no instance of the application can be reached")
-        }
+        ForwardError::Unreachable(why) => ("no instance of the application can be reached", why),
         ForwardError::Broken(why) => {
-            tracing::debug!(why, "request to an Ingress endpoint failed");
-            (StatusCode::BAD_GATEWAY, "the application closed the connection before it responded")
+            ("the application closed the connection before it responded", why)
         }
     };
-    text_reply(status, text)
+    let mut reply = text_reply(StatusCode::BAD_GATEWAY, text);
+    reply.extensions_mut().insert(Cause(format!("{text} ({details})")));
+    reply
 }
 
 /// A plain-text response that the proxy itself generates.
@@ -401,5 +382,8 @@ pub fn text_reply(status: StatusCode, text: &str) -> Reply {
     *reply.status_mut() = status;
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     reply.headers_mut().insert(CONTENT_TYPE, kind);
+    if status.is_server_error() {
+        reply.extensions_mut().insert(Cause(text.to_owned()));
+    }
     reply
 }

@@ -2,9 +2,10 @@
 
 use crate::listeners::Socket;
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 /// The administrator's settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The HTTP port for Ingresses; 0 for none.
     pub http_port: u16,

@@ -6,6 +6,8 @@
 //! - A site gets at most three quarters of what the other sites leave of a resource.
 //! - All sites together exceed no capacity by more than one request for each thread.
 
+use crate::metrics::Counters;
+use crate::request_log::RequestLog;
 use rkube_process::descriptors;
 use std::io::Result;
 use std::sync::Arc;
@@ -47,10 +49,9 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Clients and endpoints get a third of the descriptors each, which leaves the last third to the agent.
+    /// Clients and endpoints get a third of the descriptors each, which leaves a third for idle connections to endpoints.
     pub fn of_machine() -> Result<Self> {
-        let memory =
-            usize::try_from(nix::sys::sysinfo::sysinfo()?.ram_total()).unwrap_or(usize::MAX);
+        let memory = usize::try_from(machine_memory()?).unwrap_or(usize::MAX);
         let connections = descriptors::limit() / 3;
         Ok(Capacity {
             clients: connections.min(memory / MEMORY_PER_CLIENT),
@@ -58,6 +59,11 @@ impl Capacity {
             client_timeout: CLIENT_TIMEOUT,
         })
     }
+}
+
+/// The machine's memory in bytes.
+pub fn machine_memory() -> Result<u64> {
+    Ok(nix::sys::sysinfo::sysinfo()?.ram_total())
 }
 
 /// Whether a site that holds this much of a resource may take more.
@@ -99,13 +105,20 @@ impl Budget {
     }
 
     pub fn new_site(self: &Arc<Self>) -> Arc<Site> {
-        Arc::new(Site { budget: self.clone(), held: Usage::default() })
+        Arc::new(Site {
+            budget: self.clone(),
+            held: Usage::default(),
+            counters: Counters::default(),
+            log: RequestLog::default(),
+        })
     }
 }
 
 pub struct Site {
     budget: Arc<Budget>,
     held: Usage,
+    pub counters: Counters,
+    pub log: RequestLog,
 }
 
 impl Site {

@@ -9,6 +9,7 @@ use rkube_api::gateway::{self, Gateway, Kind, Objects};
 use rkube_api::ingress::nginx::Options;
 use rkube_api::ingress::{Path, Pattern, canonical, wildcard_of};
 use rkube_net::services::Name;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -46,7 +47,7 @@ pub struct Table {
 }
 
 /// A backend of an Ingress or a route.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Backend {
     /// A port of a Service.
     Service(Name, Port),
@@ -74,7 +75,7 @@ impl Backend {
 }
 
 /// A Service port, as an Ingress references it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Port {
     Number(u16),
     Name(String),
@@ -127,6 +128,16 @@ impl Table {
     pub fn add_fallback(&mut self, socket: Socket, service: Name) {
         let backend = self.backend_index(Backend::Service(service, Port::Number(socket.port)));
         self.fallbacks.insert(socket, backend);
+    }
+
+    /// The sockets that have routes or challenges, those of Ingresses first.
+    pub fn sockets(&self, of_ingresses: &[Socket]) -> Vec<Socket> {
+        let has_challenges = self.acme_hosts.values().any(|host| !host.responses.is_empty());
+        let is_used =
+            |socket: &&Socket| !self.ingresses.is_empty() || has_challenges && !socket.is_secure;
+        let first = Vec::from_iter(of_ingresses.iter().filter(is_used));
+        let others = self.listeners.keys().filter(|socket| !first.contains(socket));
+        first.iter().copied().chain(others).copied().collect()
     }
 
     /// Whether an Ingress names a host or a wildcard.

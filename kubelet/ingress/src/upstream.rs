@@ -4,15 +4,18 @@ use crate::table::{Backend, Port};
 use ipnet::IpNet;
 use rkube_net::nft::Protocol;
 use rkube_net::services::{AppProtocol, Services, Target};
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 /// The endpoints of a backend.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upstream {
     pub endpoints: Vec<SocketAddr>,
     /// The endpoints that are omitted because their node is unreachable.
     pub withdrawn: Vec<SocketAddr>,
+    /// The names of the endpoints that are pods, for the log of failed requests.
+    pub pods: BTreeMap<IpAddr, Box<str>>,
     /// The endpoints' protocol.
     pub app_protocol: AppProtocol,
     /// Whether a client always gets the same endpoint.
@@ -46,6 +49,7 @@ impl Upstream {
             return none;
         }
         let mut all = Vec::new();
+        let mut pods = BTreeMap::new();
         let mut from_slice = none.app_protocol;
         for slice in services.primary_slices(name) {
             let mut ports = slice.ports.iter().filter(|p| p.protocol == Protocol::Tcp);
@@ -55,6 +59,7 @@ impl Upstream {
                 .endpoints
                 .iter()
                 .filter(|e| (e.ready || e.serving) && is_allowed_target(e.ip));
+            pods.extend(usable.clone().filter_map(|e| Some((e.ip, e.pod_name.clone()?))));
             all.extend(usable.map(|e| (SocketAddr::new(e.ip, at.port), e.ready)));
         }
         let withdrawn = services.withdraw(&mut all, |(address, _)| address.ip());
@@ -71,6 +76,7 @@ impl Upstream {
         Upstream {
             endpoints: endpoints.into_iter().collect(),
             withdrawn: withdrawn.into_iter().map(|(address, _)| address).collect(),
+            pods,
             app_protocol,
             is_sticky,
             exists: true,

@@ -18,7 +18,7 @@ pub async fn clear_node(dir: &Path, cgroup_root: &str, forget: bool) -> Result<V
     let membership = NodeFiles::new(dir).membership().ok().flatten();
     let dns = membership.as_ref().map_or(config.cluster_dns[0], |m| m.cluster_dns);
     let pods = membership.map(|m| m.cluster_cidr);
-    rkube_ingress::Handover::new(dir).release();
+    crate::ingress::kill_proxies(dir)?;
     let mut done = Vec::new();
     let mut roots = vec![cgroup_root.to_owned()];
     if let Some(socket) = external_runtime::recorded_socket(dir) {

@@ -35,5 +35,6 @@ mod serving;
 pub use clear::clear_node;
 pub use clone::ensure_original;
 pub use halt::Halt;
+pub use ingress::{LOG_FLAGS, PROXY_COMMAND};
 pub use node::{Node, NodeArgs};
-pub use rkube_ingress::handover::STOP_TIMEOUT as PROXY_STOP_TIMEOUT;
+pub use rkube_ingress::process as proxy;

@@ -22,7 +22,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rkube_api::family::{Dual, Family};
 use rkube_client::Endpoints;
-use rkube_ingress::Handover;
 use rkube_kubelet::KubeletConfig;
 use rkube_kubelet::host::oci_runtime::OciRuntime;
 use rkube_kubelet::images::image_archives;
@@ -302,14 +301,13 @@ impl Node {
         let recorder = Recorder::alone(client.clone(), "rkube-agent", &self.name);
         let keeper = Keeper::start(host, &pods, &network.conditions, recorder).await;
         let keeper = tokio::sync::Mutex::new(keeper);
-        let handover = Handover::new(&self.dir);
         let resolver = dns.resolver.clone();
         let self_test = SelfTest {
             network: &network,
             resolver: &resolver,
             cluster_dns: membership.cluster_dns,
             cluster_domain: &membership.cluster_domain,
-            proxy: &handover,
+            proxy: &pods.proxy,
         };
         let unreachable = watch::Sender::default();
         let runtime = Arc::new(rkube_cri::Containerd::new(&config.container_runtime_endpoint));
@@ -319,8 +317,8 @@ impl Node {
             here: network.here.subscribe(),
             host_ports: pods.host_ports(),
             unreachable: unreachable.subscribe(),
-            route_tester: pods.route_tester.clone(),
-            handover: handover.clone(),
+            proxy: pods.proxy.clone(),
+            agent_dir: self.dir.clone(),
         };
         let kubelet = || {
             let client = client.clone();
@@ -407,17 +405,10 @@ impl Node {
                 keep_runtime,
             )
         };
-        let run_kubelet = async {
-            let outcome = tasks.finish("kubelet", kubelet).await;
-            handover.hold();
-            outcome.context("the kubelet failed")
-        };
-        let outcome = tokio::select! {
-            outcome = run_kubelet => outcome,
+        tokio::select! {
+            outcome = tasks.finish("kubelet", kubelet) => outcome.context("the kubelet failed"),
             _ = others => bail!("the node's background tasks exited unexpectedly"),
-        };
-        handover.drain().await;
-        outcome
+        }
     }
 
     fn host(

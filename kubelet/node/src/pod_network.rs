@@ -7,13 +7,13 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rkube_api::family::{Dual, Family};
-use rkube_ingress::RouteTester;
 use rkube_kubelet::PodNetwork;
 use rkube_net::dns::embedded::{self, ClusterDns};
 use rkube_net::nft::HostPortList;
 use rkube_net::policy::{Name, objects, peer};
 use rkube_net::services::departure::Departure;
 use rkube_net::{HostPorts, NetError, PortMapping};
+use rkube_wire::requests::LoggedRequest;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -49,7 +49,7 @@ pub struct Pods {
     /// Whether a pod leaves its Services before it is stopped.
     delays_stops: bool,
     /// Set while the Ingress proxy runs.
-    pub route_tester: watch::Sender<Option<RouteTester>>,
+    pub proxy: watch::Sender<Option<crate::ingress::RunningProxy>>,
 }
 
 /// The node's pod CIDRs.
@@ -95,7 +95,7 @@ impl Pods {
             setup_error: Mutex::default(),
             ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
             delays_stops,
-            route_tester: watch::Sender::default(),
+            proxy: watch::Sender::default(),
         }
     }
 
@@ -226,11 +226,16 @@ impl PodNetwork for Pods {
     }
 
     async fn test_route(&self, namespace: &str, test: RouteTest) -> RouteOutcome {
-        let tester = self.route_tester.borrow().clone();
-        match tester {
-            Some(tester) => tester.test(namespace.to_owned(), test).await,
+        let proxy = self.proxy.borrow().clone();
+        match proxy {
+            Some(proxy) => proxy.test(namespace, test).await,
             None => RouteOutcome::NotRouted,
         }
+    }
+
+    async fn logged_requests(&self, namespace: &str, site: &str) -> Result<Vec<LoggedRequest>> {
+        let Some(proxy) = self.proxy.borrow().clone() else { return Ok(Vec::new()) };
+        Ok(proxy.logged_requests((namespace.to_owned(), site.to_owned())).await?)
     }
 
     fn is_foreign(&self, ip: IpAddr) -> bool {

@@ -1,7 +1,7 @@
 //! Periodically sends a request to the node's own DNS server and Ingress proxy, and reports one that does not respond.
 
+use crate::ingress::RunningProxy;
 use crate::network::{NodeNetwork, firewall_chains};
-use rkube_ingress::Handover;
 use rkube_net::dns::Resolver;
 use rkube_net::dns::message::{Question, kind};
 use rkube_net::dns::upstream::PORT as DNS_PORT;
@@ -13,6 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +32,7 @@ pub struct SelfTest<'a> {
     pub resolver: &'a Resolver,
     pub cluster_dns: IpAddr,
     pub cluster_domain: &'a str,
-    pub proxy: &'a Handover,
+    pub proxy: &'a watch::Sender<Option<RunningProxy>>,
 }
 
 enum Failure {
@@ -71,7 +72,8 @@ impl SelfTest<'_> {
         if !succeeds(self.query_dns()).await {
             return Some(Failure::Dns);
         }
-        for port in self.proxy.open_ports() {
+        let proxy = self.proxy.borrow().clone();
+        for port in proxy.into_iter().flat_map(|proxy| proxy.open_ports) {
             if !succeeds(contact_proxy((self.network.ips.primary(), port).into())).await {
                 return Some(Failure::ProxyPort(port));
             }

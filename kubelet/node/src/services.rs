@@ -15,7 +15,6 @@ use kube::{Api, Client};
 use parking_lot::RwLock;
 use rkube_api::extensions::balancer::INGRESS_PORTS;
 use rkube_api::family::Dual;
-use rkube_ingress::{Handover, RouteTester};
 use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::nft::HostPortList;
 use rkube_net::services::unreachable::Unreachable;
@@ -42,9 +41,9 @@ pub struct NodeState {
     pub host_ports: watch::Receiver<HostPortList>,
     /// The nodes whose endpoints are avoided.
     pub unreachable: watch::Receiver<Unreachable>,
-    /// Receives a tester while the Ingress proxy runs.
-    pub route_tester: watch::Sender<Option<RouteTester>>,
-    pub handover: Handover,
+    /// Receives the Ingress proxy while it runs.
+    pub proxy: watch::Sender<Option<ingress::RunningProxy>>,
+    pub agent_dir: std::path::PathBuf,
 }
 
 impl NodeState {
@@ -86,8 +85,8 @@ pub async fn follow(
             here,
             updates: changed,
             address: &ingress_address,
-            route_tester: &state.route_tester,
-            handover: &state.handover,
+            proxy: &state.proxy,
+            agent_dir: &state.agent_dir,
         };
         match ingress::follow(client.clone(), &state.name, ingress_args, known, tasks).await {}
     };

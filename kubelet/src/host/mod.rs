@@ -3,7 +3,7 @@
 
 pub(crate) mod cgroup;
 pub(crate) mod cni_results;
-pub(crate) mod files;
+pub mod files;
 pub(crate) mod inotify;
 pub mod mount_table;
 pub mod mounts;

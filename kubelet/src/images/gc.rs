@@ -96,7 +96,8 @@ pub async fn unused_images(context: &Context) -> anyhow::Result<BTreeSet<String>
     }));
     let mut wanted = image::in_use(&context.config.pods_dir())?;
     for name in names {
-        wanted.extend(context.images.inspect(&name).await?.map(|image| image.id));
+        let image = context.images.inspect(&name).await;
+        wanted.extend(image.map_err(|error| anyhow::anyhow!(error.message))?.map(|image| image.id));
     }
     let images = context.images.list().await?;
     Ok(unused(&images, &containers, &wanted).map(|image| image.id.clone()).collect())

@@ -13,6 +13,13 @@ pub async fn test_route(shared: &Shared, namespace: &str, query: &Query) -> Resp
     }
 }
 
+pub async fn logged_requests(shared: &Shared, namespace: &str, site: &str) -> Response<Body> {
+    match shared.context.network.logged_requests(namespace, site).await {
+        Ok(requests) => json(&requests),
+        Err(error) => text(StatusCode::BAD_GATEWAY, format!("the proxy has failed: {error:#}\n")),
+    }
+}
+
 /// The pod is selected by UID, because the node may still know an earlier pod of the same name.
 pub async fn serve(shared: &Shared, uid: &str) -> Response<Body> {
     let Some(pod) = shared.context.known.get(uid) else {

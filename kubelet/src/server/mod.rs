@@ -188,6 +188,9 @@ async fn handle(request: Request<Incoming>, shared: Shared) -> Response<Body> {
             logs::serve_deleted(&shared, [*namespace, *pod, *uid, *container], &query).await
         }
         ["diagnostics", uid] if is_get => diagnostics::serve(&shared, uid).await,
+        [rkube_wire::requests::AGENT_ROUTE, namespace, site] if is_get => {
+            diagnostics::logged_requests(&shared, namespace, site).await
+        }
         ["routes", namespace] if is_get => {
             diagnostics::test_route(&shared, namespace, &Query::of(&request)).await
         }

@@ -318,6 +318,10 @@ fn stop_rkube(machines: &Machines, name: char) {
 fn restart_rkube(machines: &Machines, name: char) {
     stop_rkube(machines, name);
     machines.start_rkube(name);
+    await_agent(machines, name);
+}
+
+fn await_agent(machines: &Machines, name: char) {
     machines.until(name, &format!("rkubectl get --raw /api/v1/nodes/{name}/proxy/livez"));
     machines.await_health();
 }
@@ -360,28 +364,69 @@ fn ordinary_round(machines: &mut Machines, drained: char, rebooted: char) {
     machines.deploy();
 }
 
+const PROXY_PID: &str = "pgrep -r DRS -x rkube-proxy";
+const INSTALL_PAGE: &str =
+    "for name in a b c; do rkubectl exec -i $(pod_on $name) -- sh -e <page.sh; done";
+
 fn restart(machines: &mut Machines) {
     let address = Machines::address(VICTIM);
     let traffic = Traffic::start(&format!("{address}:80"), Duration::from_secs(30));
     let page = r#"mkdir -p /www/cgi-bin; printf '#!/bin/sh\nsleep 2; echo; echo finished' >/www/cgi-bin/slow
         chmod +x /www/cgi-bin/slow"#;
     std::fs::write(machines.dir().join("page.sh"), page).unwrap();
-    machines
-        .shell(
-            'a',
-            "for name in a b c; do rkubectl exec -i $(pod_on $name) -- sh -e <page.sh; done",
-        )
-        .ok();
+    machines.shell('a', INSTALL_PAGE).ok();
     let slow = format!(
         r"exec 3<>/dev/tcp/{address}/80; printf 'GET /cgi-bin/slow HTTP/1.0\r\n\r\n' >&3; touch {}/sent; cat <&3",
         machines.dir().display()
     );
     let slow = std::thread::spawn(move || run("bash", &["-ec", &slow]).stdout);
     machines.until(VICTIM, "test -e sent");
-    restart_rkube(machines, VICTIM);
+    let proxy = machines.shell(VICTIM, PROXY_PID).ok();
+    stop_rkube(machines, VICTIM);
+    get(format!("{address}:80").parse().unwrap(), REQUEST_TIMEOUT).expect("no agent is needed");
+    machines.start_rkube(VICTIM);
+    await_agent(machines, VICTIM);
     await_working_site(machines, "");
-    traffic.assert_no_failure();
+    assert_eq!(machines.shell(VICTIM, PROXY_PID).ok(), proxy, "the next agent adopts the proxy");
     assert_has(&slow.join().unwrap(), &["200 OK", "finished"]);
+
+    // Other settings replace the proxy, as another build does.
+    stop_rkube(machines, VICTIM);
+    let server = format!("server --advertise-address={address} --node-ip={address}");
+    let start =
+        format!("setsid -f rkube --log=info {server} --node-name={VICTIM} >>{VICTIM}.log 2>&1");
+    machines.shell(VICTIM, &start).ok();
+    machines.until(VICTIM, &format!("pid=$({PROXY_PID}); test $pid != {}", proxy.trim()));
+    await_agent(machines, VICTIM);
+    traffic.assert_no_failure();
+
+    proxy_is_confined_and_supervised(machines);
+    failed_request_is_logged(machines);
+}
+
+fn proxy_is_confined_and_supervised(machines: &Machines) {
+    let inspect = format!("cd /proc/$({PROXY_PID}); cat status; echo variables: $(wc -c <environ)");
+    let confinement = [
+        "Uid:\t65533\t65533\t65533",
+        "CapPrm:\t0000000000000000",
+        "NoNewPrivs:\t1",
+        "variables: 0",
+    ];
+    assert_has(&machines.shell(VICTIM, &inspect).ok(), &confinement);
+    machines.shell(VICTIM, "pkill -KILL -x rkube-proxy").ok();
+    let address = format!("{}:80", Machines::address(VICTIM)).parse().unwrap();
+    get(address, Duration::from_secs(30)).expect("the connection waits for the next proxy");
+}
+
+fn failed_request_is_logged(machines: &Machines) {
+    let page =
+        r"printf '#!/bin/sh\necho Status: 500; echo' >/www/cgi-bin/bug; chmod +x /www/cgi-bin/bug";
+    std::fs::write(machines.dir().join("page.sh"), page).unwrap();
+    machines.shell('a', INSTALL_PAGE).ok();
+    let url = format!("http://{}/cgi-bin/bug?token=secret", Machines::address(VICTIM));
+    machines.shell('a', &format!("curl --silent --noproxy '*' '{url}'")).ok();
+    let log = machines.shell('a', "rkubectl logs $(rkubectl get ingress -o name)").ok();
+    assert_has(&log, &[" 500 ", &format!("/cgi-bin/bug node={VICTIM} pod=web-")]);
 }
 
 fn isolated_member(machines: &mut Machines) {

@@ -88,7 +88,7 @@ fn idle(cluster: &Cluster) {
     let shell = Shell::new(cluster, "docker-copy-idle");
     let job = "cat /in /data/in 2>/dev/null; echo layer >/report; echo volume >/data/report";
     let script = format!(
-        "docker run --name job -v data:/data -v other:/ro:ro shell sh -c '{job}'
+        "docker run --name job -v results:/data -v other:/ro:ro shell sh -c '{job}'
         docker cp job:/report .; cat report; docker cp job:/data/report .; cat report
         echo input >in; docker cp in job:/; docker cp in job:/data; fails docker cp in job:/ro
         docker start -a job

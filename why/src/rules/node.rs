@@ -154,7 +154,7 @@ fn fault(node: &Value, condition: &Value) -> Option<Finding> {
             pressure("memory", "set memory requests that match what its pods use, or add memory")
         }
         "DiskPressure" => {
-            let warning = condition(node, node_conditions::DISK_ALMOST_FULL);
+            let warning = rkube_api::object::condition(node, node_conditions::DISK_ALMOST_FULL);
             let consumers = text(&warning["message"]).split_once("; ").map(|(state, _)| state);
             let action =
                 "delete files; `compose run` and `docker run --rm` can still mount its volumes";

@@ -5,6 +5,7 @@ mod data;
 mod describe;
 mod events;
 mod node;
+mod requests;
 mod reveal;
 mod summary;
 #[cfg(test)]

@@ -71,7 +71,7 @@ async fn selection(ctx: &Context, args: &LogsArgs) -> Result<Selection> {
     Ok(Selection { selector: pods::selector_of(&owner)?, workload: workload.to_owned() })
 }
 
-fn since(args: &LogsArgs, now: Timestamp) -> Result<Option<Timestamp>> {
+pub(super) fn since(args: &LogsArgs, now: Timestamp) -> Result<Option<Timestamp>> {
     match (args.since.filter(|age| !age.is_zero()), &args.since_time) {
         (Some(_), Some(_)) => Err(Error::msg("--since and --since-time exclude each other")),
         (Some(age), None) => Ok(Some(now.checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH))),

@@ -1,8 +1,10 @@
 //! Tests of ingress-nginx annotations and of trusted front proxies.
 
 use super::harness::{Harness, TIMEOUT, application, get, named, raw, send_raw};
+use crate::certificates::Certificates;
+use crate::credentials::Credentials;
 use crate::table::Backend;
-use crate::{Certificates, Credentials, Settings, Table, Upstream};
+use crate::{Settings, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};

@@ -2,7 +2,7 @@
 
 use super::annotated::{check, echo, ingress, serve};
 use super::harness::{Harness, TIMEOUT, application, send_raw};
-use crate::Certificates;
+use crate::certificates::Certificates;
 use bytes::Bytes;
 use flate2::write::GzDecoder;
 use http::{Request, Response};

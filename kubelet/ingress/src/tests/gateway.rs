@@ -3,8 +3,9 @@
 use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
 use super::tls::{certificate, connect_tls};
 use super::{http1, http2};
+use crate::certificates::Certificates;
 use crate::table::Backend;
-use crate::{Certificates, Table, Upstream};
+use crate::{Table, Upstream};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::Response;

@@ -1,8 +1,10 @@
 //! The test harness: a proxy, and applications behind it.
 
+use crate::certificates::{Certificate, Certificates};
 use crate::port::Port;
+use crate::proxy::Proxy;
 use crate::shares::Capacity;
-use crate::{Certificate, Certificates, Metrics, Proxy, Settings, Table, Upstream};
+use crate::{Metrics, Settings, Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -12,7 +14,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use k8s_openapi::api::networking::v1::Ingress;
 use rkube_net::services::AppProtocol;
-use rkube_process::Tasks;
 use serde_json::json;
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -31,7 +32,6 @@ pub struct Harness {
     pub http: SocketAddr,
     pub https: SocketAddr,
     pub ports: Vec<Port>,
-    pub metrics: Metrics,
 }
 
 impl Harness {
@@ -46,18 +46,14 @@ impl Harness {
     pub fn with_capacity(settings: Settings, capacity: Capacity) -> Self {
         // The listeners bind ephemeral ports in place of 80 and 443.
         let settings = Settings { http_port: 80, https_port: 443, ..settings };
-        let metrics = Metrics::default();
-        let handover = crate::Handover::new("/nonexistent".as_ref());
-        let proxy =
-            Proxy::with_capacity(&settings, capacity, metrics.clone(), Tasks::default(), handover)
-                .unwrap();
+        let proxy = Proxy::new(&settings, capacity).unwrap();
         let listeners =
             [(); 2].map(|()| PlainListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
         let [http, https] = [0, 1].map(|at: usize| listeners[at].local_addr().unwrap());
         let ports = listeners.into_iter().zip(settings.sockets());
         let ports = ports.map(|(listener, socket)| proxy.serve(listener, socket).unwrap());
         let ports = ports.collect();
-        Harness { proxy, http, https, ports, metrics }
+        Harness { proxy, http, https, ports }
     }
 
     /// A proxy for an application `app.example` with these endpoints.
@@ -75,6 +71,7 @@ impl Harness {
     ) {
         let upstream = Upstream {
             endpoints: endpoints.to_vec(),
+            pods: endpoints.iter().map(|endpoint| (endpoint.ip(), "app-0".into())).collect(),
             app_protocol,
             exists: true,
             ..Upstream::default()
@@ -86,7 +83,7 @@ impl Harness {
     /// The proxy's metrics in the Prometheus text format.
     pub fn counted(&self) -> String {
         let mut registry = prometheus_client::registry::Registry::default();
-        self.metrics.register(&mut registry);
+        registry.register_collector(Box::new(Metrics(self.proxy.counts())));
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         text

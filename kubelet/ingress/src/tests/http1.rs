@@ -1,8 +1,9 @@
 //! Tests of HTTP/1.1 proxying.
 
 use super::harness::{Harness, TIMEOUT, application, get, ingress, named, raw, send_raw};
+use crate::certificates::Certificates;
 use crate::connect::CONNECT_TIMEOUT;
-use crate::{Certificates, Table, Upstream};
+use crate::{Table, Upstream};
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};

@@ -7,6 +7,7 @@ mod gateway;
 mod harness;
 mod http1;
 mod http2;
+mod request_log;
 mod route_test;
 mod shared_ports;
 mod shares;

@@ -3,7 +3,6 @@
 use super::harness::{Harness, named};
 use rkube_net::services::AppProtocol;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
-use std::io::Error;
 
 fn app() -> RouteTest {
     RouteTest {
@@ -31,10 +30,7 @@ async fn only_the_expected_backend_of_the_namespace_counts() {
 }
 
 #[tokio::test]
-async fn missing_endpoints_and_closed_ports_are_reported() {
-    let mut harness = Harness::with(&[], AppProtocol::Plain);
+async fn missing_endpoints_are_reported() {
+    let harness = Harness::with(&[], AppProtocol::Plain);
     assert_eq!(harness.proxy.tester().test("shop".into(), app()).await, RouteOutcome::NoEndpoints);
-    harness.proxy.open(|_| Err(Error::other("in use")));
-    let closed = RouteOutcome::PortClosed { cause: "port 443: in use".into() };
-    assert_eq!(harness.proxy.tester().test("shop".into(), app()).await, closed);
 }

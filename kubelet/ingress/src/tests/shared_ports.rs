@@ -2,7 +2,8 @@
 
 use super::annotated::{check, echo};
 use super::harness::{Harness, get, ingress, named, raw, send_raw};
-use crate::{Certificates, Socket, Table, Upstream};
+use crate::certificates::Certificates;
+use crate::{Socket, Table, Upstream};
 use rkube_transport::tls::{self, Insecure};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -13,9 +13,9 @@ use std::net::IpAddr;
 /// The table's family and name.
 pub const TABLE: &str = "inet rkube-policies";
 
-/// The socket mark of the Ingress proxy's connections. It distinguishes them from the node's other connections to its
-/// own pods, such as probes, which no policy restricts.
-pub const PROXY_MARK: u32 = 0x72;
+/// The user ID of the Ingress proxy. It distinguishes the proxy's connections from the node's other connections to its own
+/// pods, such as probes, which no policy restricts. Images do not use it, and a rootless node has it.
+pub const PROXY_UID: u32 = 65_533;
 
 /// The properties of this node that the rules depend on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -171,7 +171,7 @@ fn base(place: &LocalNode) -> String {
         "chain forward-ingress {{ type filter hook forward priority 2; jump ingress; }}"
     ));
     line(format_args!(
-        "chain proxy {{ type filter hook output priority 1; meta mark {PROXY_MARK} jump ingress; }}"
+        "chain proxy {{ type filter hook output priority 1; meta skuid {PROXY_UID} jump ingress; }}"
     ));
     if let Some(isolation) = &place.isolation {
         line(format_args!("{}", isolation.chain(place)));

@@ -130,7 +130,7 @@ pub struct Endpoint {
     pub ip: IpAddr,
     /// The endpoint's hostname under a headless Service's name.
     pub hostname: Option<String>,
-    /// The name of the endpoint's pod, if the Service is headless.
+    /// The name of the endpoint's pod.
     pub pod_name: Option<Box<str>>,
     /// Whether the endpoint is on this node.
     pub is_local: bool,
@@ -148,7 +148,9 @@ pub struct Endpoint {
 }
 
 /// The application protocol of a port, as far as it matters to a proxy (KEP-3726).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub enum AppProtocol {
     /// HTTP/1.1, or an unknown protocol.
     #[default]

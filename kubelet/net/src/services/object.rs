@@ -110,7 +110,7 @@ pub(super) fn slice(object: &discovery::EndpointSlice, node: &str) -> Option<Sli
         Some(Endpoint {
             ip: endpoint.addresses.first()?.parse().ok()?,
             hostname: endpoint.hostname.clone(),
-            pod_name: if is_headless { pod_name.map(Into::into) } else { None },
+            pod_name: pod_name.map(Into::into),
             is_local,
             local_pod: if is_local { pod.map(Into::into) } else { None },
             ready,

@@ -3,8 +3,7 @@
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client};
-use rkube_api::tls_secret;
-use rkube_ingress::{Certificate, Certificates, Credentials, Table};
+use rkube_ingress::{Certificate, Keys, Table};
 use rkube_net::services::Name;
 use rkube_process::Tasks;
 use rkube_runtime::ListWatch;
@@ -32,12 +31,12 @@ pub struct Secrets {
 
 struct Watched {
     is_read: bool,
-    /// Whether the Secret has the type that Gateways require. Ingresses accept any type.
-    is_typed: bool,
     /// Whether the Secret must contain a certificate.
     is_for_tls: bool,
-    certificate: Option<Certificate>,
-    credentials: Option<Arc<Credentials>>,
+    /// The last valid certificate with its key, without the Secret's other data.
+    certificate: Option<Arc<Secret>>,
+    /// The Secret without its metadata.
+    content: Option<Arc<Secret>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -71,14 +70,8 @@ impl Secrets {
             let secret = name.clone();
             let watch = move || watch(client.clone(), secret.clone(), update_tx.clone());
             let _task = self.tasks.spawn("ingress-certificate", watch);
-            let watched = Watched {
-                is_read: false,
-                is_typed: false,
-                is_for_tls,
-                certificate: None,
-                credentials: None,
-                _task,
-            };
+            let watched =
+                Watched { is_read: false, is_for_tls, certificate: None, content: None, _task };
             self.watched.insert(name.clone(), watched);
         }
     }
@@ -88,13 +81,13 @@ impl Secrets {
         let Some((name, secret)) = self.updates.recv().await else { return };
         let Some(watched) = self.watched.get_mut(&name) else { return };
         watched.is_read = true;
-        watched.is_typed =
-            secret.as_ref().and_then(|s| s.type_.as_deref()) == Some(tls_secret::TYPE);
         self.changes += 1;
-        watched.credentials = secret.as_ref().map(Credentials::new).map(Arc::new);
-        match secret.as_ref().map(Certificate::new) {
+        let secret =
+            secret.map(|Secret { data, type_, .. }| Secret { data, type_, ..Secret::default() });
+        watched.content = secret.map(Arc::new);
+        match watched.content.as_deref().map(certificate_of) {
             None => watched.certificate = None,
-            Some(Ok(certificate)) => watched.certificate = Some(certificate),
+            Some(Ok(certificate)) => watched.certificate = Some(Arc::new(certificate)),
             Some(Err(_)) if !watched.is_for_tls => {}
             // Keep the previous certificate, which is better than none.
             Some(Err(why)) => {
@@ -102,7 +95,7 @@ impl Secrets {
                 tracing::warn!(
                     namespace,
                     name,
-                    why,
+                    %why,
                     "failed to load the certificate from a TLS Secret"
                 );
             }
@@ -114,23 +107,25 @@ impl Secrets {
         self.watched.values().all(|watched| watched.is_read)
     }
 
-    /// The available certificates of a table's hosts and listeners.
-    pub fn of(&self, table: &Table) -> Certificates {
-        let of_host = |(host, secret): (&String, &Name)| {
-            Some((host.clone(), self.watched.get(secret)?.certificate.clone()?))
-        };
-        let of_listener = |secret: &Name| {
-            let watched = self.watched.get(secret).filter(|watched| watched.is_typed)?;
-            Some((secret.clone(), watched.certificate.clone()?))
-        };
-        let for_access =
-            |secret: &Name| Some((secret.clone(), self.watched.get(secret)?.credentials.clone()?));
-        Certificates {
-            credentials: table.auth_secrets.iter().filter_map(for_access).collect(),
-            hosts: table.certificates.iter().filter_map(of_host).collect(),
-            secrets: table.listener_certificates.iter().filter_map(of_listener).collect(),
+    /// What the proxy needs for a table.
+    pub fn keys(&self, table: &Table) -> Keys {
+        let for_tls = self.watched.iter().filter(|(_, watched)| watched.is_for_tls);
+        let certificate =
+            |(name, watched): (&Name, &Watched)| Some((name.clone(), watched.certificate.clone()?));
+        let credentials =
+            |name: &Name| Some((name.clone(), self.watched.get(name)?.content.clone()?));
+        Keys {
+            certificates: for_tls.filter_map(certificate).collect(),
+            credentials: table.auth_secrets.iter().filter_map(credentials).collect(),
         }
     }
+}
+
+fn certificate_of(secret: &Secret) -> anyhow::Result<Secret> {
+    Certificate::new(secret).map_err(anyhow::Error::msg)?;
+    let mut reduced = secret.clone();
+    reduced.data.get_or_insert_default().retain(|key, _| key == "tls.crt" || key == "tls.key");
+    Ok(reduced)
 }
 
 async fn watch(client: Client, (namespace, name): Name, sender: mpsc::Sender<Update>) {

@@ -5,7 +5,13 @@
 //! endpoints come from the node's existing watches.
 
 mod certificates;
+mod client;
+mod failures;
+mod process;
 mod runner;
+
+pub use client::RunningProxy;
+pub use process::{LOG_FLAGS, PROXY_COMMAND, kill_proxies};
 
 use certificates::Secrets;
 use clap::Args;
@@ -15,30 +21,34 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kube::{Api, Client, ResourceExt};
 use parking_lot::RwLock;
+use process::Supervisor;
 use rkube_api::extensions::acme;
 use rkube_api::extensions::balancer::{SETTINGS, Settings};
 use rkube_api::family::Dual;
 use rkube_api::gateway::{Kind, Objects};
 use rkube_api::ingress::nginx::range;
 use rkube_api::ingress::{Classes, name_of};
-use rkube_ingress::{Handover, Metrics, RouteTester, Socket, Table};
+use rkube_ingress::{Routes, Socket};
 use rkube_net::services::{LocalProxy, Name, NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
-use runner::{ClusterView, ProxyRunner};
+use runner::{ClusterView, ProxyRunner, Served};
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 /// How long the proxy's start waits for certificates, so that a restarted node does not serve the wrong ones.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before binding a port again that another process is using.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The delay before a proxy that has exited is restarted. New connections wait meanwhile.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
 
 /// The flags of the node's Ingress proxy.
 #[derive(Clone, Debug, Args)]
@@ -66,6 +76,18 @@ pub struct IngressArgs {
     pub ingress_proxy_protocol: bool,
 }
 
+impl IngressArgs {
+    fn settings(&self) -> rkube_ingress::Settings {
+        rkube_ingress::Settings {
+            http_port: self.ingress_http_port,
+            https_port: self.ingress_https_port,
+            access_log: self.ingress_access_log,
+            trusted_proxies: self.ingress_trusted_proxies.clone(),
+            proxy_protocol: self.ingress_proxy_protocol,
+        }
+    }
+}
+
 /// The Service state that the node shares with the Ingress proxy.
 pub struct Known<'a> {
     /// All Services, with their endpoints.
@@ -76,9 +98,9 @@ pub struct Known<'a> {
     pub updates: watch::Receiver<()>,
     /// Receives the virtual IP of the Ingresses.
     pub address: &'a watch::Sender<Option<Dual<IpAddr>>>,
-    /// Receives a tester while the proxy runs.
-    pub route_tester: &'a watch::Sender<Option<RouteTester>>,
-    pub handover: &'a Handover,
+    /// Receives the proxy while it runs.
+    pub proxy: &'a watch::Sender<Option<RunningProxy>>,
+    pub agent_dir: &'a Path,
 }
 
 /// Serves Ingresses and Gateways for as long as it is polled. `node` is this node's name.
@@ -91,31 +113,29 @@ pub async fn follow(
 ) -> Infallible {
     let ingresses = ListWatch::new(Api::all(client.clone()));
     let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
-    let metrics = Metrics::default();
     let mut wanted = Wanted::default();
-    // Until the proxy takes these ports over, their holder must not count as a conflict with a load balancer.
-    known.services.write().local_proxy.shared_ports = known.handover.held_ports();
+    let mut supervisor = Supervisor::adopt(known.agent_dir, args.settings()).await;
+    // Until the routes are known, these ports must not count as a conflict with a load balancer.
+    known.services.write().local_proxy.shared_ports = supervisor.ports();
+    let scraped = supervisor.client.clone();
+    tasks.add_metrics("ingress", move |registry| {
+        if let Some(metrics) = scraped.metrics() {
+            registry.register_collector(Box::new(metrics));
+        }
+    });
     loop {
         // Classes and settings are not watched while there is nothing to serve.
         wanted.classes = None;
         wanted.address = None;
         wanted.acme_hosts = None;
         while wanted.is_empty() {
-            if wanted.are_listed {
+            if wanted.are_listed && wanted.gateways.is_some() {
+                supervisor.stop().await;
                 known.services.write().local_proxy = LocalProxy::default();
             }
             watches.next(&mut wanted).await;
         }
-        let shown = metrics.clone();
-        tasks.add_metrics("ingress", move |registry| shown.register(registry));
-        let runner = ProxyRunner::new(
-            args,
-            client.clone(),
-            node,
-            metrics.clone(),
-            tasks,
-            known.handover.clone(),
-        );
+        let runner = ProxyRunner::new(args.settings(), client.clone(), node, &mut supervisor);
         serve(&client, &mut watches, &mut wanted, &mut known, runner, tasks).await;
     }
 }
@@ -141,7 +161,7 @@ async fn serve(
     watches: &mut Watches,
     wanted: &mut Wanted,
     known: &mut Known<'_>,
-    mut runner: ProxyRunner,
+    mut runner: ProxyRunner<'_>,
     tasks: &Tasks,
 ) {
     let mut classes = ListWatch::new(Api::<IngressClass>::all(client.clone()));
@@ -152,8 +172,12 @@ async fn serve(
     let mut secrets = Secrets::new(client.clone(), tasks.clone());
     let begun = Instant::now();
     let mut retry_delay = CERTIFICATE_TIMEOUT;
+    let mut checks = tokio::time::interval(failures::CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !wanted.is_empty() {
         tokio::select! {
+            () = runner.supervisor.until_exit() => {}
+            _ = checks.tick() => runner.check().await,
             () = watches.next(wanted) => {}
             event = classes.next() => wanted.take_class(event),
             event = settings.next() => wanted.take_settings(event),
@@ -163,12 +187,15 @@ async fn serve(
             _ = known.updates.changed() => {}
             () = tokio::time::sleep(retry_delay) => {}
         }
+        if runner.is_open() && !runner.supervisor.is_running() {
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
         // Batch the events that have arrived meanwhile.
         while watches.next(wanted).now_or_never().is_some() {}
         wanted.take_here(&known.here.borrow_and_update());
         wanted.take_balancers(runner.balancers(&known.services.read(), &known.here.borrow()));
-        let Some(table) = wanted.table() else { continue };
-        secrets.follow(&table);
+        let Some(served) = wanted.served() else { continue };
+        secrets.follow(&served.table);
         let is_read = secrets.are_read()
             && wanted.are_listed
             && wanted.gateways.is_some()
@@ -178,20 +205,21 @@ async fn serve(
         if waits && !runner.is_open() {
             continue;
         }
-        let (is_ok, local_proxy) = {
+        let (step, local_proxy) = {
             let services = known.services.read();
             let here = known.here.borrow();
             let around =
                 ClusterView { ingresses: &wanted.ingresses, services: &services, here: &here };
-            (runner.serve(&table, &secrets, &around), runner.local_proxy(&table, &around))
+            (runner.prepare(&served, &secrets, &around), runner.local_proxy(&served.table, &around))
         };
         known.services.write().local_proxy = local_proxy;
-        known.route_tester.send_replace(runner.tester());
+        let is_ok = runner.apply(step).await;
+        known.proxy.send_replace(runner.running());
         let served_address = if runner.is_open() { wanted.address } else { None };
         publish_address(known.address, served_address);
         retry_delay = if runner.publish().await && is_ok { Duration::MAX } else { RETRY_DELAY };
     }
-    known.route_tester.send_replace(None);
+    known.proxy.send_replace(None);
     publish_address(known.address, None);
 }
 
@@ -202,7 +230,7 @@ fn publish_address(at: &watch::Sender<Option<Dual<IpAddr>>>, address: Option<Dua
 /// The objects to serve.
 #[derive(Default)]
 struct Wanted {
-    ingresses: BTreeMap<Name, Ingress>,
+    ingresses: BTreeMap<Name, Arc<Ingress>>,
     are_listed: bool,
     /// The Gateway API objects; `None` before the initial list.
     gateways: Option<Objects>,
@@ -216,8 +244,8 @@ struct Wanted {
     acme_hosts: Option<HashMap<String, acme::Host>>,
     /// The load balancers that get the hosts which no rule names.
     balancers: BTreeMap<Socket, Name>,
-    /// The cached routing table, cleared on each change.
-    table: Option<Arc<Table>>,
+    /// A cache, which is cleared on each change.
+    served: Option<Arc<Served>>,
 }
 
 impl Wanted {
@@ -228,21 +256,21 @@ impl Wanted {
 
     fn take_gateways(&mut self, objects: Objects) {
         if !self.gateways.as_ref().is_some_and(|known| known.has_same_specs(&objects)) {
-            self.table = None;
+            self.served = None;
         }
         self.gateways = Some(objects);
     }
 
     fn take(&mut self, event: Event<Ingress>) {
-        self.table = None;
+        self.served = None;
         match event {
             Event::Listed { items, skipped, .. } => {
                 self.ingresses.retain(|(namespace, name), _| skipped.contains(namespace, name));
-                self.ingresses.extend(items.into_iter().map(|i| (name_of(&i), i)));
+                self.ingresses.extend(items.into_iter().map(|i| (name_of(&i), Arc::new(i))));
                 self.are_listed = true;
             }
             Event::Applied(ingress) => {
-                self.ingresses.insert(name_of(&ingress), ingress);
+                self.ingresses.insert(name_of(&ingress), Arc::new(ingress));
             }
             Event::Deleted(ingress) => {
                 self.ingresses.remove(&name_of(&ingress));
@@ -253,7 +281,7 @@ impl Wanted {
     }
 
     fn take_class(&mut self, event: Event<IngressClass>) {
-        self.table = None;
+        self.served = None;
         match event {
             Event::Listed { items, skipped, .. } => {
                 let classes = self.classes.get_or_insert_default();
@@ -285,43 +313,43 @@ impl Wanted {
             (acme::host_of_key(&key), serde_json::from_str(&text).unwrap_or_default())
         });
         self.acme_hosts = Some(hosts.collect());
-        self.table = None;
+        self.served = None;
     }
 
     fn take_balancers(&mut self, balancers: BTreeMap<Socket, Name>) {
         if self.balancers != balancers {
             self.balancers = balancers;
-            self.table = None;
+            self.served = None;
         }
     }
 
     fn take_here(&mut self, here: &NodeInfo) {
         let is_entrance = (!here.name.is_empty()).then_some(!here.is_excluded);
         if std::mem::replace(&mut self.accepts_external_traffic, is_entrance) != is_entrance {
-            self.table = None;
+            self.served = None;
         }
     }
 
-    /// The routing table; `None` until all its inputs are known.
-    fn table(&mut self) -> Option<Arc<Table>> {
+    /// `None` until all inputs are known.
+    fn served(&mut self) -> Option<Arc<Served>> {
         let classes = self.classes.as_ref()?;
         let is_entrance = self.accepts_external_traffic?;
-        let ours = |ingress: &&Ingress| is_entrance && classes.serve(ingress);
-        let make = || {
-            let mut table = Table::new(self.ingresses.values().filter(ours));
-            // Without a rule for a certain host, the proxy would pass everything on.
-            if table.has_hosts() {
-                for (socket, service) in &self.balancers {
-                    table.add_fallback(*socket, service.clone());
-                }
+        let is_ours = |ingress: &&Arc<Ingress>| is_entrance && classes.serve(ingress);
+        let collect = || {
+            let mut routes = Routes {
+                ingresses: self.ingresses.values().filter(is_ours).cloned().collect(),
+                balancers: self.balancers.clone().into_iter().collect(),
+                acme_hosts: self.acme_hosts.clone().unwrap_or_default(),
+                ..Routes::default()
+            };
+            if is_entrance && let Some(objects) = &self.gateways {
+                routes.gateways =
+                    objects.kinds.values().flat_map(BTreeMap::values).cloned().collect();
+                routes.namespaces.clone_from(&objects.namespaces);
             }
-            table.acme_hosts = self.acme_hosts.clone().unwrap_or_default();
-            Arc::new(match &self.gateways {
-                Some(objects) if is_entrance => table.with_gateways(objects),
-                _ => table,
-            })
+            Arc::new(Served { table: routes.table(), routes: Arc::new(routes) })
         };
-        Some(self.table.get_or_insert_with(make).clone())
+        Some(self.served.get_or_insert_with(collect).clone())
     }
 }
 
@@ -345,7 +373,7 @@ mod tests {
     }
 
     fn served(wanted: &mut Wanted) -> Option<Vec<String>> {
-        wanted.table().map(|table| table.ingresses.iter().map(|(_, name)| name.clone()).collect())
+        Some(wanted.served()?.table.ingresses.iter().map(|(_, name)| name.clone()).collect())
     }
 
     #[test]

@@ -1,24 +1,27 @@
 //! Runs this node's Ingress proxy while it has something to serve. Port conflicts are reported as events on the
 //! affected Ingresses and Gateways.
 
-use super::IngressArgs;
 use super::certificates::Secrets;
+use super::client::RunningProxy;
+use super::failures::{Change, Failures};
+use super::process::Supervisor;
 use crate::annotate::Annotation;
 use k8s_openapi::api::networking::v1::Ingress;
 use kube::Client;
 use rkube_api::extensions::acme;
 use rkube_api::gateway::Object;
-use rkube_api::ingress::CLOSED_PORTS;
-
-use rkube_ingress::{Handover, Metrics, Proxy, RouteTester, Settings, Socket, Table, Upstream};
+use rkube_api::ingress::{CLOSED_PORTS, name_of};
+use rkube_ingress::control::Update;
+use rkube_ingress::{Routes, Settings, Socket, Table, Upstream};
 use rkube_net::services::node_ports::balancer_of;
 use rkube_net::services::{LocalProxy, Name, NodeInfo, Services};
-use rkube_process::Tasks;
 use rkube_runtime::event::reference;
 use rkube_runtime::{EventType, Recorder};
+use rkube_wire::requests::{FAILING_REASON, RECOVERED_REASON, site_name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Error;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// How many objects of each kind get an event about a port that cannot be opened. The limit is low because every node
 /// emits them.
@@ -30,7 +33,7 @@ const HTTPS_PORT: u16 = 443;
 /// The cluster state that decides who owns a port and which objects get events.
 pub struct ClusterView<'a> {
     /// All Ingresses of the cluster.
-    pub ingresses: &'a BTreeMap<Name, Ingress>,
+    pub ingresses: &'a BTreeMap<Name, Arc<Ingress>>,
     pub services: &'a Services,
     pub here: &'a NodeInfo,
 }
@@ -59,71 +62,70 @@ impl ClusterView<'_> {
     }
 }
 
-/// Owns the node's Ingress proxy and its ports.
-pub struct ProxyRunner {
-    settings: Settings,
-    node: String,
-    metrics: Metrics,
-    tasks: Tasks,
-    handover: Handover,
-    recorder: Recorder,
-    proxy: Option<Proxy>,
-    /// The proxy's current configuration, with the Secrets' change counter.
-    applied: Option<(Arc<Table>, Vec<Upstream>, u64)>,
-    /// The ports that cannot be opened, with the UIDs of the objects that got an event.
-    notified: BTreeSet<(Socket, Option<String>)>,
-    /// The value of [`CLOSED_PORTS`].
-    closed: String,
-    annotation: Annotation,
+/// The objects that the node serves, and their routing table.
+pub struct Served {
+    pub routes: Arc<Routes>,
+    pub table: Table,
 }
 
-impl ProxyRunner {
+/// What [`ProxyRunner::prepare`] has decided.
+pub enum Step {
+    Stop,
+    /// Run the proxy, with this change of its configuration.
+    Run(Option<Update>),
+}
+
+/// Configures the node's Ingress proxy and its ports.
+pub struct ProxyRunner<'a> {
+    settings: Settings,
+    node: String,
+    recorder: Recorder,
+    pub supervisor: &'a mut Supervisor,
+    /// The proxy's current configuration, with the Secrets' change counter.
+    applied: Option<(Arc<Served>, Vec<Upstream>, u64)>,
+    /// The ports that cannot be opened, with the UIDs of the objects that got an event.
+    notified: BTreeSet<(Socket, Option<String>)>,
+    /// The ports that cannot be opened, with the reason.
+    closed: Vec<(Socket, String)>,
+    annotation: Annotation,
+    failures: Failures,
+}
+
+impl<'a> ProxyRunner<'a> {
     pub fn new(
-        args: &IngressArgs,
+        settings: Settings,
         client: Client,
         node: &str,
-        metrics: Metrics,
-        tasks: &Tasks,
-        handover: Handover,
+        supervisor: &'a mut Supervisor,
     ) -> Self {
-        let settings = Settings {
-            http_port: args.ingress_http_port,
-            https_port: args.ingress_https_port,
-            access_log: args.ingress_access_log,
-            trusted_proxies: args.ingress_trusted_proxies.clone(),
-            proxy_protocol: args.ingress_proxy_protocol,
-        };
-        let closed = String::new();
-        let annotation = Annotation::new(client.clone(), node, CLOSED_PORTS);
-        let recorder = Recorder::alone(client, "ingress", node);
-        let node = node.to_owned();
-        let tasks = tasks.clone();
-        let proxy = None;
-        let applied = None;
-        let notified = BTreeSet::new();
         ProxyRunner {
             settings,
-            node,
-            metrics,
-            tasks,
-            handover,
-            recorder,
-            proxy,
-            applied,
-            notified,
-            closed,
-            annotation,
+            node: node.to_owned(),
+            recorder: Recorder::alone(client.clone(), "ingress", node),
+            supervisor,
+            applied: None,
+            notified: BTreeSet::new(),
+            closed: Vec::new(),
+            annotation: Annotation::new(client, node, CLOSED_PORTS),
+            failures: Failures::default(),
         }
     }
 
-    /// Whether the proxy is running.
+    /// Whether this agent has configured a proxy.
     pub fn is_open(&self) -> bool {
-        self.proxy.is_some()
+        self.applied.is_some()
     }
 
-    /// A tester for the proxy, if it is running.
-    pub fn tester(&self) -> Option<RouteTester> {
-        self.proxy.as_ref().map(Proxy::tester)
+    pub fn running(&self) -> Option<RunningProxy> {
+        self.is_open().then(|| RunningProxy {
+            client: self.supervisor.client.clone(),
+            open_ports: self.supervisor.ports().into_iter().collect(),
+            closed_ports: self.closed_for_ingresses().cloned().collect(),
+        })
+    }
+
+    fn closed_for_ingresses(&self) -> impl Iterator<Item = &(Socket, String)> {
+        self.closed.iter().filter(|(socket, _)| self.settings.sockets().contains(socket))
     }
 
     /// The load balancers that can share the sockets of Ingresses.
@@ -135,14 +137,13 @@ impl ProxyRunner {
         self.settings.sockets().into_iter().filter_map(sharing).collect()
     }
 
-    /// What the rest of the node must know about the proxy, after [`ProxyRunner::serve`].
+    /// What the rest of the node must know about the proxy, after [`ProxyRunner::prepare`].
     pub fn local_proxy(&self, table: &Table, around: &ClusterView) -> LocalProxy {
-        let Some(proxy) = &self.proxy else { return LocalProxy::default() };
-        if !table.has_hosts() {
+        if !self.is_open() || !table.has_hosts() {
             return LocalProxy::default();
         }
         let mut sockets = self.settings.sockets();
-        sockets.retain(|socket| proxy.is_open(*socket));
+        sockets.retain(|socket| self.supervisor.is_open(*socket));
         let mut local = LocalProxy {
             shared_ports: sockets.iter().map(|socket| socket.port).collect(),
             ..LocalProxy::default()
@@ -162,69 +163,119 @@ impl ProxyRunner {
         local
     }
 
-    /// Serves this table, or stops the proxy if the table is empty. Returns false if a retry is needed.
-    pub fn serve(&mut self, table: &Arc<Table>, secrets: &Secrets, around: &ClusterView) -> bool {
+    /// Binds the ports for these objects, and decides what the proxy must be sent.
+    pub fn prepare(
+        &mut self,
+        served: &Arc<Served>,
+        secrets: &Secrets,
+        around: &ClusterView,
+    ) -> Step {
+        let table = &served.table;
         let has_ingresses = !table.ingresses.is_empty() && !self.settings.sockets().is_empty();
-        self.closed = if self.settings.sockets().is_empty() { "http,https" } else { "" }.into();
         if !has_ingresses && table.listeners.is_empty() {
-            self.proxy = None;
             self.applied = None;
             self.notified.clear();
-            return true;
+            self.closed.clear();
+            return Step::Stop;
         }
-        let mut proxy = match self.proxy.take().map_or_else(|| self.start(), Ok) {
-            Ok(proxy) => proxy,
-            Err(error) => {
-                tracing::error!(%error, "failed to start the Ingress proxy, will retry");
-                return false;
-            }
-        };
-        let upstreams = table.backends.iter().map(|backend| Upstream {
+        self.bind(table, around);
+        let upstreams = Vec::from_iter(table.backends.iter().map(|backend| Upstream {
             sources: around.here.proxy_sources.clone(),
             ..Upstream::new(around.services, backend)
-        });
-        let next = (table.clone(), upstreams.collect::<Vec<_>>(), secrets.changes);
-        let is_shown = self.applied.as_ref().is_some_and(|(old, upstreams, changes)| {
-            Arc::ptr_eq(old, table) && (upstreams, *changes) == (&next.1, next.2)
-        });
-        if !is_shown {
-            proxy.update(table.clone(), next.1.clone(), secrets.of(table));
-            self.applied = Some(next);
+        }));
+        let applied = self.applied.replace((served.clone(), upstreams.clone(), secrets.changes));
+        // A new process has nothing yet.
+        let applied = if self.supervisor.is_running() { applied } else { None };
+        let applied = applied.filter(|(old, ..)| Arc::ptr_eq(old, served));
+        let has_keys = applied.as_ref().is_some_and(|(.., changes)| *changes == secrets.changes);
+        if has_keys && applied.as_ref().is_some_and(|(_, old, _)| *old == upstreams) {
+            return Step::Run(None);
         }
+        Step::Run(Some(Update {
+            routes: applied.is_none().then(|| served.routes.clone()),
+            keys: (!has_keys).then(|| secrets.keys(table)),
+            upstreams: table.backends.iter().cloned().zip(upstreams).collect(),
+        }))
+    }
+
+    fn bind(&mut self, table: &Table, around: &ClusterView) {
         // The table may not know a load balancer yet. A port that closed for it would send it the requests for all hosts.
         let balancers = self.balancers(around.services, around.here);
-        let errors = proxy.open(|at| {
+        let wanted = table.sockets(&self.settings.sockets());
+        let users =
+            BTreeMap::from_iter(wanted.iter().map(|at| (*at, self.users(*at, table, around))));
+        let errors = self.supervisor.bind(wanted, |at| {
             if table.has_hosts() && balancers.contains_key(&at) {
                 Ok(())
             } else {
-                around.may_open(&self.users(at, table, around), at.port)
+                around.may_open(&users[&at], at.port)
             }
         });
-        self.proxy = Some(proxy);
         self.notified.retain(|(socket, _)| errors.iter().any(|(closed, _)| closed == socket));
         for (socket, error) in &errors {
-            self.report_closed_port(*socket, error, &self.users(*socket, table, around));
+            self.report_closed_port(*socket, error, &users[socket]);
         }
-        let closed = errors.iter().filter(|(socket, _)| self.settings.sockets().contains(socket));
-        let closed = closed.map(|(socket, _)| if socket.is_secure { "https" } else { "http" });
-        self.closed += &Vec::from_iter(closed).join(",");
-        errors.is_empty()
+        self.closed = errors.iter().map(|(socket, error)| (*socket, error.to_string())).collect();
+    }
+
+    /// Executes a step. Returns false if a retry is needed.
+    pub async fn apply(&mut self, step: Step) -> bool {
+        let Step::Run(update) = step else {
+            self.supervisor.stop().await;
+            return true;
+        };
+        if let Err(error) = self.supervisor.apply(update).await {
+            let error = format!("{error:#}");
+            tracing::error!(error, "failed to configure the Ingress proxy, will retry");
+            return false;
+        }
+        self.closed.is_empty()
     }
 
     /// Records the closed ports on the Node, so that Ingresses do not list its address. Returns false if that fails.
     pub async fn publish(&mut self) -> bool {
-        self.annotation.set(&self.closed).await
+        let scheme =
+            |(socket, _): &(Socket, String)| if socket.is_secure { "https" } else { "http" };
+        let mut closed = Vec::from_iter(self.closed_for_ingresses().map(scheme));
+        if self.settings.sockets().is_empty() {
+            closed = vec!["http", "https"];
+        }
+        self.annotation.set(&closed.join(",")).await
     }
 
-    fn start(&self) -> std::io::Result<Proxy> {
-        Proxy::new(&self.settings, self.metrics.clone(), self.tasks.clone(), self.handover.clone())
+    /// Checks the proxy's health, and emits events about the sites whose requests keep failing.
+    pub async fn check(&mut self) {
+        let Some(counts) = self.supervisor.check().await else { return };
+        let Some((served, ..)) = &self.applied else { return };
+        let Routes { ingresses, gateways, .. } = &*served.routes;
+        for (site, change) in self.failures.observe(&counts, Instant::now()) {
+            let ingress = ingresses.iter().find(|ingress| name_of(ingress) == site);
+            let is_site = |route: &&Arc<Object>| {
+                let (namespace, name) = route.name();
+                namespace == site.0 && site_name(route.kind.name(), &name).as_ref() == Some(&site.1)
+            };
+            let of_route = || gateways.iter().find(is_site).map(|route| route.reference());
+            let Some(object) = ingress.map(|ingress| reference(&**ingress)).or_else(of_route)
+            else {
+                continue;
+            };
+            let (kind, reason, state) = match change {
+                Change::Failing => (EventType::Warning, FAILING_REASON, "keep failing"),
+                Change::Recovered => (EventType::Normal, RECOVERED_REASON, "succeed again"),
+            };
+            let message = format!("requests through node {} {state}", self.node);
+            self.recorder.event_about(object, kind, reason, &message);
+        }
     }
 
-    fn users<'a>(&self, socket: Socket, table: &'a Table, around: &ClusterView<'a>) -> Users<'a> {
+    fn users<'t>(&self, socket: Socket, table: &'t Table, around: &ClusterView<'t>) -> Users<'t> {
         let names =
             if self.settings.sockets().contains(&socket) { &table.ingresses[..] } else { &[] };
         Users {
-            ingresses: names.iter().filter_map(|name| around.ingresses.get(name)).collect(),
+            ingresses: names
+                .iter()
+                .filter_map(|name| around.ingresses.get(name).map(Arc::as_ref))
+                .collect(),
             gateways: table.listeners.get(&socket).map_or(&[], |listeners| &listeners.gateways),
         }
     }

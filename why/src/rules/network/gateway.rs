@@ -111,6 +111,7 @@ pub fn diagnose_route<'a>(cluster: &Cluster<'a>, route: &'a Value) -> Diagnosis 
     let mut conditions = Vec::from_iter(statuses.iter().flat_map(failing));
     conditions.retain(|condition| !(names_backend && condition["reason"] == "BackendNotFound"));
     diagnosis.findings.extend(conditions.into_iter().map(|c| rejected(route, "it", c)));
+    diagnosis.findings.extend(super::requests::failing(cluster, route));
     diagnosis
 }
 

@@ -3,7 +3,7 @@
 use super::backend::backends;
 use super::balancer::addresses;
 use super::proxy::is_served_by_nodes;
-use super::{certificates, ingress_secrets, service};
+use super::{certificates, ingress_secrets, requests, service};
 use crate::cluster::Cluster;
 use crate::nearest::nearest;
 use crate::object::{joined, last_seen, shown};
@@ -19,6 +19,7 @@ use rkube_api::ingress::{
 };
 use rkube_api::kinds;
 use rkube_api::object::{list, name, namespace, number, text};
+use rkube_wire::requests::FAILING_REASON;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -54,6 +55,7 @@ pub(super) fn own_faults<'a>(cluster: &Cluster<'a>, object: &'a Value) -> Diagno
         class(cluster, object, &ingress, &mut diagnosis);
     }
     diagnosis.findings.extend(warnings(cluster, object));
+    diagnosis.findings.extend(requests::failing(cluster, object));
     diagnosis.in_progress |= addresses.is_empty() && diagnosis.findings.is_empty();
     diagnosis
 }
@@ -213,7 +215,7 @@ fn has_closed_port(cluster: &Cluster<'_>) -> bool {
 fn warnings(cluster: &Cluster<'_>, object: &Value) -> Vec<Finding> {
     // The event outlasts the fault, but the node's annotation does not.
     let is_current = |event: &&Value| match text(&event["reason"]) {
-        BLOCKED_REASON | IGNORED_REASON | acme::FAILED_REASON => false,
+        BLOCKED_REASON | IGNORED_REASON | acme::FAILED_REASON | FAILING_REASON => false,
         reason => {
             addresses(object).is_empty() || (reason == "PortClosed" && has_closed_port(cluster))
         }

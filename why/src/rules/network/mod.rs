@@ -11,6 +11,7 @@ mod ingress_secrets;
 pub mod policy;
 mod ports;
 mod proxy;
+mod requests;
 pub mod selection;
 pub mod service;
 mod traffic;

@@ -1,5 +1,6 @@
 //! Tests of the rules for Services, Ingresses, routes and NetworkPolicies. tests/e2e/tools/why.yaml has the common faults.
 
+use super::{assert_finds, event, with};
 use crate::fake::{Fake, ago};
 use crate::{Report, Severity};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -334,4 +335,24 @@ fn blocked_client_is_reported_without_the_password_in_its_variable() {
     let report = cluster([policy, client]).explain("Pod", "client");
     assert_eq!(codes(&report), ["PolicyBlocksClient"]);
     assert!(!report.json().contains("hunter2"));
+}
+
+#[test]
+fn failing_requests_are_reported_until_their_node_recovers() {
+    let of_node = |node: &str, reason: &str, age: i64| {
+        let event = event("Ingress", "shop", reason, &format!("requests through node {node}"));
+        let name = format!("{node}.{reason}");
+        with(
+            event,
+            json!({"metadata": {"name": name}, "source": {"host": node}, "lastTimestamp": ago(age)}),
+        )
+    };
+    let explain = |events: Vec<Value>| {
+        cluster([site("shop", 600, json!({}))].into_iter().chain(events)).explain("Ingress", "shop")
+    };
+    let failing = of_node("a", "RequestsFailing", 60);
+    let report = explain(vec![failing.clone(), of_node("b", "RequestsSucceeding", 5)]);
+    assert_finds(&report, "RequestsFailing", &["through node a", "logs ingress/shop"]);
+    assert!(explain(vec![failing, of_node("a", "RequestsSucceeding", 5)]).findings.is_empty());
+    assert!(explain(vec![of_node("a", "RequestsFailing", 500)]).findings.is_empty());
 }

@@ -128,7 +128,8 @@ impl<'a> Oracle<'a> {
         let packages = std::env::var_os(PACKAGES_VARIABLE).expect(PACKAGES_VARIABLE);
         let oracle = Oracle { engine: Engine::start(packages.as_ref()), directories };
         std::fs::write(directories.working.join("empty.tar"), [0; 1024]).unwrap();
-        oracle.docker(&["import", "--change", r#"CMD ["default"]"#, "empty.tar", "app"]).unwrap();
+        let changes = [r#"--change=CMD ["default"]"#, r#"--change=ENTRYPOINT ["init"]"#];
+        oracle.docker(&[&["import"], &changes[..], &["empty.tar", "app"]].concat()).unwrap();
         for name in ["db", "cache"] {
             oracle.docker(&["create", "--name", name, "app"]).unwrap();
         }
@@ -214,7 +215,7 @@ fn normalized(
     service.retain(|key, value| {
         let is_default =
             matches!((key.as_str(), text(value)), ("restart", "no") | ("pull_policy", "missing"));
-        !is_default && *value != json!({})
+        !is_default && !value.is_null() && *value != json!({})
     });
     Ok(json!({"service": service, "volumes": model["volumes"], "networks": model["networks"]}))
 }
@@ -281,13 +282,8 @@ impl Created {
                 *key.split('.').fold(&mut fragment.service, |parent, key| &mut parent[key]) = value;
             }
         }
-        match self.take("/Entrypoint") {
-            Value::Null => {}
-            words => {
-                fragment.service["entrypoint"] =
-                    if words == json!([""]) { json!([]) } else { words }
-            }
-        }
+        // The image has an entrypoint, so a container without one has reset it.
+        fragment.service["entrypoint"] = json!(list(&self.take("/Entrypoint")));
         fragment
     }
 
