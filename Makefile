@@ -30,7 +30,7 @@ BENCH_NEEDED := buildah:buildah chromium-headless-shell:chromium-headless-shell 
 	restic:restic btrfs:btrfs-progs jq:jq
 
 .PHONY: up simulate anywhere test-userns test-containerd-upgrade build build-quick packages images clients test test-slow test-full lint audit newest e2e soak soak-control soak-plan soak-members \
-	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker docker-engine \
+	soak-nodes soak-shop soak-volumes soak-standby soak-operator soak-operator-machines soak-compose soak-ordinary soak-tenant vm vms test-vms test-node vms-image test-s3 test-upgrade test-upstream test-buildah test-docker docker-engine \
 	conformance properties mutants cargo-mutants fuzz bench clean \
 	static package image dist-linux dist-macos dist-windows release toolchain lint-workflows \
 	test-steps test-slow-steps format-and-tools test-packages e2e-tools build-tests build-slow-tests
@@ -147,7 +147,7 @@ $(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/packag
 # The [[test]] targets of the root package.
 SUITES := $(shell sed -n '/^\[\[test]]/,/^$$/s/^name = "\(.*\)"/\1/p' Cargo.toml)
 TEST_TARGETS := test test-slow $(addprefix suite-,$(SUITES))
-OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop test-buildah test-docker test-s3 test-userns test-containerd-upgrade
+OTHER_TEST_TARGETS := properties soak-members soak-nodes soak-shop soak-tenant test-buildah test-docker test-s3 test-userns test-containerd-upgrade
 # Even an empty value is part of the hash, so the tests could not reuse the artifacts of `make build`.
 ifneq ($(LINTER),)
 $(TEST_TARGETS) $(OTHER_TEST_TARGETS): export RUSTC_WORKSPACE_WRAPPER = $(LINTER)
@@ -464,6 +464,10 @@ soak-compose:
 ## Deploy, drain, reboot, load and restart three machines ROUNDS times (default 12), and expect no notification
 soak-ordinary:
 	RKUBE_ORDINARY_ROUNDS=$(or $(ROUNDS),12) $(MAKE) e2e TEST=ordinary_events_cause_no_false_alarm
+
+## Let one tenant misbehave in each way whose description contains WAY, and expect no harm to a bystander
+soak-tenant: packages images
+	RKUBE_MISBEHAVIOR='$(WAY)' cargo test $(PROFILE) --test e2e -- --ignored a_tenant_harms_no_bystander
 
 ## Reintroduce historical bugs one at a time and check that the simulator detects them. See tests/mutants
 mutants:

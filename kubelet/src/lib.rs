@@ -148,6 +148,8 @@ async fn run_node(
     let _day = tasks.spawn("usage", move || day.clone().run(sampled.clone()));
     let _almost_full =
         tasks.spawn("full-volumes", move || usage::almost_full::run(measured.clone()));
+    let tested = context.clone();
+    let _health = tasks.spawn("failed-volumes", move || storage::health::run(tested.clone()));
     let observed = context.clone();
     let _disks = tasks.spawn("full-disks", move || space::warning::run(observed.clone()));
     let tokens = (stop, shutdown.clone());

@@ -156,6 +156,7 @@ const SHARDS: &[Shard] = &[
             ("hosts", Standalone(hosts::STANDALONE_TESTS)),
             ("console", Standalone(console::STANDALONE_TESTS)),
             ("small_machine", Standalone(small_machine::TESTS)),
+            ("tenant", Standalone(outages::tenant::TESTS)),
             ("subnets", Standalone(subnets::TESTS)),
             ("addresses", Standalone(addresses::TESTS)),
             ("families", Standalone(families::TESTS)),

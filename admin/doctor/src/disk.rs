@@ -95,8 +95,8 @@ mod tests {
             let setup = Setup::new(nodes, Path::new("/d"), Vec::new());
             judge_space(&setup, free_gib << 30, 100 << 30).severity
         };
-        assert_eq!([severity(UP, 15), severity(UP, 14)], [Severity::Ok, Severity::Warning]);
-        let simulated = [14, 0].map(|free| severity(Nodes::Simulated, free));
+        assert_eq!([severity(UP, 4), severity(UP, 3)], [Severity::Ok, Severity::Warning]);
+        let simulated = [3, 0].map(|free| severity(Nodes::Simulated, free));
         assert_eq!(simulated, [Severity::Ok, Severity::Warning]);
     }
 

@@ -25,7 +25,9 @@ pub fn check(address: SocketAddr, flag: &str, may_be_running: bool) -> Finding {
         process.as_ref().map(|process| format!("{} (process {})", process.program(), process.pid));
     let detail =
         format!("TCP {port} is in use by {}", name.as_deref().unwrap_or("another process"));
-    if may_be_running && process.is_some_and(|process| process.program().starts_with("rkube")) {
+    if may_be_running
+        && process.is_some_and(|process| matches!(process.program(), "rkube" | "rkube-proxy"))
+    {
         Finding::ok(SUBJECT, detail)
     } else {
         Finding::error(SUBJECT, detail, format!("stop that process, or {other}"))

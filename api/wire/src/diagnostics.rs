@@ -23,8 +23,10 @@ use std::net::IpAddr;
 pub const STATUS_FAILURE_REASON: &str = "StatusUpdateFailed";
 /// The reason of the event about a claim that is almost full.
 pub const ALMOST_FULL_REASON: &str = "VolumeAlmostFull";
-/// How often a node repeats that event, which is as often as the rate limit of events allows.
-pub const ALMOST_FULL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
+/// The reason of the event about a claim whose file system rejects writes, although it is not full.
+pub const VOLUME_FAILED_REASON: &str = "VolumeFailed";
+/// How often a node repeats these two events, which is as often as the rate limit of events allows.
+pub const CLAIM_WARNING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The reason of the event about a pod whose kept containers the node has stopped for a shortage, and of their waiting
 /// state until it ends.

@@ -7,22 +7,26 @@ use clap::{Arg, Command};
 pub fn shadow_global_flags(root: Command) -> Command {
     let globals: Vec<Arg> =
         root.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
-    // clap does not propagate a global flag to a command that has an argument with the same ID.
-    let shadow = |verb: Command, global: &Arg| {
-        let has_short =
-            |arg: &Arg| arg.get_short().is_some() && arg.get_short() == global.get_short();
-        if verb.get_arguments().any(has_short) {
-            verb.arg(global.clone().short(None))
-        } else if verb.get_arguments().any(|arg| arg.get_long() == global.get_long()) {
-            verb.arg(global.clone().long(format!("kubeconfig-{}", global.get_id())))
-        } else {
-            verb
-        }
-    };
     root.mut_subcommands(|command| match command.get_name() {
-        "compose" | "docker" => command.mut_subcommands(|verb| globals.iter().fold(verb, shadow)),
+        "compose" | "docker" => shadow_below(command, &globals),
         _ => command,
     })
+}
+
+fn shadow_below(command: Command, globals: &[Arg]) -> Command {
+    command.mut_subcommands(|verb| shadow_below(globals.iter().fold(verb, shadow), globals))
+}
+
+/// clap does not propagate a global flag to a command that has an argument with the same ID.
+fn shadow(verb: Command, global: &Arg) -> Command {
+    let has_short = |arg: &Arg| arg.get_short().is_some() && arg.get_short() == global.get_short();
+    if verb.get_arguments().any(has_short) {
+        verb.arg(global.clone().short(None))
+    } else if verb.get_arguments().any(|arg| arg.get_long() == global.get_long()) {
+        verb.arg(global.clone().long(format!("kubeconfig-{}", global.get_id())))
+    } else {
+        verb
+    }
 }
 
 #[cfg(test)]

@@ -78,6 +78,14 @@ struct Manager {
     at_last_release: Option<Vec<Consumer>>,
 }
 
+/// What the manager has done about a shortage.
+enum Action {
+    /// The runtime has removed something, and frees its space only after a while.
+    Reclaimed,
+    /// The pod with this UID must stop.
+    Evicted(String),
+}
+
 /// Runs the eviction manager until dropped. Evictions are sent to `orders`.
 pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
     // The thresholds were validated at startup.
@@ -102,15 +110,18 @@ pub async fn run(context: Arc<Context>, orders: mpsc::Sender<WorkerMessage>) {
             continue;
         }
         let began = Instant::now();
-        let evicted = manager.act(&evaluation).await;
+        let action = manager.act(&evaluation).await;
         let took = began.elapsed();
-        match &evicted {
-            Some(uid) => manager.wait_until_stopped(uid).await,
-            None => manager.maintain_reserve(&evaluation).await,
+        match (&action, &evaluation.starved) {
+            (Some(Action::Evicted(uid)), _) => manager.wait_until_stopped(uid).await,
+            (Some(Action::Reclaimed), Some(threshold)) => {
+                manager.wait_for_relief(threshold).await;
+            }
+            _ => manager.maintain_reserve(&evaluation).await,
         }
         // Before the first pod list there is no pod to evict.
         let is_known = manager.context.known.is_complete();
-        let has_no_candidate = evaluation.starved.is_some() && evicted.is_none() && is_known;
+        let has_no_candidate = evaluation.starved.is_some() && action.is_none() && is_known;
         let uses_reserve = manager.at_last_release.is_some();
         let delay = if evaluation.pressures.is_empty() || (has_no_candidate && !uses_reserve) {
             NORMAL_INTERVAL
@@ -245,8 +256,8 @@ impl Manager {
         signals.into_iter().filter_map(|(signal, seen)| Some((signal, seen?))).collect()
     }
 
-    /// Reclaims resources or evicts pods. Returns the UID of a pod evicted for node pressure.
-    async fn act(&mut self, evaluation: &Evaluation) -> Option<String> {
+    /// Reclaims resources or evicts pods.
+    async fn act(&mut self, evaluation: &Evaluation) -> Option<Action> {
         let short = evaluation.starved.as_ref().map(|threshold| threshold.signal);
         let is_new_signal = std::mem::replace(&mut self.reported, short) != short;
         if !self.context.known.is_complete() {
@@ -272,7 +283,7 @@ impl Manager {
                 return None;
             }
             if reclaim::reclaim(&self.context, &pods).await {
-                self.wait_for_relief(threshold).await;
+                return Some(Action::Reclaimed);
             }
             if self.is_relieved() {
                 return None;
@@ -285,7 +296,7 @@ impl Manager {
         };
         let message = rank::message(threshold, seen, &first);
         self.evict(&first.uid, threshold.signal, message, grace_seconds).await;
-        Some(first.uid)
+        Some(Action::Evicted(first.uid))
     }
 
     /// The pods that an eviction can stop.

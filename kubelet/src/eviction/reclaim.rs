@@ -37,9 +37,11 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) -> bool {
     };
     let dead = containers.iter().filter(|container| is_dead(container));
     let dead: BTreeSet<String> = dead.map(|container| container.id.clone()).collect();
+    let mut had_containers = false;
     for id in &dead {
-        if let Err(error) = context.runtime.remove_container(id).await {
-            tracing::debug!(%error, id, "failed to remove dead container");
+        match context.runtime.remove_container(id).await {
+            Ok(()) => had_containers = true,
+            Err(error) => tracing::debug!(%error, id, "failed to remove dead container"),
         }
     }
     let dirs: Vec<_> =
@@ -57,7 +59,7 @@ pub async fn reclaim(context: &Context, pods: &[Arc<Pod>]) -> bool {
         tracing::debug!(error = format!("{error:#}"), "failed to remove unused images");
         false
     });
-    had_images || !dead.is_empty()
+    had_images || had_containers
 }
 
 /// UIDs of pods in a terminal phase whose containers have all exited.

@@ -215,7 +215,7 @@ mod tests {
         };
         let disk = Disk { consumers: consumers(4), ..disk(20, 2, 900) };
         let expected = "the disk of /data is 90% full, with 2Gi free. Largest: volume shop/db (9Gi), \
-            other files, such as bind mounts (5Gi), volume shop/uploads (4Gi). \
+            other files, such as bind mounts (4.9Gi), volume shop/uploads (4Gi). \
             Growing: volume shop/uploads (by 1Gi); delete files";
         let text = message(&disk, Shortage::Space, Some(&consumers(3)));
         assert!(text.starts_with(expected), "{text}");

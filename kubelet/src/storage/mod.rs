@@ -4,6 +4,7 @@
 pub(crate) mod archive;
 pub(crate) mod csi;
 pub(crate) mod file_sync;
+pub(crate) mod health;
 pub mod local;
 pub(crate) mod pause;
 pub(crate) mod standby;

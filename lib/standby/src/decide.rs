@@ -5,8 +5,8 @@
 //!
 //! - [`decide`] returns a promotion only if no roles need a change, and if all of this holds for every volume:
 //!   - The primary has not reported, and its standby has had no contact with it for [`PROMOTION_TIMEOUT`], or for
-//!     `UNCONFIRMED_TIMEOUT` if only the leader cannot reach its machine.
-//!   - Its machine has not responded to the leader.
+//!     `UNCONFIRMED_TIMEOUT` if only the leader cannot reach its machine. Its machine has not responded to the leader.
+//!     Both are unnecessary if the primary has given up one of the volumes.
 //!   - The class fails over automatically, and the roles are armed.
 //!   - The standby is that of the other volumes, and has a copy of the present epoch that is within `maxDataLoss`.
 //! - There is no promotion if the view has an obstacle, or has a shared volume unless the primary fails the standby's probes.
@@ -216,6 +216,10 @@ impl View {
         self.volumes.iter().any(|volume| volume.is_primary_silent_for(PROMOTION_TIMEOUT))
     }
 
+    fn has_primary_given_up(&self) -> bool {
+        self.volumes.iter().any(|volume| volume.primary().is_some_and(|primary| primary.given_up))
+    }
+
     /// The standby of the first volume, to which all would be promoted.
     fn standby(&self) -> Option<&String> {
         self.volumes.first()?.roles.standby.as_ref()
@@ -248,6 +252,11 @@ impl View {
 
     fn promotion(&self) -> Option<Action> {
         let standby = self.standby()?;
+        // The seal then causes the silence that the promotion waits for.
+        if self.has_primary_given_up() {
+            let promotion = Action::Promote(standby.clone(), Duration::ZERO);
+            return self.blocker().is_none().then_some(promotion);
+        }
         let min_silence = match self.machine {
             _ if self.fails_probes => PROMOTION_TIMEOUT,
             Machine::Unreachable => UNCONFIRMED_TIMEOUT,
@@ -386,6 +395,26 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn primary_with_a_failed_file_system_is_replaced_under_the_same_conditions() {
+        let with_primary = |given_up| {
+            let mut view = View { fails_probes: false, machine: Machine::Unknown, ..failed() };
+            standby(&mut view).silence = Duration::ZERO;
+            for volume in &mut view.volumes {
+                volume.reports.insert("a".into(), Report::default());
+            }
+            let failed = Report { lost: true, given_up, ..Report::default() };
+            view.volumes[1].reports.insert("a".into(), failed);
+            view
+        };
+        assert_eq!(decide(&with_primary(true)), [Action::Promote("b".into(), Duration::ZERO)]);
+        assert_eq!(decide(&with_primary(false)), []);
+        let mut outdated = with_primary(true);
+        standby(&mut outdated).age = Duration::from_secs(301);
+        assert_eq!(decide(&outdated), []);
+        assert_eq!(assess(&outdated, &outdated.volumes[1]).0, State::Stranded);
     }
 
     #[test]

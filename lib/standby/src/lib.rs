@@ -6,7 +6,8 @@
 //! - An epoch has one primary.
 //! - When a standby is promoted automatically, a running agent on the former primary has killed the volume's pods.
 //! - Containers outlive a stopped agent. So no standby is promoted automatically while the primary's machine responds to the
-//!   leader, nor after it has responded without its agent for [`replica::PROMOTION_TIMEOUT`].
+//!   leader, nor after it has responded without its agent for [`replica::PROMOTION_TIMEOUT`]. The exception is a primary
+//!   whose agent reports that it has killed the pods, because the volume's file system has failed.
 //! - An automatic promotion loses at most the writes of the class's `maxDataLoss`, and of the time that it takes.
 //! - The failure of a standby does not stop the primary's pods, provided that a leader reaches the primary in time.
 //!

@@ -405,7 +405,9 @@ fn restart(machines: &mut Machines) {
 }
 
 fn proxy_is_confined_and_supervised(machines: &Machines) {
-    let inspect = format!("cd /proc/$({PROXY_PID}); cat status; echo variables: $(wc -c <environ)");
+    let inspect = format!(
+        "cd /proc/$({PROXY_PID}); cat status; echo variables: $(grep -zvc ^SSL_CERT_ environ)"
+    );
     let confinement = [
         "Uid:\t65533\t65533\t65533",
         "CapPrm:\t0000000000000000",

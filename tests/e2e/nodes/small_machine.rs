@@ -151,7 +151,7 @@ fn stopped_service_returns(site: &Site) {
 }
 
 fn volume_that_fills_the_disk_harms_nothing_else(site: &Site) {
-    site.shell("rkubectl docker run -d --name uploader -v uploads:/data base sleep 9999");
+    site.shell("rkubectl docker run -d --name uploader -v uploads:/data base");
     let fill = "rkubectl docker exec uploader dd if=/dev/zero of=/data/big bs=1M";
     let error = site.0.shell(fill).fails();
     assert!(error.contains("No space left on device"), "{error}");
@@ -162,7 +162,7 @@ fn volume_that_fills_the_disk_harms_nothing_else(site: &Site) {
     assert!(report.lines().any(is_listed), "{report}");
     site.shell(
         "rkubectl docker system prune --all --force
-        rkubectl docker run --rm -v uploads:/data base rm /data/big
+        rkubectl docker run --rm -v uploads:/data --entrypoint rm base /data/big
         rkubectl docker exec uploader true",
     );
 }

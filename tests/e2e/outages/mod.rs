@@ -3,3 +3,4 @@
 pub mod failover;
 pub mod failures;
 pub mod lost_nodes;
+pub mod tenant;

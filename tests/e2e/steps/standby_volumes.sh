@@ -253,7 +253,22 @@ with_full_disk() {
     is ok "$(in_ledger /usr/bin/sqlite3 -cmd '.timeout 20000' /left/db 'pragma integrity_check')"
 }
 
-is_evicted() { retry 'k get events --field-selector reason=Evicted | grep ledger'; }
+is_not_evicted() {
+    retry 'k get events --field-selector reason=NothingToEvict | grep node/'
+    is_writing left
+    is '' "$(k get events --field-selector reason=Evicted -o name)"
+}
+
+# As after an error of the disk, ext4 then rejects all writes, although its mount is not read-only.
+fail_disk() { mount -o remount,abort "$agent"; }
+
+# leaves_failed_disk NODE
+leaves_failed_disk() {
+    retry "k why node/$1 | grep 'reports DiskFailed'"
+    retry "[ \$(status left .failover.from) = $1 ]"
+    is_writing left
+    is ok "$(in_ledger /usr/bin/sqlite3 -cmd '.timeout 20000' /left/db 'pragma integrity_check')"
+}
 
 # drains_with KUBECTL FROM TO
 drains_with() {

@@ -37,6 +37,7 @@ pub const FULL_DISKS: MachinesTests = MachinesTests {
         ("a_full_disk_of_the_standby_loses_nothing", full_standby),
         ("a_full_disk_of_the_primary_loses_nothing", full_primary),
         ("a_drain_by_kubectl_loses_nothing", drain_by_kubectl),
+        ("a_failed_disk_of_the_primary_causes_a_failover", failed_disk),
         ("cleanup_empties_a_mounted_data_directory", cleanup),
     ],
 };
@@ -191,7 +192,13 @@ fn full_standby(machines: &mut Machines) {
 
 fn full_primary(machines: &mut Machines) {
     let [primary, _, _] = roles(machines, "left");
-    step(machines, primary, &format!("with_full_disk {primary} 'is_evicted'"));
+    step(machines, primary, &format!("with_full_disk {primary} is_not_evicted"));
+}
+
+fn failed_disk(machines: &mut Machines) {
+    let [primary, standby, _] = roles(machines, "left");
+    step(machines, primary, "fail_disk");
+    step(machines, standby, &format!("leaves_failed_disk {primary}"));
 }
 
 fn drain_by_kubectl(machines: &mut Machines) {

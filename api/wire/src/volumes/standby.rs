@@ -53,8 +53,10 @@ pub struct Report {
     pub silence: Duration,
     /// Whether the standby rejects the primary for the rest of this epoch.
     pub sealed: bool,
-    /// Whether the primary cannot open the data.
+    /// Whether the primary cannot open or write the data.
     pub lost: bool,
+    /// Whether the primary kills the volume's pods and starts none, because its file system has failed.
+    pub given_up: bool,
     pub copy: Option<Checkpoint>,
     /// Of `copy`.
     pub age: Duration,

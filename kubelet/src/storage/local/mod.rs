@@ -32,6 +32,7 @@ mod replace;
 mod tests;
 pub(crate) mod tools;
 mod users;
+mod write_test;
 
 use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;

@@ -68,7 +68,7 @@ pub async fn enforce(context: &Arc<Context>) -> io::Result<()> {
     let fenced = volumes_where(context, |entry| {
         // Any other role is settled only after the pods have been killed.
         let may_have_pods = entry.replica.is_primary(node) || !entry.is_settled;
-        may_have_pods && !entry.replica.may_run(node, now())
+        may_have_pods && (entry.has_given_up() || !entry.replica.may_run(node, now()))
     });
     let unexamined = volumes_where(context, |entry| entry.seen_users.is_none());
     if fenced.is_empty() && unexamined.is_empty() {
@@ -119,7 +119,9 @@ fn may_start(context: &Context, uid: &str) -> io::Result<bool> {
             mounted.insert(volume);
         }
     }
-    let is_fenced = |entry: &Entry| !entry.replica.may_start(&context.replicas.node, now());
+    let is_fenced = |entry: &Entry| {
+        entry.has_given_up() || !entry.replica.may_start(&context.replicas.node, now())
+    };
     Ok(!volumes_where(context, is_fenced).iter().any(|volume| mounted.contains(volume)))
 }
 

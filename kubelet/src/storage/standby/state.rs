@@ -34,6 +34,8 @@ pub struct Entry {
     pub is_settled: bool,
     /// Whether the primary failed to open its data.
     pub is_lost: bool,
+    /// How the file system of the primary has failed, if it rejects writes.
+    pub failure: Option<String>,
     /// Whether the standby failed to apply an incremental stream. Before version 6.10.1, `btrfs receive` does not find
     /// the source of a clone in a snapshot that this node took as the primary. The copy stays until the next is complete.
     pub needs_full_copy: bool,
@@ -55,6 +57,7 @@ impl Entry {
             replica,
             is_settled: false,
             is_lost: false,
+            failure: None,
             needs_full_copy: false,
             due: Duration::ZERO,
             lock: None,
@@ -64,6 +67,11 @@ impl Entry {
         }
     }
 
+    /// Whether the pods must stop, because the leader may promote the standby for a failed file system.
+    pub fn has_given_up(&self) -> bool {
+        self.failure.is_some() && self.replica.roles().armed
+    }
+
     /// Ends the present work, and has the subvolumes examined again.
     fn unsettle(&mut self) {
         if let Some(lock) = &self.lock {
@@ -71,6 +79,7 @@ impl Entry {
         }
         self.is_settled = false;
         self.is_lost = false;
+        self.failure = None;
         self.due = Duration::ZERO;
         self.error = None;
     }
@@ -203,10 +212,11 @@ impl Replicas {
             path: crate::storage::local::data(&self.volumes_dir.join(volume)).display().to_string(),
             silence: replica.silence(now()),
             sealed: replica.sealed,
-            lost: entry.is_lost,
+            lost: entry.is_lost || entry.failure.is_some(),
+            given_up: entry.has_given_up(),
             copy: replica.copy.clone(),
             age,
-            error: entry.error.clone(),
+            error: entry.failure.clone().or(entry.error.clone()),
             diverged: entry.diverged.clone(),
         }
     }

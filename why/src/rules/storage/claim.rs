@@ -18,7 +18,7 @@ use rkube_api::object::{
     condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_wire::diagnostics::{ALMOST_FULL_INTERVAL, ALMOST_FULL_REASON};
+use rkube_wire::diagnostics::{ALMOST_FULL_REASON, CLAIM_WARNING_INTERVAL, VOLUME_FAILED_REASON};
 use serde_json::{Value, json};
 
 /// How long a provisioner or a resizer may take.
@@ -43,6 +43,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, claim: &'a Value) -> Diagnosis {
         expansion(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(node_gone(cluster, claim));
         diagnosis.findings.extend(almost_full(cluster, claim));
+        diagnosis.findings.extend(failed_file_system(cluster, claim));
         standby::examine(cluster, claim, &mut diagnosis);
         super::backup::examine(cluster, claim, &mut diagnosis);
         diagnosis.findings.extend(super::unprotected::of_claim(cluster, claim));
@@ -69,7 +70,24 @@ fn almost_full(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let cause = format!("it is almost full: {}", text(&event["message"]));
     let finding = Finding::warning("VolumeAlmostFull", claim, cause)
         .remedy(crate::rules::pods::crash::expand(claim));
-    (age < ALMOST_FULL_INTERVAL * 3 / 2).then(|| finding.remedy(Remedy::new("delete files")))
+    (age < CLAIM_WARNING_INTERVAL * 3 / 2).then(|| finding.remedy(Remedy::new("delete files")))
+}
+
+/// The node repeats its event while the file system rejects writes. A failover has replaced that file system.
+fn failed_file_system(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
+    let events = cluster.quietly(|| cluster.events(claim));
+    let is_relevant =
+        |event: &&Value| [VOLUME_FAILED_REASON, "FailedOver"].contains(&text(&event["reason"]));
+    let event = events.into_iter().find(is_relevant)?;
+    let age = cluster.now().duration_since(last_seen(event)?).unsigned_abs();
+    if event["reason"] != VOLUME_FAILED_REASON || age > CLAIM_WARNING_INTERVAL * 3 / 2 {
+        return None;
+    }
+    let cause = format!("it rejects writes on {}", text(&event["message"]));
+    let repair = Remedy::new("look for errors of the disk with `dmesg` on the node, and reboot it");
+    let restore = Remedy::new("if the data is damaged, restore a backup");
+    let restore = restore.run(namespace(claim), "volume restore {}", &[name(claim)]);
+    Some(Finding::error("VolumeFailed", claim, cause).remedy(repair).remedy(restore))
 }
 
 fn size(claim: &Value) -> &Value {

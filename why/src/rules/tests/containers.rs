@@ -439,9 +439,9 @@ fn denial_is_reported_until_access_is_granted() {
 #[test]
 fn container_that_its_node_has_stopped_is_not_taken_for_a_crash() {
     let message = "The node was low on resource: memory. ";
-    let held = app(&json!({}), waiting("StoppedByNode", message), []);
+    let held = app(&spec(json!({})), waiting("StoppedByNode", message), []);
     assert_finds(&why(&held), "StoppedByNode", &["low on resource: memory", "keeps its files"]);
     let killed = json!({"state": {"terminated": {"exitCode": 137, "finishedAt": ago(4)}}});
-    let exited = app(&json!({}), killed, [event("Pod", "p", "StoppedByNode", message)]);
+    let exited = app(&spec(json!({})), killed, [event("Pod", "p", "StoppedByNode", message)]);
     assert_finds(&why(&exited), "StoppedByNode", &["start the container again"]);
 }
