@@ -15,6 +15,7 @@
 //! | Request | Archive |
 //! | --- | --- |
 //! | `POST /files/containers/NAMESPACE/POD/CONTAINER/archive?copy=`[`ContainerCopy`] | files of a container, which need not run |
+//! | `GET /files/volumes/VOLUME/time` | a `TIME` that precedes all later writes to the upload |
 //! | `POST /files/volumes/VOLUME/changes?path=PATH&since=TIME` | what containers have written to an upload, as [`CHANGES`] |
 
 use k8s_openapi::api::core::v1::PodSpec;

@@ -1,6 +1,6 @@
 //! The routes of [`rkube_api::extensions::file_sync`] that stream an archive.
 
-use super::handler::{Body, Query, Shared, text};
+use super::handler::{Body, Query, Shared, json, text};
 use super::sessions::accept;
 use super::stream::find;
 use crate::host::rooted::Handle;
@@ -15,6 +15,7 @@ use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use jiff::Timestamp;
 use kube::ResourceExt;
+use nix::time::{ClockId, clock_gettime};
 use rkube_api::extensions::file_sync::{ContainerCopy, has_plain_files};
 use rkube_streaming::session::{Client, Output};
 use std::io::Write;
@@ -63,11 +64,17 @@ pub async fn container(
     })
 }
 
+/// Reads the clock from which files get their times. It lags behind the precise one.
+pub fn time() -> Handled {
+    let now = clock_gettime(ClockId::CLOCK_REALTIME_COARSE).expect("Linux has this clock");
+    Ok(json(&(Timestamp::UNIX_EPOCH + std::time::Duration::from(now))))
+}
+
 pub fn changes(shared: &Shared, name: &str, request: Request<Incoming>) -> Handled {
     let query = Query::of(&request);
     let path = query.get("path").unwrap_or_default().to_owned();
     let since = query.get("since").and_then(|since| since.parse::<Timestamp>().ok());
-    let since = since.ok_or_else(|| rejected("invalid time"))?.as_second();
+    let since = since.ok_or_else(|| rejected("invalid time"))?;
     let volumes = shared.context.volumes.clone();
     let name = name.to_owned();
     accept(request, async move |client: Client| {

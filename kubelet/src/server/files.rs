@@ -41,6 +41,7 @@ pub async fn serve(shared: &Shared, path: &[&str], request: Request<Incoming>) -
         (Method::POST, ["containers", namespace, pod, container, "archive"]) => {
             archives::container(shared, [namespace, pod, container], request).await
         }
+        (Method::GET, ["volumes", _, "time"]) => archives::time(),
         (Method::POST, ["volumes", name, "changes"]) => archives::changes(shared, name, request),
         _ => Err(text(StatusCode::NOT_FOUND, "404 page not found\n")),
     }

@@ -68,6 +68,7 @@ fn subject<'a>(method: &str, namespace: &str, path: &[&'a str]) -> Option<Subjec
         }
         ("POST", ["restart", named, pod, name]) => container(named, pod, name, "restart"),
         ("GET" | "POST", ["files", "volumes", volume])
+        | ("GET", ["files", "volumes", volume, "time"])
         | ("POST", ["files", "volumes", volume, "changes"]) => Some(Subject::Volume(volume)),
         _ => None,
     }

@@ -5,16 +5,17 @@
 //! - No local file is deleted, and none is overwritten that has changed since its upload.
 //! - An upload is deleted only if the run has created it, its changes have arrived, and nothing else mounts it.
 
-use super::Uploader;
+use super::uploader::{Uploader, node_time};
 use crate::commands::down::delete_volumes;
 use crate::rollout::Rollout;
 use crate::rollout::decide::references;
 use crate::session::Session;
-use crate::state::{Snapshot, last_exit};
+use crate::state::Snapshot;
 use crate::tracker::Tracker;
+use futures::future::try_join_all;
 use rkube_api::extensions::kept::Rest;
 use rkube_api::kinds;
-use rkube_api::object::{claims_of, is_finished, list, text, uid};
+use rkube_api::object::{claims_of, is_finished, list, uid};
 use rkube_compose_planner::Upload;
 use rkube_kubectl_core::error::Result;
 use serde_json::Value;
@@ -24,6 +25,8 @@ use std::collections::BTreeSet;
 #[derive(Default)]
 pub struct RunUploads {
     uploads: Vec<Upload>,
+    /// For each upload, the time on its node before the container started. A pod's status has only whole seconds.
+    began: Vec<String>,
     /// The claims that did not exist before.
     created: BTreeSet<String>,
     /// The claims with no change of the container that the client lacks.
@@ -37,17 +40,24 @@ impl RunUploads {
         uploads.retain(|upload| mounted.iter().any(|(_, name)| *name == upload.claim));
         let claims = uploads.iter().map(|upload| upload.claim.clone());
         let created = claims.filter(|claim| !rollout.had_claim(claim)).collect();
-        RunUploads { uploads, created, settled: BTreeSet::new() }
+        RunUploads { uploads, created, ..RunUploads::default() }
     }
 
-    /// Copies back what the container of `pod` has written. The pod is a version from after the container's start.
+    /// Precedes the start of the container.
+    pub async fn begin(&mut self, session: &Session<'_>) -> Result<()> {
+        let time = |upload| node_time(session.ctx, &session.namespace, upload);
+        self.began = try_join_all(self.uploads.iter().map(time)).await?;
+        Ok(())
+    }
+
+    /// Copies back what the container of `pod` has written. It follows [`Self::begin`].
     pub async fn copy_back(
         &mut self,
         session: &Session<'_>,
         tracker: &Tracker,
         pod: &Value,
     ) -> Result<()> {
-        for upload in &self.uploads {
+        for (upload, began) in self.uploads.iter().zip(&self.began) {
             if !may_write(pod, &upload.claim) {
                 self.settled.insert(upload.claim.clone());
                 continue;
@@ -60,7 +70,7 @@ impl RunUploads {
                 continue;
             }
             let uploader = Uploader::open(session.ctx, &session.namespace, upload).await?;
-            uploader.download_changes(session.ctx, start_time(pod)).await?;
+            uploader.download_changes(session.ctx, began).await?;
             self.settled.insert(upload.claim.clone());
         }
         Ok(())
@@ -74,13 +84,6 @@ impl RunUploads {
         }
         delete_volumes(session, tracker, claims.iter().collect()).await.map(drop)
     }
-}
-
-/// By the node's clock.
-fn start_time(pod: &Value) -> &str {
-    let status = &pod["status"]["containerStatuses"][0];
-    let running = status["state"]["running"]["startedAt"].as_str();
-    running.unwrap_or(text(&last_exit(status)["startedAt"]))
 }
 
 fn may_write(pod: &Value, claim: &str) -> bool {

@@ -39,23 +39,33 @@ pub struct Uploader {
     records: Manifest,
 }
 
+/// The route to the volume of an upload whose claim is bound.
+async fn route_of(ctx: &Context, namespace: &str, upload: &Upload) -> Result<Route> {
+    let http = ctx.http().await?;
+    let claim = http.get(&format!("{}/{}", claims::collection(namespace), upload.claim)).await?;
+    let annotations = &claim["metadata"]["annotations"];
+    let node = text(&annotations[SELECTED_NODE]);
+    let volume = text(&claim["spec"]["volumeName"]);
+    if annotations[PROVISIONER] != LOCAL_PROVISIONER || node.is_empty() || volume.is_empty() {
+        return Err(Error::msg(format!(
+            "failed to upload {:?}: the claim {} has no volume of the provisioner {LOCAL_PROVISIONER}",
+            upload.source, upload.claim
+        )));
+    }
+    Route::new(node, &["files", "volumes", volume]).scoped(ctx, namespace).await
+}
+
+/// The time on the node of an upload, for [`Uploader::download_changes`].
+pub async fn node_time(ctx: &Context, namespace: &str, upload: &Upload) -> Result<String> {
+    let route = route_of(ctx, namespace, upload).await?.join("time");
+    route.call(ctx.http().await?, Method::GET, Vec::new()).await
+}
+
 impl Uploader {
     /// Reads the state of an upload whose claim is bound.
     pub async fn open(ctx: &Context, namespace: &str, upload: &Upload) -> Result<Self> {
-        let http = ctx.http().await?;
-        let claim =
-            http.get(&format!("{}/{}", claims::collection(namespace), upload.claim)).await?;
-        let annotations = &claim["metadata"]["annotations"];
-        let node = text(&annotations[SELECTED_NODE]);
-        let volume = text(&claim["spec"]["volumeName"]);
-        if annotations[PROVISIONER] != LOCAL_PROVISIONER || node.is_empty() || volume.is_empty() {
-            return Err(Error::msg(format!(
-                "failed to upload {:?}: the claim {} has no volume of the provisioner {LOCAL_PROVISIONER}",
-                upload.source, upload.claim
-            )));
-        }
-        let route = Route::new(node, &["files", "volumes", volume]).scoped(ctx, namespace).await?;
-        let manifest = route.call::<Manifest>(http, Method::GET, Vec::new()).await?;
+        let route = route_of(ctx, namespace, upload).await?;
+        let manifest = route.call::<Manifest>(ctx.http().await?, Method::GET, Vec::new()).await?;
         let mut records = Manifest::new();
         for (path, record) in manifest {
             let Some(rest) = path.strip_prefix(&upload.path) else { continue };

@@ -166,6 +166,7 @@ impl Run<'_> {
         let mut object = planned.value().clone();
         let is_attached = !args.process.detach;
         if is_attached {
+            self.uploads.begin(session).await?;
             object["metadata"]["annotations"][ATTACHED_RUN] =
                 attach::run_of(streams, 0).encode().into();
         }

@@ -188,6 +188,7 @@ async fn start_and_copy(
         containers.examine(known, |container| container.state())? == Some(State::Running);
     let container = known.workload.owner().container.clone();
     let streams = Streams { container, stdin, tty: has_terminal(known), quiet: true };
+    uploads.begin(session).await?;
     let process = if was_running {
         let pod =
             containers.examine(known, |container| container.pod.map(|pod| name(pod).to_owned()))?;

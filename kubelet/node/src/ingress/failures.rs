@@ -1,7 +1,7 @@
 //! Decides from the proxy's counters which sites keep failing. Pure.
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use rkube_ingress::Counts;
-use rkube_net::services::Name;
 use rkube_wire::requests::FAILING_INTERVAL;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -28,17 +28,24 @@ struct Site {
     reported: Option<Instant>,
 }
 
+/// By the UID of the Ingress or the route.
 #[derive(Default)]
-pub struct Failures(BTreeMap<Name, Site>);
+pub struct Failures(BTreeMap<String, Site>);
 
 impl Failures {
-    pub fn observe(&mut self, counts: &[Counts], now: Instant) -> Vec<(Name, Change)> {
+    /// Takes the counts of all sites, each with its object.
+    pub fn observe<'a>(
+        &mut self,
+        sites: impl Iterator<Item = (ObjectReference, &'a Counts)>,
+        now: Instant,
+    ) -> Vec<(ObjectReference, Change)> {
         let mut previous = std::mem::take(&mut self.0);
         let mut changes = Vec::new();
-        for counts in counts {
-            let mut site = previous.remove(&counts.site).unwrap_or_default();
-            changes.extend(site.observe(counts, now).map(|change| (counts.site.clone(), change)));
-            self.0.insert(counts.site.clone(), site);
+        for (object, counts) in sites {
+            let uid = object.uid.clone().unwrap_or_default();
+            let mut site = previous.remove(&uid).unwrap_or_default();
+            changes.extend(site.observe(counts, now).map(|change| (object, change)));
+            self.0.insert(uid, site);
         }
         changes
     }
@@ -74,13 +81,14 @@ mod tests {
     fn events(intervals: &[(u64, u64)]) -> Vec<(u32, Change)> {
         let start = Instant::now();
         let mut failures = Failures::default();
-        let mut counts = [Counts::default()];
+        let mut counts = Counts::default();
         let mut events = Vec::new();
         for ((succeeded, failed), number) in intervals.iter().zip(1..) {
-            counts[0].responses[1] += succeeded;
-            counts[0].responses[4] += failed;
-            counts[0].failures += failed;
-            let changes = failures.observe(&counts, start + CHECK_INTERVAL * number);
+            counts.responses[1] += succeeded;
+            counts.responses[4] += failed;
+            counts.failures += failed;
+            let sites = [(ObjectReference::default(), &counts)].into_iter();
+            let changes = failures.observe(sites, start + CHECK_INTERVAL * number);
             events.extend(changes.into_iter().map(|(_, change)| (number, change)));
         }
         events

@@ -248,17 +248,16 @@ impl<'a> ProxyRunner<'a> {
         let Some(counts) = self.supervisor.check().await else { return };
         let Some((served, ..)) = &self.applied else { return };
         let Routes { ingresses, gateways, .. } = &*served.routes;
-        for (site, change) in self.failures.observe(&counts, Instant::now()) {
-            let ingress = ingresses.iter().find(|ingress| name_of(ingress) == site);
-            let is_site = |route: &&Arc<Object>| {
-                let (namespace, name) = route.name();
-                namespace == site.0 && site_name(route.kind.name(), &name).as_ref() == Some(&site.1)
-            };
-            let of_route = || gateways.iter().find(is_site).map(|route| route.reference());
-            let Some(object) = ingress.map(|ingress| reference(&**ingress)).or_else(of_route)
-            else {
-                continue;
-            };
+        let of_ingresses =
+            ingresses.iter().map(|ingress| (name_of(ingress), reference(&**ingress)));
+        let of_routes = gateways.iter().filter_map(|route| {
+            let (namespace, name) = route.name();
+            Some(((namespace, site_name(route.kind.name(), &name)?), route.reference()))
+        });
+        let mut objects = BTreeMap::from_iter(of_ingresses.chain(of_routes));
+        let sites =
+            counts.iter().filter_map(|counts| Some((objects.remove(&counts.site)?, counts)));
+        for (object, change) in self.failures.observe(sites, Instant::now()) {
             let (kind, reason, state) = match change {
                 Change::Failing => (EventType::Warning, FAILING_REASON, "keep failing"),
                 Change::Recovered => (EventType::Normal, RECOVERED_REASON, "succeed again"),

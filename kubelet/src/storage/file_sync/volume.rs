@@ -118,16 +118,18 @@ fn apply_one(
     Ok(Outcome { record: Some(record), conflict: false })
 }
 
-/// Packs what containers have written at and below `path` since a Unix time, and what differs from the upload.
+/// Packs what containers have written at and below `path` since a time, and what differs from the upload.
 pub fn pack_changes(
     root: &Handle,
     uploaded: &Manifest,
     path: &str,
-    since: i64,
+    since: jiff::Timestamp,
     to: impl io::Write,
 ) -> io::Result<()> {
     let is_changed = |name: &Path, entry: &Handle, metadata: &Metadata| {
-        if metadata.ctime() < since {
+        // Some file systems store whole seconds.
+        let nanoseconds = if metadata.ctime_nsec() == 0 { i64::MAX } else { metadata.ctime_nsec() };
+        if (metadata.ctime(), nanoseconds) < (since.as_second(), since.subsec_nanosecond().into()) {
             return Ok(false);
         }
         let in_volume = PathBuf::from_iter([path.as_ref()].into_iter().chain(name.iter().skip(1)));
