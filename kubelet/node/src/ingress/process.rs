@@ -229,18 +229,23 @@ impl Supervisor {
         }
     }
 
-    /// Kills all proxies. Their ports stay open.
+    /// Kills the attached proxy. Its ports stay open.
     fn kill(&mut self) {
-        self.attached = None;
-        self.signal_others(Signal::SIGKILL);
+        let attached = self.attached.take().map(|attached| attached.pid);
+        self.signal(Signal::SIGKILL, |pid| Some(pid) == attached);
     }
 
     /// Signals every proxy of the node but the attached one.
     fn signal_others(&self, signal: Signal) {
         let attached = self.attached.as_ref().map(|attached| attached.pid);
+        self.signal(signal, |pid| Some(pid) != attached);
+    }
+
+    /// A proxy reports its own PID, so only the list of processes shows that it is one.
+    fn signal(&self, signal: Signal, selects: impl Fn(i32) -> bool) {
         match proxies(&self.agent_dir) {
             Ok(running) => {
-                for process in running.iter().filter(|process| Some(process.pid) != attached) {
+                for process in running.iter().filter(|process| selects(process.pid)) {
                     // It may have exited meanwhile.
                     let _ = kill(Pid::from_raw(process.pid), signal);
                 }
