@@ -11,35 +11,38 @@ use crate::space::reserve::Reserve;
 use anyhow::Result;
 use kube::ResourceExt;
 use rkube_wire::space::Consumer;
+use tokio::task::spawn_blocking;
 
 /// Enough for a database to shut down.
 const GRACE_SECONDS: i64 = 10;
 
 impl Manager {
     pub(super) async fn maintain_reserve(&mut self, evaluation: &Evaluation) {
-        let reserve = Reserve::new(&self.context.config);
-        let outcome = if evaluation.pressures.contains_key(&Pressure::Disk) {
-            self.release_if_exhausted(reserve).await
-        } else {
-            self.at_last_release = None;
-            let filled = tokio::task::spawn_blocking(move || reserve.fill()).await;
-            filled.map_err(anyhow::Error::from).flatten()
-        };
-        if let Err(error) = outcome {
+        let has_pressure = evaluation.pressures.contains_key(&Pressure::Disk);
+        if let Err(error) = self.release_or_fill(has_pressure).await {
             tracing::warn!(error = format!("{error:#}"), "failed to maintain the reserve of space");
         }
     }
 
-    async fn release_if_exhausted(&mut self, reserve: Reserve) -> Result<()> {
+    async fn release_or_fill(&mut self, has_pressure: bool) -> Result<()> {
+        let reserve = Reserve::new(&self.context.config);
         let probed = reserve.clone();
         let is_needed = move || anyhow::Ok(!probed.is_empty() && probed.is_disk_exhausted()?);
-        if !tokio::task::spawn_blocking(is_needed).await?? {
-            return Ok(());
+        if spawn_blocking(is_needed).await?? {
+            return self.release(reserve).await;
         }
+        if !has_pressure {
+            self.at_last_release = None;
+            spawn_blocking(move || reserve.fill()).await??;
+        }
+        Ok(())
+    }
+
+    async fn release(&mut self, reserve: Reserve) -> Result<()> {
         // The runtime may need space to respond, so a failure must not prevent the release.
         let stopped = self.stop_takers(&reserve).await;
         tracing::warn!("the disk is full; releasing a part of the reserve");
-        tokio::task::spawn_blocking(move || reserve.release()).await??;
+        spawn_blocking(move || reserve.release()).await??;
         stopped
     }
 
