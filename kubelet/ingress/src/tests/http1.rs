@@ -43,6 +43,8 @@ async fn request_reaches_the_application_with_forwarding_headers() {
     let counted = harness.counted();
     let line = r#"rkube_ingress_requests_total{namespace="shop",ingress="app",code="2xx"} 1"#;
     assert!(counted.contains(line), "{counted}");
+    let last_bucket = r#"_bucket{le="+Inf",namespace="shop",ingress="app"} 1"#;
+    assert!(counted.contains(last_bucket), "{counted}");
 }
 
 #[tokio::test]
