@@ -220,7 +220,9 @@ fn expiry(cluster: &Cluster) {
     run("skopeo", &["copy", &source, &format!("docker-archive:{archive}:expiring:loaded")]).ok();
     test.rkube_image(&["load", &archive]).ok();
     let before = loaded();
-    let pruned = test.rkubectl(&["builder", "prune", "--images"]).ok();
+    let in_namespace = test.rkubectl(&["builder", "prune", "--images"]).ok();
+    assert!(!in_namespace.contains("expiring"), "{in_namespace}");
+    let pruned = cluster.rkubectl(&["builder", "prune", "--images"]).ok();
     assert!(pruned.contains("removed docker.io/library/expiring:10\n"), "{pruned}");
     assert_eq!(loaded(), before);
     eventually("the nodes delete the pruned builds", 60, || {
