@@ -3,7 +3,7 @@
 use crate::Test;
 use crate::cluster::Cluster;
 use crate::network::ingress::{DEMO, nodes};
-use crate::run::eventually;
+use crate::run::{eventually, run};
 use rkube_testing::traffic::{Traffic, get};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -237,6 +237,9 @@ fn killed_node(cluster: &Cluster) {
     let on = cluster.get(&["-n", ns, "pods"], "{.items[*].spec.nodeName}");
     assert!(on.contains("node-3"), "no pod on the node that is killed: {on}");
     under_load(&address("node-1"), |succeeded| {
+        // Dying processes close their connections, which looks like a crash of the application. A power failure sends nothing.
+        let netns = format!("--net={}", cluster.data_dir().join("nodes/node-3/netns").display());
+        run("nsenter", &[&netns, "ip", "link", "set", "eth0", "down"]).ok();
         cluster.node("kill", "node-3");
         let before = succeeded.load(Ordering::Relaxed);
         eventually("requests are served without the node", 30, || {
