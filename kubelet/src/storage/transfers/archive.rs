@@ -4,7 +4,8 @@ use super::program::{Program, View};
 use super::session::Session;
 use super::staging::{self, Stage};
 use crate::host::rooted::Handle;
-use anyhow::{Result, ensure};
+use crate::storage::tree::Walker;
+use anyhow::{Context, Result, ensure};
 use flate2::read::MultiGzDecoder;
 use rkube_streaming::link::CHUNK_BYTES;
 use rkube_wire::volumes::tasks::Subject;
@@ -67,7 +68,10 @@ pub fn import(cancelled: &CancellationToken, data: &Path, archive: impl Read + S
     })?;
     exit.check()?;
     ensure!(is_complete, "the input is not a complete tar archive, plain or with gzip");
-    Ok(Handle::open(data)?.sync_file_system()?)
+    let root = Handle::open(data)?;
+    let walked = Walker::default().pass(&root, &mut |_, _| Ok(()));
+    walked.context("the archive's files could not be backed up or moved")?;
+    Ok(root.sync_file_system()?)
 }
 
 fn decompress(mut archive: impl Read, mut to: impl Write) -> io::Result<()> {
@@ -105,6 +109,20 @@ fn ends_with_trailer(output: impl BufRead) -> bool {
 mod tests {
     use super::*;
     use std::process::Command;
+
+    #[test]
+    fn archive_is_rejected_if_a_backup_could_not_copy_its_nesting() {
+        let import_nested = |levels: usize| {
+            let files = tempfile::tempdir().unwrap();
+            std::fs::create_dir_all(files.path().join("d/".repeat(levels))).unwrap();
+            let tar = Command::new("tar").args(["--create", "d"]).current_dir(&files).output();
+            let target = tempfile::tempdir().unwrap();
+            import(&CancellationToken::new(), target.path(), &tar.unwrap().stdout[..])
+        };
+        import_nested(256).unwrap();
+        let error = format!("{:#}", import_nested(257).unwrap_err());
+        assert!(error.contains("nested more than 256 levels"), "{error}");
+    }
 
     #[test]
     fn archive_is_rejected_unless_it_ends_with_its_trailer() {
