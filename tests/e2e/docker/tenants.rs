@@ -449,6 +449,8 @@ fn docker_commands(cluster: &Cluster) {
     docker(&["build", "-t", "app", "."]).ok();
     docker(&["tag", "app", "app:2"]).ok();
     assert_eq!(names(), "app:2\napp:latest\n");
+    let listed = tenant.administrator(&["docker", "images", "app:2", "--format={{.Tag}}"]).ok();
+    assert_eq!(listed, "2\n");
 
     docker(&["run", "--rm", "-v", "data:/data", "--entrypoint=cp", "app:2", "/owner", "/data"])
         .ok();

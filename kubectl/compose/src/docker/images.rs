@@ -148,6 +148,7 @@ pub async fn list(ctx: &Context, args: &ImagesArgs) -> Result<()> {
     let flags = &args.list;
     flags.check_filters(&["reference", "label", "dangling"])?;
     let mut listed = inventory::list(ctx, args.repository.as_slice()).await?;
+    listed.extend(inventory::of_chosen_namespace(ctx).await?);
     listed.retain(|Named { name, image, .. }| {
         let labels = fields(&image.config["config"]["Labels"]);
         let labels =

@@ -66,6 +66,21 @@ pub async fn list(ctx: &Context, typed: &[String]) -> Result<Vec<Named>> {
     Ok(listed)
 }
 
+/// The images that the tenants of the namespace in `--namespace` have, if the user is an administrator.
+pub async fn of_chosen_namespace(ctx: &Context) -> Result<Vec<Named>> {
+    let Some(namespace) = &ctx.flags.namespace else { return Ok(Vec::new()) };
+    if Scope::of(ctx).await? != Scope::Cluster {
+        return Ok(Vec::new());
+    }
+    let tenant = ctx.for_command(Some(namespace.clone()), ctx.io.clone());
+    Scope::confine(&tenant, namespace).await;
+    let catalog = catalog::stored_catalog(catalog::read(&tenant).await?.as_ref())?;
+    if catalog.names.is_empty() {
+        return Ok(Vec::new());
+    }
+    list(&tenant, &[]).await
+}
+
 /// Whether one of the texts is that name, or could be the ID of its image.
 fn may_mean(typed: &[String], name: &str) -> bool {
     typed.iter().any(|typed| qualified(typed) == name || id_prefix(typed).is_some())
