@@ -272,6 +272,7 @@ impl Node {
         let dns = cluster_dns::new(membership);
         let pods = Arc::new(pod_network::Pods::new(
             dns.clone(),
+            &self.dir,
             self.args.container_runtime_endpoint.is_none(),
             !self.args.upstream_timings,
         ));

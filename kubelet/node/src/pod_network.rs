@@ -1,6 +1,7 @@
 //! Per-pod networking on this node: host ports, embedded DNS servers, and enforcing NetworkPolicies from a pod's first
 //! packet.
 
+use crate::ingress::{ProxyClient, RunningProxy};
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use ipnet::IpNet;
@@ -18,7 +19,7 @@ use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OnceCell, watch};
@@ -49,7 +50,9 @@ pub struct Pods {
     /// Whether a pod leaves its Services before it is stopped.
     delays_stops: bool,
     /// Set while the Ingress proxy runs.
-    pub proxy: watch::Sender<Option<crate::ingress::RunningProxy>>,
+    pub proxy: watch::Sender<Option<RunningProxy>>,
+    /// Also reaches a proxy that this agent has not yet adopted.
+    proxy_client: ProxyClient,
 }
 
 /// The node's pod CIDRs.
@@ -83,7 +86,12 @@ struct Enforced {
 }
 
 impl Pods {
-    pub fn new(dns: ClusterDns, is_runtime_managed: bool, delays_stops: bool) -> Self {
+    pub fn new(
+        dns: ClusterDns,
+        agent_dir: &Path,
+        is_runtime_managed: bool,
+        delays_stops: bool,
+    ) -> Self {
         Pods {
             dns,
             dns_servers: Mutex::default(),
@@ -96,6 +104,7 @@ impl Pods {
             ranges: Mutex::new(Ranges { current: None, are_binding: is_runtime_managed }),
             delays_stops,
             proxy: watch::Sender::default(),
+            proxy_client: ProxyClient::new(agent_dir),
         }
     }
 
@@ -234,8 +243,7 @@ impl PodNetwork for Pods {
     }
 
     async fn logged_requests(&self, namespace: &str, site: &str) -> Result<Vec<LoggedRequest>> {
-        let Some(proxy) = self.proxy.borrow().clone() else { return Ok(Vec::new()) };
-        Ok(proxy.logged_requests((namespace.to_owned(), site.to_owned())).await?)
+        Ok(self.proxy_client.logged_requests((namespace.to_owned(), site.to_owned())).await?)
     }
 
     fn is_foreign(&self, ip: IpAddr) -> bool {

@@ -6,7 +6,7 @@ use rkube_net::services::Name;
 use rkube_wire::requests::LoggedRequest;
 use rkube_wire::routes::{self, RouteOutcome, RouteTest};
 use serde::de::DeserializeOwned;
-use std::io::Result;
+use std::io::{ErrorKind, Result};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -58,6 +58,18 @@ impl ProxyClient {
         self.call(Request::Counts, Vec::new()).await
     }
 
+    /// The log is in the proxy's memory, so there is none unless a proxy listens on the socket.
+    pub async fn logged_requests(&self, site: Name) -> Result<Vec<LoggedRequest>> {
+        match self.call(Request::LoggedRequests(site), Vec::new()).await {
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) =>
+            {
+                Ok(Vec::new())
+            }
+            logged => logged,
+        }
+    }
+
     /// `None` while no proxy responds.
     pub fn metrics(&self) -> Option<Metrics> {
         let (counts, ..) = self.exchange(&Request::Counts, &[], SCRAPE_TIMEOUT).ok()?;
@@ -85,9 +97,5 @@ impl RunningProxy {
         outcome.unwrap_or_else(|error| RouteOutcome::PortClosed {
             cause: format!("its process does not respond: {error}"),
         })
-    }
-
-    pub async fn logged_requests(&self, site: Name) -> Result<Vec<LoggedRequest>> {
-        self.client.call(Request::LoggedRequests(site), Vec::new()).await
     }
 }

@@ -10,7 +10,7 @@ mod failures;
 mod process;
 mod runner;
 
-pub use client::RunningProxy;
+pub use client::{ProxyClient, RunningProxy};
 pub use process::{LOG_FLAGS, PROXY_COMMAND, kill_proxies};
 
 use certificates::Secrets;
