@@ -37,6 +37,21 @@ fn similar(name: &str, expected: &str, out: &str) {
 }
 
 #[tokio::test]
+async fn overlays_that_multiply_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    for level in 0..=22 {
+        let next = level + 1;
+        let resources = if level < 22 { format!("../{next}, ../{next}") } else { String::new() };
+        let overlay = dir.path().join(level.to_string());
+        std::fs::create_dir(&overlay).unwrap();
+        let text = format!("namePrefix: a\nresources: [{resources}]");
+        std::fs::write(overlay.join("kustomization.yaml"), text).unwrap();
+    }
+    let (code, _, err) = run(&["kustomize", &dir.path().join("0").display().to_string()]).await;
+    assert!(code == 1 && err.contains("more than 5000 kustomizations"), "{err}");
+}
+
+#[tokio::test]
 async fn invalid_or_unsupported_kustomizations_are_rejected() {
     for (text, expected) in [
         ("nope: 1", "unknown field \"nope\""),

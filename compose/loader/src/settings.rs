@@ -178,5 +178,6 @@ mod tests {
         assert!(error("a.yml", "a: 1\n---\nb: 2").ends_with("expected only one document"));
         let long = String::from_iter((0..=MAX_SETTINGS).map(|index| format!("a{index} = 1\n")));
         assert!(error("a.toml", &long).ends_with("more than 10000 settings"));
+        assert!(error("a.toml", &"[[a]]\n".repeat(200_000)).ends_with("larger than 1 MiB"));
     }
 }

@@ -233,6 +233,10 @@ fn guard_without_a_translation_rejects_the_project() {
         "own configuration",
     );
     rejects(&web("x-rkube: {domains: [a.example]}"), "`port` is missing");
+    let domains = Vec::from_iter((0..50).map(|number| format!("d{number}.example"))).join(", ");
+    let routes = Vec::from_iter((0..40).map(|number| format!("{{path: /{number}}}"))).join(", ");
+    let product = format!("x-rkube: {{domains: [{domains}], port: 80, routes: [{routes}]}}");
+    rejects(&web(&product), "more than 2000 pairs");
     assert!(
         Project::from_texts("/shop", &[("compose.yaml", &web("x-rkube: {domain: a.example}"))])
             .is_err()
