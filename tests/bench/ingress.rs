@@ -45,12 +45,14 @@ pub fn requests() -> Vec<Measurement> {
     let pass = format!("default_backend b\nbackend b\n server s {own}:{APPLICATION_PORT}");
     let peer = haproxy(dir.path(), "peer", &inside, HAPROXY_PORT, 2, &pass);
     block_on(publish(&up, own));
+    let site = format!("http://{node}/");
+    until_served(&site);
     let ways: [(&[&str], String, u32); 5] = [
         (&inside, format!("http://{own}:{APPLICATION_PORT}/"), application.id()),
         (&inside, format!("http://{CLUSTER_IP}/"), application.id()),
         (&[], format!("http://{node}:{NODE_PORT}/"), application.id()),
         (&[], format!("http://{node}:{HAPROXY_PORT}/"), peer.id()),
-        (&[], format!("http://{node}/"), agent),
+        (&[], site, up.proxy()),
     ];
     ways.iter().filter(|(by, ..)| by.is_empty()).for_each(|(_, url, _)| until_served(url));
     let mut runs: [Vec<Run>; 5] = Default::default();

@@ -104,6 +104,11 @@ impl Up {
         find(&["agent", "--node-name=node-1"])
     }
 
+    /// The PID of the only node's Ingress proxy, once that serves a site.
+    pub fn proxy(&self) -> u32 {
+        find(&["ingress-proxy"])
+    }
+
     /// The cgroup of the node's pods, which is removed when the cluster stops.
     pub fn cgroup(&self) -> String {
         let arguments = arguments(self.agent());

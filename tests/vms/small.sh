@@ -1,4 +1,5 @@
-# Runs the tutorial's site on the one machine a, which has 512 MB, with HTTPS, a build and a backup. Sourced by run.sh.
+# Runs the tutorial's site on the one machine a, which has 512 MB, with HTTPS, a build, a backup and stalled clients.
+# Sourced by run.sh.
 
 . "$root/tests/vms/laptop.sh"
 use_laptop a
@@ -28,7 +29,7 @@ run_on_laptop tutorial '/^## Publish a site/,/^## Enable backups/'
 grep 'Hello, visitor 1' "$work/printed"
 
 log "the site is replaced by a build of its own"
-printf '%s\n' 'FROM busybox' 'USER root' 'RUN dd if=/dev/urandom of=/built bs=32M count=1' >Dockerfile
+printf '%s\n' 'FROM busybox' 'USER root' 'RUN dd if=/dev/urandom of=/www/built bs=32M count=1' >Dockerfile
 sed -i 's/image: busybox/build: ./' compose.yaml
 rkubectl compose up --wait --build
 before=$(site)
@@ -38,6 +39,15 @@ run_on_laptop tutorial '/^## Enable backups/,/^2\. /'
 within 120 rkubectl volume backup -n counter data
 assert_undisturbed
 [ "$(oom_kills)" = 0 ]
+
+log "500 downloads stall"
+exec {downloads}< <(exec python3 "$root/tests/vms/stalled.py" "$(address a)" "$DOMAIN" /built 500)
+clients=$!
+read -r <&$downloads
+on a "ss -Htn state established 'sport = :443' | wc -l; grep ^TCP /proc/net/sockstat"
+assert_undisturbed
+[ "$(oom_kills)" = 0 ]
+kill $clients
 
 log "a build that needs more than the machine can spare fails alone"
 assert_build_fails 'ran out of memory' 'FROM busybox' 'RUN dd if=/dev/zero of=/dev/null bs=400M count=1'
