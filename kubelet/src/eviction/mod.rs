@@ -31,6 +31,7 @@ use crate::pod::execution::layer::empty_private_tmpfs;
 use crate::pod::spec::labels::POD_UID;
 use crate::pod::status::already_terminal;
 use crate::pod::worker::{PodEvent, WorkerMessage};
+use crate::space::MIN_IDLE_FACTOR;
 use evaluator::{Evaluation, Evaluator, Observation, Observations, describe, is_met};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -56,8 +57,6 @@ const BUILD_INTERVAL: Duration = Duration::from_millis(100);
 const BUILD_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the kernel and the runtime may take to free what a build or a removed container has used.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The delay between checks is at least this multiple of a check's duration.
-const MIN_IDLE_FACTOR: u32 = 20;
 /// How long to wait for an evicted pod to stop and free its resources.
 const POD_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The grace period of an immediate eviction.

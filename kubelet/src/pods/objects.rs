@@ -156,6 +156,12 @@ impl Objects {
         found.map_err(|error| failed("persistentvolume", name, error))
     }
 
+    /// The namespace and the name of a PersistentVolume's claim.
+    pub async fn claim_of(&self, volume: &str) -> Result<Option<(String, String)>, ObjectError> {
+        let claim = self.volume(volume).await?.spec.and_then(|spec| spec.claim_ref);
+        Ok(claim.and_then(|claim| claim.namespace.zip(claim.name)))
+    }
+
     /// Lists the ClusterTrustBundles.
     pub async fn trust_bundles(&self) -> Result<Vec<ClusterTrustBundle>, ObjectError> {
         let api = Api::<ClusterTrustBundle>::all(self.client.clone());

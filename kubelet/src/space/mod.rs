@@ -13,6 +13,11 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+/// A disk with this much free space needs neither a warning nor a reserve, however large it is.
+const AMPLE_BYTES: u64 = 16 << 30;
+/// The delay after a check that may measure the disks is at least this multiple of its duration.
+pub const MIN_IDLE_FACTOR: u32 = 20;
+
 /// The directories of a node that may each be on a disk of their own.
 struct Places {
     data: PathBuf,

@@ -3,7 +3,7 @@
 //! Without quotas, only a file can hold space. The reserve is the directory `reserve`, which has [`PORTIONS`] directories.
 //! The eviction manager releases one whenever the disk is exhausted, after it has stopped the pods that took the one before.
 
-use super::growth;
+use super::{AMPLE_BYTES, growth};
 use crate::config::KubeletConfig;
 use crate::eviction::thresholds::disk_reserve;
 use crate::host::files::{names, remove_dir_if_exists, remove_if_exists};
@@ -21,8 +21,6 @@ const PORTIONS: u64 = 4;
 const MAX_PORTION_BYTES: u64 = 32 << 20;
 /// Enough to start a few containers.
 const PORTION_INODES: u64 = 512;
-/// A disk with more free space needs no reserve yet.
-const AMPLE_BYTES: u64 = 16 << 30;
 /// The disk is exhausted if this part of a portion does not fit, and a pod that has taken this part is stopped.
 const SIGNIFICANT_DIVISOR: u64 = 8;
 

@@ -1,9 +1,9 @@
 //! Warns before a disk of the node is full, and names what is largest and what is growing.
 
-use super::{Places, growth, report};
+use super::{AMPLE_BYTES, MIN_IDLE_FACTOR, Places, growth, report};
 use crate::context::Context;
 use anyhow::Result;
-use rkube_wire::space::{Consumer, Disk, Kind};
+use rkube_wire::space::{Amount, Consumer, Disk, Kind};
 use rkube_wire::volumes::size_text;
 use std::cmp::Reverse;
 use std::path::PathBuf;
@@ -13,11 +13,7 @@ use std::time::{Duration, Instant};
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the consumers are measured while the use of the disk stays at the same percentage.
 const REPORT_INTERVAL: Duration = Duration::from_secs(3600);
-/// The delay after a report is at least this multiple of its duration.
-const MIN_IDLE_FACTOR: u32 = 20;
 const WARNING_PERCENT: u64 = 75;
-/// A disk with this much free space causes no warning, however large it is.
-const AMPLE_BYTES: u64 = 16 << 30;
 const MAX_NAMED_CONSUMERS: usize = 3;
 const REMEDY: &str = "delete files, or enlarge the disk. `rkubectl docker system df --verbose` \
     lists what rkube stores";
@@ -38,6 +34,13 @@ impl Shortage {
             return Some((space, Self::Space));
         }
         (inodes >= WARNING_PERCENT).then_some((inodes, Self::Inodes))
+    }
+
+    fn capacity(self, disk: &Disk) -> Amount {
+        match self {
+            Self::Space => disk.bytes,
+            Self::Inodes => disk.inodes,
+        }
     }
 
     fn amount(self) -> fn(&Consumer) -> u64 {
@@ -130,18 +133,14 @@ async fn name_claims(context: &Context, consumers: &mut [Consumer]) {
         if consumer.kind != Kind::Volume || consumer.writers.is_empty() {
             continue;
         }
-        let volume = context.objects.volume(&consumer.name).await.ok();
-        let Some(claim) = volume.and_then(|volume| volume.spec?.claim_ref) else { continue };
-        let namespace = claim.namespace.unwrap_or_default();
-        consumer.name = format!("{namespace}/{}", claim.name.unwrap_or_default());
+        if let Ok(Some((namespace, claim))) = context.objects.claim_of(&consumer.name).await {
+            consumer.name = format!("{namespace}/{claim}");
+        }
     }
 }
 
 fn state(disk: &Disk, shortage: Shortage) -> String {
-    let amount = match shortage {
-        Shortage::Space => disk.bytes,
-        Shortage::Inodes => disk.inodes,
-    };
+    let amount = shortage.capacity(disk);
     let free = shortage.text(amount.free);
     format!("the disk of {} is {}% full, with {free} free", disk.path, amount.used_percent())
 }
@@ -149,10 +148,7 @@ fn state(disk: &Disk, shortage: Shortage) -> String {
 /// The cause, a semicolon and the remedy.
 fn message(disk: &Disk, shortage: Shortage, earlier: Option<&[Consumer]>) -> String {
     let amount = shortage.amount();
-    let used = match shortage {
-        Shortage::Space => disk.bytes.used(),
-        Shortage::Inodes => disk.inodes.used(),
-    };
+    let used = shortage.capacity(disk).used();
     // What has less than this cannot be the cause.
     let notable = (used / 100).max(1);
     let ranked = |mut entries: Vec<(String, u64)>| {
@@ -182,7 +178,6 @@ fn message(disk: &Disk, shortage: Shortage, earlier: Option<&[Consumer]>) -> Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rkube_wire::space::Amount;
 
     const GIB: u64 = 1 << 30;
 

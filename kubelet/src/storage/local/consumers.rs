@@ -2,7 +2,7 @@
 
 use super::Volumes;
 use super::record::{BackendKind, VolumeMetadata};
-use super::replace::{is_retired, volume_of};
+use super::replace::{is_retired, is_volume, volume_of};
 use crate::host::files::try_names;
 use crate::node::machine::{DiskUsage, try_disk_usage};
 use anyhow::Result;
@@ -25,7 +25,7 @@ impl Volumes {
             let mut consumer = Consumer::new(Kind::KeptData, volume, usage.bytes);
             consumer.inodes = usage.inodes;
             consumer.is_reclaimable = is_retired(&entry);
-            if volume == entry && !entry.starts_with('.') {
+            if is_volume(&entry) {
                 consumer.kind = Kind::Volume;
                 consumer.writers = self.users(volume)?;
             }

@@ -65,8 +65,13 @@ pub fn is_retired(name: &str) -> bool {
 
 /// The volume that an entry of the directory of volumes belongs to.
 pub(super) fn volume_of(entry: &str) -> &str {
-    let mut splits = [INCOMING, PREVIOUS, DELETED].into_iter().map(|infix| entry.split_once(infix));
-    splits.find_map(|split| split).map_or(entry, |(volume, _)| volume)
+    let split = [INCOMING, PREVIOUS, DELETED].into_iter().find_map(|infix| entry.split_once(infix));
+    split.map_or(entry, |(volume, _)| volume)
+}
+
+/// Whether an entry of the directory of volumes has the current data of a volume.
+pub(super) fn is_volume(entry: &str) -> bool {
+    !entry.starts_with('.') && volume_of(entry) == entry
 }
 
 pub(super) fn previous_name(volume: &str, time: Timestamp) -> String {

@@ -1,7 +1,7 @@
 //! Tests whether the file systems of volumes still accept writes.
 
 use super::Volumes;
-use super::replace::volume_of;
+use super::replace::is_volume;
 use crate::host::files::try_names;
 use nix::errno::Errno;
 use std::collections::BTreeMap;
@@ -17,8 +17,7 @@ impl Volumes {
     pub fn test_writes(&self) -> io::Result<BTreeMap<String, String>> {
         let mut faults = BTreeMap::new();
         for name in try_names(&self.dir)? {
-            let is_volume = !name.starts_with('.') && volume_of(&name) == name;
-            if !is_volume || self.users(&name)?.is_empty() {
+            if !is_volume(&name) || self.users(&name)?.is_empty() {
                 continue;
             }
             // An open file would keep the volume from being unmounted.
