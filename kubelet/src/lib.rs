@@ -148,6 +148,9 @@ async fn run_node(
     let _day = tasks.spawn("usage", move || day.clone().run(sampled.clone()));
     let _almost_full =
         tasks.spawn("full-volumes", move || usage::almost_full::run(measured.clone()));
+    let counted = context.clone();
+    let _limits =
+        tasks.spawn("process-limits", move || usage::process_limits::run(counted.clone()));
     let tested = context.clone();
     let _health = tasks.spawn("failed-volumes", move || storage::health::run(tested.clone()));
     let observed = context.clone();

@@ -10,7 +10,7 @@ use rkube_api::kinds::{self, Kind};
 use rkube_api::object::{name, namespace, text};
 use rkube_api::selector::LabelSelector;
 use rkube_api::uri::escape;
-use rkube_wire::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics};
+use rkube_wire::diagnostics::{DELETED_POD_PARAMETER, PodDiagnostics, WARNING_INTERVAL};
 use rkube_wire::history::REDACTED_ANNOTATION;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -237,6 +237,12 @@ impl<'a> Cluster<'a> {
         let mut events = Vec::from_iter(all.into_iter().filter(is_about));
         events.sort_by_key(|event| std::cmp::Reverse(last_seen(event)));
         events
+    }
+
+    /// Whether a node still repeats its event about a fault that lasts.
+    pub fn is_repeated(&self, event: &Value) -> bool {
+        let age = last_seen(event).map(|seen| self.now().duration_since(seen).unsigned_abs());
+        age.is_some_and(|age| age < WARNING_INTERVAL * 3 / 2)
     }
 
     /// The events of a namespace that have a reason.

@@ -25,8 +25,10 @@ pub const STATUS_FAILURE_REASON: &str = "StatusUpdateFailed";
 pub const ALMOST_FULL_REASON: &str = "VolumeAlmostFull";
 /// The reason of the event about a claim whose file system rejects writes, although it is not full.
 pub const VOLUME_FAILED_REASON: &str = "VolumeFailed";
-/// How often a node repeats these two events, which is as often as the rate limit of events allows.
-pub const CLAIM_WARNING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
+/// The reason of the event about a pod that has almost used up its processes, or the file descriptors of one.
+pub const AT_LIMIT_REASON: &str = "AtProcessLimit";
+/// How often a node repeats an event about a fault that lasts, which is as often as the rate limit of events allows.
+pub const WARNING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// The reason of the event about a pod whose kept containers the node has stopped for a shortage, and of their waiting
 /// state until it ends.

@@ -16,8 +16,6 @@ pub const SLOW: Duration = Duration::from_secs(3);
 pub const FAILING_REASON: &str = "RequestsFailing";
 /// The reason of the event that ends it.
 pub const RECOVERED_REASON: &str = "RequestsSucceeding";
-/// How often a node repeats the first, which is as often as the rate limit of events allows.
-pub const FAILING_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The name of an Ingress or a route among the sites of its namespace. `None` for other kinds.
 pub fn site_name(kind: &str, name: &str) -> Option<String> {

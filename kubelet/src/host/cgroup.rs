@@ -16,7 +16,7 @@ pub use statistics::{DeviceIo, Statistics};
 pub use usage::{Limits, MemoryPeak, Usage};
 
 use crate::host::mount_table::MountTable;
-use crate::host::processes;
+use crate::host::processes::{self, Allowance};
 use crate::pod::rules::resize;
 use crate::pod::spec::resources::{CFS_PERIOD_MICROS, PodLimits};
 use anyhow::{Result, bail};
@@ -159,11 +159,26 @@ impl Cgroups {
         if let Some(slice) = names::slice(cgroup) {
             return systemd::set(slice, &[("TasksMax", Some(max_pids))]);
         }
-        let dir = self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)));
+        let dir = self.pids_dir(cgroup);
         let dir =
             dir.ok_or_else(|| io::Error::other("the pids cgroup controller is not available"))?;
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("pids.max"), max_pids.to_string())
+    }
+
+    /// The processes and threads in a cgroup; `None` if it does not exist, or has no limit.
+    pub fn tasks(&self, cgroup: &str) -> io::Result<Option<Allowance>> {
+        let Some(dir) = self.pids_dir(cgroup) else { return Ok(None) };
+        let number = |file: &str| -> io::Result<Option<u64>> {
+            let text = if_present(fs::read_to_string(dir.join(file)))?;
+            Ok(text.and_then(|text| text.trim().parse().ok()))
+        };
+        let counts = number("pids.current")?.zip(number("pids.max")?);
+        Ok(counts.map(|(used, limit)| Allowance { used, limit }))
+    }
+
+    fn pids_dir(&self, cgroup: &str) -> Option<PathBuf> {
+        self.v1_dir("pids", cgroup).or_else(|| Some(below(self.v2.as_ref()?, cgroup)))
     }
 
     /// Sets a pod's CPU shares. Call it only after the containers have started: the runtime's work for them runs in

@@ -115,6 +115,23 @@ fn read(pid: i32) -> io::Result<Option<Process>> {
     Ok((!arguments[0].is_empty()).then_some(Process { pid, arguments }))
 }
 
+/// How much of a limited resource is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allowance {
+    pub used: u64,
+    pub limit: u64,
+}
+
+/// The file descriptors of a process; `None` if it is not visible.
+pub fn descriptors(pid: i32) -> io::Result<Option<Allowance>> {
+    let limits = read_file(pid, "limits")?;
+    let columns = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
+    let soft_limit = columns.and_then(|columns| columns.split_whitespace().next()?.parse().ok());
+    let open = if_visible(fs::read_dir(format!("/proc/{pid}/fd")))?;
+    let used = open.map(|entries| entries.count() as u64);
+    Ok(used.zip(soft_limit).map(|(used, limit)| Allowance { used, limit }))
+}
+
 /// These processes and all their descendants.
 pub fn with_children(pids: &[i32]) -> io::Result<Vec<i32>> {
     let mut parents = Vec::new();
@@ -163,6 +180,22 @@ pub fn kill_and_wait(pids: &[i32]) -> Vec<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn descriptors_are_counted_against_the_soft_limit() {
+        use std::io::Read;
+        use std::process::{Command, Stdio};
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "ulimit -Sn 50; exec 7<&0; echo; read line"]);
+        let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        let Allowance { used, limit } = descriptors(pid).unwrap().unwrap();
+        assert!(used >= 4, "{used}");
+        assert_eq!(limit, 50);
+        child.wait().unwrap();
+        assert_eq!(descriptors(pid).unwrap(), None);
+    }
 
     #[test]
     fn shim_is_identified_by_its_containerd_socket() {

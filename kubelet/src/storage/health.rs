@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use anyhow::Result;
-use rkube_wire::diagnostics::{CLAIM_WARNING_INTERVAL, VOLUME_FAILED_REASON};
+use rkube_wire::diagnostics::{VOLUME_FAILED_REASON, WARNING_INTERVAL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,19 +28,24 @@ async fn check(context: &Context, reported: &mut BTreeMap<String, Instant>) -> R
         let is_primary = entry.replica.is_primary(&context.replicas.node);
         entry.failure = if is_primary { faults.get(volume).cloned() } else { None };
     }
-    reported.retain(|volume, time| {
-        faults.contains_key(volume) && time.elapsed() < CLAIM_WARNING_INTERVAL
-    });
+    reported
+        .retain(|volume, time| faults.contains_key(volume) && time.elapsed() < WARNING_INTERVAL);
     for (volume, fault) in faults {
         if reported.contains_key(&volume) {
             continue;
         }
         tracing::error!(volume, fault, "failed to write to a volume");
-        let claim = context.objects.volume(&volume).await?.spec.and_then(|spec| spec.claim_ref);
-        let claim = claim.unwrap_or_default();
-        let [namespace, name] = [claim.namespace, claim.name].map(Option::unwrap_or_default);
-        let message = format!("node {}: {fault}", context.config.node_name);
-        context.recorder.claim_warning(&namespace, &name, VOLUME_FAILED_REASON, &message);
+        match context.objects.claim_of(&volume).await {
+            Ok(Some((namespace, claim))) => {
+                let message = format!("node {}: {fault}", context.config.node_name);
+                context.recorder.claim_warning(&namespace, &claim, VOLUME_FAILED_REASON, &message);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(volume, %error, "failed to find the claim of a volume");
+                continue;
+            }
+        }
         reported.insert(volume, Instant::now());
     }
     Ok(())

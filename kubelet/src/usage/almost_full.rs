@@ -3,7 +3,7 @@
 use super::volumes::{Amount, volumes};
 use crate::context::Context;
 use crate::node::machine::storage;
-use rkube_wire::diagnostics::{ALMOST_FULL_REASON, CLAIM_WARNING_INTERVAL};
+use rkube_wire::diagnostics::{ALMOST_FULL_REASON, WARNING_INTERVAL};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ pub async fn run(context: Arc<Context>) {
     let mut reported = BTreeMap::<(String, String), Instant>::new();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        reported.retain(|_, time| time.elapsed() + CHECK_INTERVAL / 2 < CLAIM_WARNING_INTERVAL);
+        reported.retain(|_, time| time.elapsed() + CHECK_INTERVAL / 2 < WARNING_INTERVAL);
         let disk = storage(&context.config.data_dir).map(|(total, _)| total);
         for volume in volumes(&context).await {
             // A volume without a size limit shows the node's disk, which has the condition `DiskPressure`.

@@ -76,7 +76,7 @@ const MISBEHAVIORS: &[Misbehavior] = &[
     Misbehavior {
         what: "it runs a fork bomb",
         script: "spawn 'bomb() { while :; do bomb & sleep 1; done; }; bomb 2>/dev/null'",
-        cause: "",
+        cause: "of at most 1000 processes",
     },
     Misbehavior {
         what: "it spins on all cores",
@@ -91,7 +91,7 @@ const MISBEHAVIORS: &[Misbehavior] = &[
     Misbehavior {
         what: "it opens all descriptors",
         script: r#"spawn 'cd /tmp; seq 30000 | xargs touch; for reader in 1 2 3 4; do tail -f [0-9]* >/dev/null 2>&1 & done'"#,
-        cause: "",
+        cause: "file descriptors",
     },
     Misbehavior {
         what: "it floods the API",

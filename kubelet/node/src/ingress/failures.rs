@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use rkube_ingress::Counts;
-use rkube_wire::requests::FAILING_INTERVAL;
+use rkube_wire::diagnostics::WARNING_INTERVAL;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ impl Site {
             return has_recovered.then_some(Change::Recovered);
         }
         self.failing_intervals = self.failing_intervals.saturating_add(1);
-        let is_reported = self.reported.is_some_and(|time| now - time < FAILING_INTERVAL);
+        let is_reported = self.reported.is_some_and(|time| now - time < WARNING_INTERVAL);
         if self.failing_intervals < MIN_INTERVALS || is_reported {
             return None;
         }

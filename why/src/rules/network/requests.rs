@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::object::last_seen;
 use crate::{Finding, Remedy};
 use rkube_api::object::{name, namespace, text};
-use rkube_wire::requests::{FAILING_INTERVAL, FAILING_REASON, RECOVERED_REASON};
+use rkube_wire::requests::{FAILING_REASON, RECOVERED_REASON};
 use serde_json::Value;
 
 /// A node repeats its event while the requests fail.
@@ -19,7 +19,7 @@ pub fn failing(cluster: &Cluster<'_>, site: &Value) -> Option<Finding> {
     };
     let event =
         events.iter().find(|event| event["reason"] == FAILING_REASON && !has_ended(event))?;
-    if cluster.now().duration_since(last_seen(event)?).unsigned_abs() > FAILING_INTERVAL * 3 / 2 {
+    if !cluster.is_repeated(event) {
         return None;
     }
     let site_name = format!("{}/{}", text(&site["kind"]).to_lowercase(), name(site));

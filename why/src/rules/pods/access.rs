@@ -9,17 +9,17 @@ use crate::remedy::Remedy;
 use jiff::SignedDuration;
 use rkube_api::kinds;
 use rkube_api::object::{is_ready, list, text};
-use rkube_wire::diagnostics::{Denial, STATUS_FAILURE_REASON};
+use rkube_wire::diagnostics::{AT_LIMIT_REASON, Denial, STATUS_FAILURE_REASON};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// How long a denial is reported if the user may not read the bindings that could have ended it.
 const MAX_UNVERIFIED_AGE: SignedDuration = SignedDuration::from_mins(5);
 
-/// The names of the pods in a namespace whose status does not show their fault: they have been denied a request, or
-/// their status cannot be updated.
+/// The names of the pods in a namespace whose status does not show their fault: they have been denied a request, their
+/// status cannot be updated, or they are at a limit of their processes.
 pub fn pods_with_hidden_faults<'a>(cluster: &Cluster<'a>, namespace: &str) -> HashSet<&'a str> {
-    let reasons = [Denial::EVENT_REASON, STATUS_FAILURE_REASON];
+    let reasons = [Denial::EVENT_REASON, STATUS_FAILURE_REASON, AT_LIMIT_REASON];
     let events =
         reasons.into_iter().flat_map(|reason| cluster.events_with_reason(namespace, reason));
     events.map(|event| text(&event["involvedObject"]["name"])).collect()

@@ -7,6 +7,7 @@ pub mod container;
 pub mod crash;
 pub mod hosts;
 pub mod image;
+mod limits;
 pub mod logs;
 pub mod pod;
 pub mod probe;

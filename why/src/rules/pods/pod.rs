@@ -1,7 +1,7 @@
 //! Explains a pod: decides which stage of its life fails, and folds symptoms under their causes.
 
 use super::case::{Case, Container};
-use super::{access, container, crash, hosts, logs, references, resize};
+use super::{access, container, crash, hosts, limits, logs, references, resize};
 use crate::cluster::Cluster;
 use crate::finding::{Diagnosis, Finding, Severity};
 use crate::object::{ObjectRef, condition_text, duration_text, event_text, joined, time};
@@ -89,6 +89,7 @@ pub fn diagnose<'a>(cluster: &Cluster<'a>, pod: &'a Value) -> Diagnosis {
         scheduled(&case, &mut diagnosis);
         isolated(&case, &mut diagnosis);
         diagnosis.findings.extend(resize::of_pod(pod));
+        diagnosis.findings.extend(limits::exhausted(&case));
     }
     diagnosis.findings.extend(crate::rules::status::failing_updates(cluster, pod, &case.events));
     if !cluster.is_loading() {

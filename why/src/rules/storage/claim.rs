@@ -18,7 +18,7 @@ use rkube_api::object::{
     condition, controller, is_finished, is_terminating, list, name, namespace, text,
 };
 use rkube_api::selector::LabelSelector;
-use rkube_wire::diagnostics::{ALMOST_FULL_REASON, CLAIM_WARNING_INTERVAL, VOLUME_FAILED_REASON};
+use rkube_wire::diagnostics::{ALMOST_FULL_REASON, VOLUME_FAILED_REASON};
 use serde_json::{Value, json};
 
 /// How long a provisioner or a resizer may take.
@@ -66,11 +66,10 @@ fn almost_full(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     if expansions.chain(time(&claim["metadata"]["creationTimestamp"])).any(|at| at >= seen) {
         return None;
     }
-    let age = cluster.now().duration_since(seen).unsigned_abs();
     let cause = format!("it is almost full: {}", text(&event["message"]));
     let finding = Finding::warning("VolumeAlmostFull", claim, cause)
         .remedy(crate::rules::pods::crash::expand(claim));
-    (age < CLAIM_WARNING_INTERVAL * 3 / 2).then(|| finding.remedy(Remedy::new("delete files")))
+    cluster.is_repeated(event).then(|| finding.remedy(Remedy::new("delete files")))
 }
 
 /// The node repeats its event while the file system rejects writes. A failover has replaced that file system.
@@ -79,8 +78,7 @@ fn failed_file_system(cluster: &Cluster<'_>, claim: &Value) -> Option<Finding> {
     let is_relevant =
         |event: &&Value| [VOLUME_FAILED_REASON, "FailedOver"].contains(&text(&event["reason"]));
     let event = events.into_iter().find(is_relevant)?;
-    let age = cluster.now().duration_since(last_seen(event)?).unsigned_abs();
-    if event["reason"] != VOLUME_FAILED_REASON || age > CLAIM_WARNING_INTERVAL * 3 / 2 {
+    if event["reason"] != VOLUME_FAILED_REASON || !cluster.is_repeated(event) {
         return None;
     }
     let cause = format!("it rejects writes on {}", text(&event["message"]));

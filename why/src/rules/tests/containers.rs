@@ -445,3 +445,15 @@ fn container_that_its_node_has_stopped_is_not_taken_for_a_crash() {
     let exited = app(&spec(json!({})), killed, [event("Pod", "p", "StoppedByNode", message)]);
     assert_finds(&why(&exited), "StoppedByNode", &["start the container again"]);
 }
+
+#[test]
+fn pod_at_a_process_limit_is_reported_until_it_restarts() {
+    let explain = |age: i64| {
+        let message = "the pod has 1000 of at most 1000 processes and threads";
+        let event =
+            with(event("Pod", "p", "AtProcessLimit", message), json!({"lastTimestamp": ago(age)}));
+        why(&app(&spec(json!({})), ready(), [event]))
+    };
+    assert_finds(&explain(60), "AtProcessLimit", &["1000 of at most 1000 processes"]);
+    assert!(explain(110).findings.is_empty());
+}
