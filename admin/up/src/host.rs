@@ -123,7 +123,8 @@ async fn maintain_rules(rules: &str, mut guard: Guard) -> Infallible {
     }
 }
 
-/// Returns the rules that masquerade outbound traffic from nodes and pods and allow it to be forwarded.
+/// Returns the rules that masquerade outbound traffic from nodes and pods, and forward only the responses to them. Any
+/// neighbor could add a route to the nodes, whose addresses are the same on every machine.
 fn rules(names: &Names, subnet: IpNet, cluster_cidr: Dual<IpNet>) -> String {
     let family = subnet.family();
     let bridge = names.bridge();
@@ -141,7 +142,8 @@ table {table} {{
   chain forward {{
     type filter hook forward priority filter;
     iifname {bridge} accept
-    oifname {bridge} accept
+    oifname {bridge} ct state established,related accept
+    oifname {bridge} drop
   }}
 }}
 "

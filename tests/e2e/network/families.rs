@@ -128,6 +128,32 @@ fn reach(cluster: &Cluster, second: &[&str]) {
     }
 }
 
+/// Checks that a machine which routes the cluster's networks through this one reaches neither a node nor a pod.
+fn neighbor_with_a_route(cluster: &Cluster) {
+    let pod = &pod_ips(cluster, "web")[0];
+    let script = format!(
+        "unshare --net sleep 100 >/dev/null 2>&1 &
+        neighbor=$!
+        trap 'ip link delete lan; kill $neighbor' EXIT
+        while [ /proc/$neighbor/ns/net -ef /proc/self/ns/net ]; do sleep 0.01; done
+        there() {{ nsenter --net --target $neighbor \"$@\"; }}
+        ip link add lan up type veth peer name eth0 netns $neighbor
+        ip address add 198.51.100.1/24 dev lan
+        there ip address add 198.51.100.2/24 dev eth0
+        there ip link set eth0 up
+        there ip route add default via 198.51.100.1
+        visit() {{
+            for place in 10.99.0.12:8099 {pod}:8080; do
+                there curl --noproxy '*' -so /dev/null -m $1 -w '%{{http_code}} ' $place || true
+            done
+        }}
+        visit 1
+        nft insert rule $(nft list tables | grep -o 'ip rkube_up_.*') forward iifname lan accept
+        visit 10"
+    );
+    assert_eq!(run("bash", &["-ec", &script]).ok(), "000 000 200 200 ");
+}
+
 /// Checks that a Service in an additional ServiceCIDR is reachable from pods and nodes, and leaves no route behind.
 fn additional_service_cidr(cluster: &Cluster) {
     cluster.apply(
@@ -160,6 +186,7 @@ spec: {ipFamilyPolicy: RequireDualStack, clusterIPs: [10.77.0.9, 'fd00:77::9'], 
 fn both() {
     with_cluster(&[("RKUBE_IP_FAMILY", "dual")], |cluster| {
         reach(cluster, &["10.99.0.12", "fd00:10:99::c"]);
+        neighbor_with_a_route(cluster);
         additional_service_cidr(cluster);
         many_endpoints(cluster);
         virtual_ips(cluster);
