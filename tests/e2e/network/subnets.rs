@@ -3,11 +3,14 @@
 
 use crate::StandaloneTest;
 use crate::run::{CommandOutput, eventually, run};
+use crate::support::prober::Net;
 use rkube_testing::leftovers::remove_cgroups_when_empty;
 use rkube_testing::namespaces::unshare;
 use rkube_testing::process::{kill_and_reap, read_log, spawn_with_log};
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Child;
+use std::time::Duration;
 
 pub const TESTS: &[StandaloneTest] =
     &[("pods_on_nodes_in_different_subnets_reach_each_other", meet)];
@@ -123,4 +126,36 @@ fn meet() {
     let url = format!("http://{}:8080/big", ip("p2"));
     assert_eq!(fetch("p1", &url).len(), 2_000_000);
     assert!(fetch("p1", "http://10.2.0.12:8099/").starts_with("Hello from p2"));
+    only_nodes_use_the_tunnel(&machines, ip("p3").parse().unwrap(), ip("p1").parse().unwrap());
+}
+
+/// The router, the pod `p3` and its node each send a datagram from `p3` to `p1` through the tunnel of `n1`.
+fn only_nodes_use_the_tunnel(machines: &Machines, source: Ipv4Addr, target: Ipv4Addr) {
+    let pod = |name: &str| {
+        Net::of_pod(&machines.rkubectl(&["get", "pod", name, "-o=jsonpath={.metadata.uid}"]).ok())
+    };
+    let agent = format!("agent --node-name n3 .*{}", machines.dir.path().display());
+    let node = Net::of_process(run("pgrep", &["--full", "--newest", &agent]).ok().trim());
+    let receiver = pod("p1").bind_udp(9);
+    receiver.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    for (sender, mark) in [(Net::of_process(&machines.init), b'r'), (pod("p3"), b'p'), (node, b'n')]
+    {
+        sender.bind_udp(0).send_to(&tunneled(source, target, mark), "10.1.0.11:8472").unwrap();
+    }
+    let mut first = [0];
+    receiver.recv(&mut first).unwrap();
+    assert_eq!(&first, b"n");
+}
+
+/// A VXLAN packet for `n1`, with a datagram of one byte for port 9.
+fn tunneled(source: Ipv4Addr, target: Ipv4Addr, byte: u8) -> Vec<u8> {
+    let vxlan = [8, 0, 0, 0, 0, 0, 42, 0];
+    let ethernet = [0x0a, 0x52, 10, 1, 0, 11, 0x0a, 0x52, 10, 1, 0, 13, 8, 0];
+    let fields = [0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0, 0];
+    let mut ip = [&fields[..], &source.octets(), &target.octets()].concat();
+    let sum: u32 = ip.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
+    let checksum = !u16::try_from(sum % 0xffff).unwrap();
+    ip[10..12].copy_from_slice(&checksum.to_be_bytes());
+    let udp = [0, 9, 0, 9, 0, 9, 0, 0, byte];
+    [&vxlan[..], &ethernet, &ip, &udp].concat()
 }

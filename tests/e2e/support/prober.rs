@@ -32,14 +32,21 @@ pub fn as_prober() -> Option<ExitCode> {
 pub struct Net(String);
 
 impl Net {
-    /// Finds the namespace of a running pod through its cgroup.
     pub fn of(cluster: &Cluster, ns: &str, name: &str) -> Self {
-        let uid = cluster.get(&["-n", ns, "pod", name], "{.metadata.uid}");
+        Net::of_pod(&cluster.get(&["-n", ns, "pod", name], "{.metadata.uid}"))
+    }
+
+    /// Finds the namespace of a running pod through its cgroup.
+    pub fn of_pod(uid: &str) -> Self {
         let path = format!("*/pod{uid}/*/cgroup.procs");
         let files = run("find", &["/sys/fs/cgroup", "-path", &path]).stdout;
         let pids = files.lines().filter_map(|file| std::fs::read_to_string(file).ok());
         let pid = pids.flat_map(|text| text.lines().next().map(str::to_owned)).next();
-        Net(format!("--net=/proc/{}/ns/net", pid.expect("a process of the pod")))
+        Net::of_process(&pid.expect("a process of the pod"))
+    }
+
+    pub fn of_process(pid: &str) -> Self {
+        Net(format!("--net=/proc/{pid}/ns/net"))
     }
 
     /// Binds a UDP port on all addresses of the namespace.

@@ -4,8 +4,12 @@
 use super::nodes::{Local, Transport};
 use crate::command::{add_address, ip_json};
 use crate::devices::VXLAN;
+use crate::family::FamilyKeywords;
 use crate::links::own_address;
+use crate::nft;
 use ipnet::IpNet;
+use rkube_api::family::Family;
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
 const VNI: u32 = 42;
@@ -52,6 +56,31 @@ impl Device {
         out.extend(local.pod_cidrs.iter().map(|range| add_address(own_address(range), VXLAN)));
         out
     }
+}
+
+/// The nftables script that lets only these nodes send through the tunnel, which has no authentication. A pod's packet to
+/// another node would arrive with its own node's address, so it is not forwarded. Other tunnels on the port are unaffected.
+pub fn sender_rules(family: Family, nodes: &BTreeSet<IpAddr>) -> String {
+    let table = family.table(nft::NAME);
+    let ip = family.word();
+    let address = family.addresses();
+    // The VNI follows the UDP header and 32 bits of flags.
+    let tunneled = format!("udp dport {PORT} @th,96,24 {VNI}");
+    let elements = nodes.iter().map(|node| format!("add element {table} nodes {{ {node} }}\n"));
+    format!(
+        "table {table} {{
+  set nodes {{ type {address}; }}
+  chain tunnel-input {{ type filter hook input priority filter; }}
+  chain tunnel-forward {{ type filter hook forward priority filter; }}
+}}
+flush set {table} nodes
+flush chain {table} tunnel-input
+flush chain {table} tunnel-forward
+add rule {table} tunnel-input {tunneled} {ip} saddr != @nodes drop
+add rule {table} tunnel-forward {tunneled} {ip} daddr @nodes drop
+{}",
+        String::from_iter(elements)
+    )
 }
 
 /// Four bytes that identify a node.

@@ -17,18 +17,18 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client, ResourceExt};
 use probes::{Neighbor, Neighbors};
 use rkube_api::extensions::reachability;
-use rkube_api::family::{Dual, pod_cidrs};
+use rkube_api::family::{Dual, OfFamily, pod_cidrs};
 use rkube_api::ingress::EXCLUDED;
 use rkube_api::object::typed::is_node_unreachable;
 use rkube_net::firewall::{self, Allow};
 use rkube_net::notices::Guard;
 use rkube_net::probe_pod::ProbePod;
 use rkube_net::route_notices::RouteNotices;
-use rkube_net::routes::{Routes, WireguardEnd, wireguard};
+use rkube_net::routes::{Routes, WireguardEnd, vxlan, wireguard};
 use rkube_net::services::NodeInfo;
 use rkube_net::{Links, Local, Mode, Peer, Transport, cni, command, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -146,6 +146,8 @@ struct State {
     /// The same for the probe pod.
     probe_pod: Option<(Dual<IpNet>, u32)>,
     has_links: bool,
+    /// The addresses from which the nftables table accepts VXLAN.
+    tunnel_senders: Option<BTreeSet<IpAddr>>,
     routes: Routes,
 }
 
@@ -282,11 +284,19 @@ impl NodeNetwork {
             self.set_up(local.pod_cidrs, mtu, state.are_rules_foreign).await?;
             state.configured = wanted;
             state.are_rules_foreign = false;
+            state.tunnel_senders = None;
             self.pods.set_ranges(local.pod_cidrs);
             self.own_range
                 .send_if_modified(|range| range.replace(local.pod_cidrs) != Some(local.pod_cidrs));
         }
         let others: Vec<Peer> = state.peers.values().cloned().collect();
+        let senders = others.iter().filter(|peer| local.is_other(peer));
+        let senders = BTreeSet::from_iter(senders.map(|peer| peer.node_ips.primary()));
+        if state.tunnel_senders.as_ref() != Some(&senders) {
+            let rules = vxlan::sender_rules(local.node_ip.family(), &senders);
+            command::nft(&rules).await.context("failed to restrict VXLAN to the nodes")?;
+            state.tunnel_senders = Some(senders);
+        }
         state
             .routes
             .sync(&local, &others)
