@@ -4,6 +4,7 @@
 //! them. Each value is JSON. A pod's annotations are as immutable as its spec.
 
 use crate::error::FieldError;
+use crate::object::is_default;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -42,7 +43,10 @@ pub const LOCALHOST_PORTS: (&str, &str) = ("kube-public", "localhost-ports");
 pub const MAX_NAME_BYTES: usize = 253;
 
 /// The largest user or group ID, as for `runAsUser`.
-const MAX_ID: u32 = i32::MAX as u32;
+pub const MAX_ID: u32 = i32::MAX as u32;
+
+/// All permissions, with the set-ID bits and the sticky bit.
+pub const MAX_MODE: u32 = 0o7777;
 
 /// The networks whose aliases a pod resolves, by name.
 pub type PodNetworks = BTreeMap<String, NetworkScope>;
@@ -91,6 +95,39 @@ pub struct ContainerOptions {
     /// Resource limits of the processes, by their name in [`ULIMITS`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
+    /// The limit for the container's processes and threads. That of its pod applies too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_processes: Option<i64>,
+    /// By the mount path of an `emptyDir` in memory.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tmpfs: BTreeMap<String, Tmpfs>,
+}
+
+/// The options of a mount in memory. Each flag permits what the mount option of its name does.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Tmpfs {
+    #[serde(skip_serializing_if = "is_default")]
+    pub exec: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub suid: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dev: bool,
+    /// The mode and the owner of the volume's root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mode: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gid: Option<u32>,
+}
+
+impl Tmpfs {
+    /// The mount options that deny what the flags do not permit.
+    pub fn restrictions(self) -> impl Iterator<Item = &'static str> {
+        let options = [(self.exec, "noexec"), (self.suid, "nosuid"), (self.dev, "nodev")];
+        options.into_iter().filter(|(is_permitted, _)| !is_permitted).map(|(_, option)| option)
+    }
 }
 
 /// The names of the resource limits, in the order of `/proc/PID/limits`.

@@ -3,9 +3,9 @@
 use super::access::{get, items, text};
 use super::field::{ErrorList, Path};
 use crate::extensions::docker::{
-    Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_NAME_BYTES,
-    NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, REPLICA_NAMES, ReplicaNames, ULIMITS,
-    is_host_name,
+    Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_ID, MAX_MODE,
+    MAX_NAME_BYTES, NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, REPLICA_NAMES,
+    ReplicaNames, Tmpfs, ULIMITS, is_host_name,
 };
 use crate::extensions::kept::{self, Control};
 use serde::de::DeserializeOwned;
@@ -125,6 +125,12 @@ fn container(
             errors.invalid(&list, name.as_str(), detail);
         }
     }
+    if let Some(count @ ..=0) = options.max_processes {
+        errors.invalid(&path.field("maxProcesses"), count, "must be greater than 0");
+    }
+    for (target, options) in &options.tmpfs {
+        tmpfs(errors, &path.field("tmpfs"), target, *options, container, spec);
+    }
     for (index, target) in options.populate.iter().enumerate() {
         if !items(container, "volumeMounts").any(|(_, mount)| text(mount, "mountPath") == target) {
             let detail = "must be the `mountPath` of one of the container's volume mounts";
@@ -132,6 +138,29 @@ fn container(
         } else {
             absolute_path(errors, &path.field("populate").index(index), target);
         }
+    }
+}
+
+fn tmpfs(
+    errors: &mut ErrorList,
+    path: &Path<'_>,
+    target: &str,
+    options: Tmpfs,
+    container: &Value,
+    spec: &Value,
+) {
+    let is_in_memory = |mount: &Value| {
+        let mut volumes = items(spec, "volumes").map(|(_, volume)| volume);
+        volumes.any(|volume| {
+            volume["name"] == mount["name"] && volume["emptyDir"]["medium"] == "Memory"
+        })
+    };
+    let mut mounts = items(container, "volumeMounts").map(|(_, mount)| mount);
+    if !mounts.any(|mount| text(mount, "mountPath") == target && is_in_memory(mount)) {
+        errors.invalid(path, target, "must be the `mountPath` of an `emptyDir` in memory");
+    } else if options.mode > Some(MAX_MODE) || options.uid.max(options.gid) > Some(MAX_ID) {
+        let detail = format!("must have a mode of at most {MAX_MODE}, and IDs of at most {MAX_ID}");
+        errors.invalid(path, target, detail);
     }
 }
 
@@ -202,6 +231,9 @@ mod tests {
             (json!({"ulimits": {"nofile": {"soft": 1, "hard": -1}}}), ""),
             (json!({"ulimits": {"nofile": {"soft": -1, "hard": 1}}}), ".ulimits"),
             (json!({"ulimits": {"files": {"soft": 1, "hard": 1}}}), ".ulimits"),
+            (json!({"maxProcesses": 1}), ""),
+            (json!({"maxProcesses": -1}), ".maxProcesses"),
+            (json!({"tmpfs": {"/data": {"mode": 448}}}), ".tmpfs"),
             (json!({"user": ""}), ".user"),
             (json!({"user": "a:b:c"}), ".user"),
             (json!({"user": "4294967296"}), ".user"),

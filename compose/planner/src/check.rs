@@ -69,6 +69,7 @@ pub(crate) fn model<'a>(project: &Project, report: &'a Report<'a>) -> Option<Mod
     model.inactive.extend(
         inactive.filter_map(|(name, s)| Some((name.clone(), Service::deserialize(s).ok()?))),
     );
+    crate::network_options::bind_ports(&mut model);
     routes::read(&mut model, project.is_enabled(routes::PROXY_LABELS), &root);
     for (name, service) in &model.services {
         if let Some(build) = &service.build {

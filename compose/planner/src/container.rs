@@ -6,7 +6,7 @@ use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Key;
-use crate::storage::Needs;
+use crate::storage::{Mounts, Needs};
 use crate::{names, resources, security};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -22,11 +22,11 @@ impl Planner<'_> {
     /// Adds a service's container to a pod, after one init container for each of its `pre_start` hooks.
     pub fn add_containers(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) {
         let service = member.service;
-        let (mut mounts, populate) = self.volume_mounts(member, pod, needs);
-        mounts.extend(self.file_mounts(member, pod, needs));
-        self.add_init_containers(member, &mounts, &populate, pod);
+        let mut mounts = self.volume_mounts(member, pod, needs);
+        mounts.entries.extend(self.file_mounts(member, pod, needs));
+        self.add_init_containers(member, &mounts, pod);
 
-        let mut container = self.container(member, member.object_name, &mounts, &populate, pod);
+        let mut container = self.container(member, member.object_name, &mounts, pod);
         let health = Health::of(member);
         container["readinessProbe"] = json!(health.as_ref().map(Health::readiness_probe));
         container["startupProbe"] = json!(health.as_ref().and_then(Health::startup_probe));
@@ -41,13 +41,7 @@ impl Planner<'_> {
         pod.containers.push(compact(container));
     }
 
-    fn add_init_containers(
-        &self,
-        member: &Member,
-        mounts: &[Value],
-        populate: &[String],
-        pod: &mut Pod,
-    ) {
+    fn add_init_containers(&self, member: &Member, mounts: &Mounts, pod: &mut Pod) {
         let hooks = member.key.items("pre_start", &member.service.pre_start);
         for ((key, hook), number) in hooks.into_iter().zip(1..) {
             if !hook.per_replica && member.service.replicas() > 1 {
@@ -61,8 +55,11 @@ impl Planner<'_> {
             let key = member.key.clone();
             let step = Member { service: &service, image, key, ..*member };
             let name = format!("{}-pre-start-{number}", member.object_name);
-            let populate = if other_image.is_some() { &[] } else { populate };
-            let mut container = self.container(&step, &name, mounts, populate, pod);
+            let mut mounts = mounts.clone();
+            if other_image.is_some() {
+                mounts.populate.clear();
+            }
+            let mut container = self.container(&step, &name, &mounts, pod);
             if let Some(image) = other_image {
                 container["image"] = json!(image);
             }
@@ -70,18 +67,12 @@ impl Planner<'_> {
         }
     }
 
-    fn container(
-        &self,
-        member: &Member,
-        name: &str,
-        mounts: &[Value],
-        populate: &[String],
-        pod: &mut Pod,
-    ) -> Value {
+    fn container(&self, member: &Member, name: &str, mounts: &Mounts, pod: &mut Pod) -> Value {
         let service = member.service;
         let image = self.inputs.images.get(member.name);
         let (context, mut options) = security::of_container(member, pod);
-        options.populate = populate.to_vec();
+        options.populate.clone_from(&mounts.populate);
+        options.tmpfs.clone_from(&mounts.tmpfs);
         if options != Default::default() {
             pod.options.insert(name.into(), options);
         }
@@ -102,7 +93,7 @@ impl Planner<'_> {
             "workingDir": service.working_dir,
             "envFrom": env_from,
             "env": env,
-            "volumeMounts": mounts,
+            "volumeMounts": mounts.entries,
             "resources": resources::of(member),
             "securityContext": context,
         }))

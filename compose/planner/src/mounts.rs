@@ -1,22 +1,16 @@
 //! Resolves a service's volumes, bind mounts and tmpfs mounts to the sources that Kubernetes has.
 
 use crate::model::{Mount, MountKind, Volume, VolumeExtension, is_clients, is_engine_socket};
-use crate::object::{bytes, compact};
+use crate::object::compact;
 use crate::planner::{Member, Planner};
 use crate::report::Key;
-use crate::size::{claim_size, parse_size};
+use crate::size::claim_size;
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
-use crate::{Binds, engine_socket, names};
-use rkube_api::extensions::docker::DIRECTORY_CLASS;
+use crate::{Binds, engine_socket, names, tmpfs};
+use rkube_api::extensions::docker::{DIRECTORY_CLASS, Tmpfs};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
-
-/// The mode of every `emptyDir` in memory.
-const TMPFS_MODE: u32 = 0o1777;
-
-const TMPFS_WARNING: &str =
-    "only `size` and `ro` apply: a tmpfs belongs to root, has mode 1777 and permits execution";
 
 /// What is mounted at a path.
 #[derive(Clone)]
@@ -27,6 +21,7 @@ pub(crate) struct Resolved {
     pub propagation: Option<&'static str>,
     /// Whether an empty volume receives the image's files.
     pub populate: bool,
+    pub tmpfs: Option<Tmpfs>,
 }
 
 #[derive(Clone)]
@@ -44,7 +39,14 @@ pub(crate) enum Source {
 
 impl From<Source> for Resolved {
     fn from(source: Source) -> Self {
-        Resolved { source, sub_path: None, read_only: false, propagation: None, populate: false }
+        Resolved {
+            source,
+            sub_path: None,
+            read_only: false,
+            propagation: None,
+            populate: false,
+            tmpfs: None,
+        }
     }
 }
 
@@ -82,7 +84,7 @@ impl Planner<'_> {
         }
         for (key, entry) in member.key.items("tmpfs", &service.tmpfs) {
             let (target, options) = entry.split_once(':').unwrap_or((entry, ""));
-            mounts.insert(clean(target), tmpfs(options, &key));
+            mounts.insert(clean(target), tmpfs::of_text(options, &key));
         }
         for (key, mount) in member.key.items("volumes", &service.volumes) {
             if let Some(resolved) = self.resolve(member, mount, &key) {
@@ -104,12 +106,7 @@ impl Planner<'_> {
             (MountKind::Image, Some(image)) => {
                 Source::Other(json!({"image": {"reference": image}})).into()
             }
-            (MountKind::Tmpfs, _) => {
-                if mount.tmpfs.mode.is_some_and(|mode| mode.0 != TMPFS_MODE) {
-                    key.at("tmpfs").at("mode").warn(TMPFS_WARNING);
-                }
-                Source::Memory(mount.tmpfs.size.map(|size| size.0)).into()
-            }
+            (MountKind::Tmpfs, _) => tmpfs::of_mount(&mount.tmpfs, key),
             _ => {
                 key.reject(
                     "expected the type `volume` or `tmpfs`, or `bind` or `image` with a source",
@@ -274,33 +271,6 @@ impl Planner<'_> {
         };
         Resolved { sub_path: Some(sub_path), ..Source::Claim(claim).into() }
     }
-}
-
-/// The volume source for a tmpfs.
-pub(crate) fn memory(size: Option<i64>) -> Value {
-    let limit = size.filter(|size| *size > 0).map(bytes);
-    json!({"emptyDir": compact(json!({"medium": "Memory", "sizeLimit": limit}))})
-}
-
-fn tmpfs(options: &str, key: &Key) -> Resolved {
-    let mut size = None;
-    let mut read_only = false;
-    for option in options.split(',') {
-        match option.split_once('=').unwrap_or((option, "")) {
-            ("" | "rw" | "exec", _) | ("mode", "1777" | "01777") => {}
-            ("ro", _) => read_only = true,
-            ("size", text) => {
-                size = parse_size(text);
-                if size.is_none() {
-                    key.reject(format!(
-                        "invalid size {text:?}; expected a number with `k`, `m` or `g`"
-                    ));
-                }
-            }
-            _ => key.warn(TMPFS_WARNING),
-        }
-    }
-    Resolved { read_only, ..Source::Memory(size).into() }
 }
 
 /// The source for a volume whose options describe an NFS export.

@@ -4,7 +4,7 @@ use crate::model::{Model, Network, NetworkMode, Service};
 use crate::object::{Metadata, compact, flag};
 use crate::planner::{Member, Planner};
 use crate::routes::service_ports;
-use crate::{labels, names};
+use crate::{labels, names, network_options};
 use rkube_api::extensions::docker::{
     self, NetworkAliases, NetworkScope, PodNetworks, ReplicaNames,
 };
@@ -92,6 +92,7 @@ impl Planner<'_> {
             if !matches!(network.driver.as_deref(), None | Some("default" | "bridge" | "overlay")) {
                 key.at("driver").reject("pods have only the cluster's network; remove the key, or use `network_mode: host`");
             }
+            network_options::check(&network, &key);
             if network.external && network.name.ends_with(DEFAULT_SUFFIX) {
                 key.warn("another project's default network is private; give it another `name` in both projects");
             }
@@ -253,7 +254,7 @@ impl Planner<'_> {
 }
 
 /// The keys of the networks to which a service's own pod is attached.
-fn network_keys(service: &Service) -> Vec<&str> {
+pub(crate) fn network_keys(service: &Service) -> Vec<&str> {
     match service.network_mode() {
         NetworkMode::Networks => service.networks.keys().map(String::as_str).collect(),
         NetworkMode::Bridge => vec![BRIDGE],

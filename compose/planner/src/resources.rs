@@ -39,7 +39,9 @@ pub(crate) fn of(member: &Member) -> Value {
 }
 
 /// The first amount that is set. Zero and negative amounts mean that there is no limit.
-fn positive<T: Default + PartialOrd, const N: usize>(amounts: [Option<Number<T>>; N]) -> Option<T> {
+pub(crate) fn positive<T: Default + PartialOrd, const N: usize>(
+    amounts: [Option<Number<T>>; N],
+) -> Option<T> {
     amounts.into_iter().flatten().map(|number| number.0).find(|amount| *amount > T::default())
 }
 

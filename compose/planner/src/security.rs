@@ -45,6 +45,7 @@ pub(crate) fn of_container(member: &Member, pod: &mut Pod) -> (Value, ContainerO
             .iter()
             .map(|(name, limit)| (name.clone(), ulimit(*limit)))
             .collect(),
+        max_processes: service.max_processes(),
         ..ContainerOptions::default()
     };
     set_user(service.user.as_deref().unwrap_or_default(), &mut context, &mut options);

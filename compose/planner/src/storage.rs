@@ -1,12 +1,12 @@
 //! Claims, and the volumes and mounts of a pod.
 
-use crate::mounts::{Source, memory};
+use crate::mounts::Source;
 use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
-use crate::{Binds, External, PathGroup, Upload, labels, names};
+use crate::{Binds, External, PathGroup, Upload, labels, names, tmpfs};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE};
-use rkube_api::extensions::docker::{DIRECTORY_CLASS, VOLUME_GROUP};
+use rkube_api::extensions::docker::{DIRECTORY_CLASS, Tmpfs, VOLUME_GROUP};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -91,16 +91,19 @@ impl Needs {
     }
 }
 
+/// The mounts of a container.
+#[derive(Clone, Default)]
+pub(crate) struct Mounts {
+    /// Its `volumeMounts`.
+    pub entries: Vec<Value>,
+    /// The paths that the agent fills from the image.
+    pub populate: Vec<String>,
+    pub tmpfs: BTreeMap<String, Tmpfs>,
+}
+
 impl Planner<'_> {
-    /// A container's `volumeMounts`, and the paths among them that the agent fills from the image.
-    pub fn volume_mounts(
-        &self,
-        member: &Member,
-        pod: &mut Pod,
-        needs: &mut Needs,
-    ) -> (Vec<Value>, Vec<String>) {
-        let mut mounts = Vec::new();
-        let mut populate = Vec::new();
+    pub fn volume_mounts(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) -> Mounts {
+        let mut mounts = Mounts::default();
         for (target, mount) in self.mounts(member) {
             let name = match &mount.source {
                 Source::Claim(claim) => {
@@ -125,21 +128,22 @@ impl Planner<'_> {
                     }
                     name
                 }
-                Source::Memory(size) => pod.add_own_volume(&target, memory(*size)),
+                Source::Memory(size) => pod.add_own_volume(&target, tmpfs::volume(*size)),
                 Source::Other(source) => pod.add_volume(&target, source.clone()),
             };
-            mounts.push(compact(json!({
+            mounts.entries.push(compact(json!({
                 "name": name,
                 "mountPath": target,
                 "subPath": mount.sub_path,
                 "readOnly": flag(mount.read_only),
                 "mountPropagation": mount.propagation,
             })));
+            mounts.tmpfs.extend(mount.tmpfs.map(|options| (target.clone(), options)));
             if mount.populate {
-                populate.push(target);
+                mounts.populate.push(target);
             }
         }
-        (mounts, populate)
+        mounts
     }
 
     /// The hashes of the sources in an uploaded claim that a service mounts.

@@ -186,12 +186,15 @@ fn netns(info: &Map) -> Option<PathBuf> {
 /// Applies amendments to an OCI runtime specification.
 fn amended(spec: &[u8], amendments: &Amendments<'_>) -> serde_json::Result<Vec<u8>> {
     let mut spec: serde_json::Value = serde_json::from_slice(spec)?;
-    for mount in spec["mounts"].as_array_mut().into_iter().flatten() {
-        if amendments.noexec.iter().any(|path| mount["destination"] == *path)
-            && let Some(options) = mount["options"].as_array_mut()
-        {
-            options.push("noexec".into());
+    for (path, option) in &amendments.mount_options {
+        let mounts = spec["mounts"].as_array_mut().into_iter().flatten();
+        let at_path = mounts.filter(|mount| mount["destination"] == *path);
+        for options in at_path.filter_map(|mount| mount["options"].as_array_mut()) {
+            options.push((*option).into());
         }
+    }
+    if let Some(limit) = amendments.max_processes {
+        spec["linux"]["resources"]["pids"]["limit"] = limit.into();
     }
     for (name, soft, hard) in &amendments.rlimits {
         let all = &mut spec["process"]["rlimits"];

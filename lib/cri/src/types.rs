@@ -150,8 +150,10 @@ pub struct Container {
 /// Changes of a container's OCI runtime specification.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Amendments<'a> {
-    /// The paths of the mounts that get the option `noexec`.
-    pub noexec: Vec<&'a str>,
+    /// The paths of mounts, each with an option to add, such as `noexec`.
+    pub mount_options: Vec<(&'a str, &'a str)>,
+    /// The limit for the processes and threads in the container's cgroup.
+    pub max_processes: Option<i64>,
     /// Resource limits: the name without `RLIMIT_`, the soft and the hard limit.
     pub rlimits: Vec<(String, u64, u64)>,
 }

@@ -20,6 +20,7 @@ pub const TESTS: &[Test] = &[
     ("images are saved and loaded", images),
     ("a run on a remote cluster returns its files", returned_files),
     ("the cluster removes a container of --rm", removal),
+    ("limits of processes and options of tmpfs apply", guards),
 ];
 
 /// Defines `fails COMMAND`, and `show DIRECTORY`, which lists what a copy must keep.
@@ -82,6 +83,30 @@ fn running(cluster: &Cluster) {
     shell.fails("echo x >x; docker cp x app:/ro", 1, "Read-only file system");
     shell.fails("docker cp app:/missing .", 1, "No such file or directory");
     shell.fails("docker cp app:/dev/null null", 1, "devices are not copied");
+}
+
+fn guards(cluster: &Cluster) {
+    let shell = Shell::new(cluster, "docker-guards");
+    let script = format!(
+        r#"docker run -d --name app -u 0 --tmpfs /plain --tmpfs /own:exec,suid,mode=0750,uid=7,gid=8 \
+            --mount type=tmpfs,dst=/long,tmpfs-mode=1770 shell {WAIT} >/dev/null
+        for dir in /plain /own /long; do
+            echo $(docker exec app sh -c "stat -c '%a %u:%g' $dir; grep ' $dir ' /proc/mounts | grep -o 'no[sde][a-z]*'")
+        done
+        docker exec app cp /bin/busybox /plain/true; fails docker exec app sh -c /plain/true
+        docker exec app cp /bin/busybox /own/true; docker exec app /own/true
+        forks='for number in $(seq 40); do sleep 9 & done; echo forked'
+        docker run --rm --pids-limit 50 shell sh -c "$forks"; fails docker run --rm --pids-limit 20 shell sh -c "$forks""#
+    );
+    let expected = "
+        1777 0:0 nosuid nodev noexec
+        750 7:8 nodev
+        1770 0:0 nosuid nodev noexec
+        forked";
+    as_in_docker(&shell, &script, expected);
+    // With runc 1.1, Docker loses the mode at a restart.
+    shell.ok("docker exec app chmod 777 /own; docker restart app");
+    assert_eq!(shell.ok("docker exec app stat -c %a /own"), "750");
 }
 
 fn idle(cluster: &Cluster) {

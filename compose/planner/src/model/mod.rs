@@ -58,6 +58,7 @@ pub struct Network {
     /// The name that Docker would give it: `PROJECT_KEY` unless the file specifies one.
     pub name: String,
     pub driver: Option<String>,
+    pub driver_opts: BTreeMap<String, String>,
     pub external: bool,
     pub internal: bool,
     pub labels: BTreeMap<String, String>,

@@ -85,6 +85,7 @@ pub struct Service {
     pub cpu_quota: Option<Number<f64>>,
     pub cpu_period: Option<Number<f64>>,
     pub mem_limit: Option<Number<i64>>,
+    pub pids_limit: Option<Number<i64>>,
     pub mem_reservation: Option<Number<i64>>,
     pub gpus: Vec<DeviceRequest>,
     pub ulimits: BTreeMap<String, Ulimit>,
@@ -150,6 +151,17 @@ impl Service {
         self.network_mode() == NetworkMode::Host
             || self.ports.iter().any(has_address)
             || !self.devices.is_empty()
+    }
+
+    /// The limit for its processes and threads. Zero and negative numbers mean that there is none.
+    pub(crate) fn max_processes(&self) -> Option<i64> {
+        crate::resources::positive([self.deploy.resources.limits.pids, self.pids_limit])
+    }
+
+    /// Whether it has a limit of processes or a tmpfs.
+    pub fn has_process_limit_or_tmpfs(&self) -> bool {
+        let mounts_tmpfs = self.volumes.iter().any(|mount| mount.kind == MountKind::Tmpfs);
+        self.max_processes().is_some() || mounts_tmpfs || !self.tmpfs.is_empty()
     }
 
     /// Whether the service should run on every node.
@@ -270,6 +282,7 @@ pub struct Resources {
 pub struct Amounts {
     pub cpus: Option<Number<f64>>,
     pub memory: Option<Number<i64>>,
+    pub pids: Option<Number<i64>>,
     pub devices: Vec<DeviceRequest>,
 }
 

@@ -95,9 +95,9 @@ fn unknown_key_is_rejected_at_any_depth_and_extensions_are_not() {
 
 #[test]
 fn ignored_key_causes_one_warning_for_all_services() {
-    let text = "services:\n  a: {image: a, pids_limit: 9}\n  b: {image: b, pids_limit: 9}\n";
+    let text = "services:\n  a: {image: a, cpu_shares: 9}\n  b: {image: b, cpu_shares: 9}\n";
     let found = warnings(text);
-    let expected = "compose.yaml:2: services.a.pids_limit (and 1 more): ignored: ";
+    let expected = "compose.yaml:2: services.a.cpu_shares (and 1 more): ignored: ";
     assert!(matches!(&found[..], [only] if only.contains(expected)), "{found:?}");
 }
 
@@ -116,6 +116,8 @@ fn unsupported_values_are_rejected_at_their_key() {
         ("stop_signal: SIGNONE", "web.stop_signal: unknown signal"),
         ("extra_hosts: ['db=somewhere']", "web.extra_hosts.0: "),
         ("tmpfs: ['/run:size=much']", "web.tmpfs.0: invalid size"),
+        ("tmpfs: ['/run:mode=999']", "web.tmpfs.0: invalid mode"),
+        ("tmpfs: ['/run:nr_inodes=5']", "\"nr_inodes\" is not supported"),
         ("volumes_from: ['container:db']", "web.volumes_from.0: "),
         ("post_start: [{command: id, user: www}]", "web.post_start.0.user: "),
         ("ports: ['1000-3000:1000-3000']", "web.ports: a service can publish at most 1024"),

@@ -157,3 +157,38 @@ fn overlapping_ports_are_rejected() {
     planned(&text("80:81/udp"));
     planned(&text("127.0.0.2:80:81"));
 }
+
+fn with_network_option(option: &str) -> String {
+    web("ports: ['5433:80', '0.0.0.0:5434:81']")
+        + &format!("networks: {{default: {{driver_opts: {{{option}}}}}}}")
+}
+
+#[test]
+fn host_binding_is_the_default_address_of_ports() {
+    let text = with_network_option("com.docker.network.bridge.host_binding_ipv4: 127.0.0.1");
+    let plan = planned(&text);
+    let bound =
+        json!({"containerPort": 80, "protocol": "TCP", "hostPort": 5433, "hostIP": "127.0.0.1"});
+    assert_eq!(container(&plan, "web")["ports"][0], bound);
+    let balancer = find(&plan, "Service", &crate::names::published("web")).unwrap();
+    let ports = balancer["spec"]["ports"].as_array().unwrap();
+    assert_eq!(Vec::from_iter(ports.iter().map(|port| &port["port"])), [5434]);
+    assert_eq!(warnings(&text), [""; 0]);
+}
+
+#[test]
+fn network_option_that_may_restrict_traffic_is_rejected() {
+    for (option, remedy) in [
+        ("com.docker.network.bridge.enable_icc: 'false'", "its own network"),
+        ("com.docker.network.bridge.enable_ip_masquerade: 0", "`internal: true`"),
+        ("com.docker.network.bridge.gateway_mode_ipv4: isolated", "remove it"),
+        ("com.docker.network.bridge.host_binding_ipv4: localhost", "an IPv4 address"),
+        ("encrypted: ''", "wireguard"),
+    ] {
+        let found = rejections(&with_network_option(option));
+        assert!(matches!(&found[..], [only] if only.contains(remedy)), "{found:?}");
+    }
+    let harmless =
+        "com.docker.network.bridge.enable_icc: 'true', com.docker.network.driver.mtu: 1400";
+    assert_eq!(warnings(&with_network_option(harmless)).len(), 1);
+}

@@ -1,12 +1,11 @@
 //! Connects the terminal to a container before it starts, through an [attached run](rkube_api::extensions::attached_run).
 
-use crate::node_paths::visible_nodes;
+use crate::node_paths::require_release_of_all;
 use crate::session::Session;
 use crate::tracker::Tracker;
 use rkube_api::extensions::attached_run::{AttachedRun, RUN_PARAMETER};
 use rkube_api::kinds;
-use rkube_api::object::typed::is_node_ready;
-use rkube_api::release::{self, Release};
+use rkube_api::release::Release;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::platform;
@@ -14,10 +13,7 @@ use rkube_kubectl_core::stream::{self, Process, Streams};
 
 /// An earlier agent would start the container at once.
 pub async fn check_nodes(session: &Session<'_>, tracker: &Tracker) -> Result<()> {
-    let nodes = visible_nodes(session, tracker).await?;
-    let ready = nodes.iter().filter(|node| is_node_ready(node));
-    release::require(Release::V0_4, "attaching to a new container", ready)
-        .map_err(|outdated| Error::msg(outdated.to_string()))
+    require_release_of_all(session, tracker, Release::V0_4, "attaching to a new container").await
 }
 
 /// The run with this `restartCount`.

@@ -388,7 +388,7 @@ pub struct CreateNetworkArgs {
     /// Ignored with a warning, like --subnet
     #[arg(long, hide = true)]
     pub ipv6: bool,
-    /// Ignored with a warning, like --subnet
+    /// Ignored with a warning, like --subnet; an option that restricts traffic is rejected
     #[arg(long, short = 'o', hide = true, value_name = "NAME=VALUE")]
     pub opt: Vec<String>,
     /// Accepted for compatibility with Docker: every network is attachable

@@ -19,6 +19,7 @@ use crate::table::{Columns, DOCKER_LAYOUT};
 use rkube_api::kinds;
 use rkube_api::object::{is_default, name, text, uid};
 use rkube_compose_planner::names;
+use rkube_compose_planner::network_options::HOST_BINDING;
 use rkube_kubectl_core::client::escape;
 use rkube_kubectl_core::error::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -183,6 +184,11 @@ fn check(host: &Host, args: &CreateNetworkArgs, entry: &Entry) -> Result<()> {
     }
     if args.ipv6 {
         requested["enable_ipv6"] = json!(true);
+    }
+    if args.opt.iter().any(|text| pair(text).0 == HOST_BINDING) {
+        return Err(Error::msg(format!(
+            "{HOST_BINDING} is not supported; give the address with each port, as in -p 127.0.0.1:80:80"
+        )));
     }
     if !args.opt.is_empty() {
         requested["driver_opts"] = args.opt.iter().map(|text| pair(text)).collect();

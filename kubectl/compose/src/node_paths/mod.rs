@@ -31,6 +31,7 @@ use crate::tracker::Tracker;
 use choice::{Choice, Facts};
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use rkube_api::claims::SELECTED_NODE;
+use rkube_api::object::typed::is_node_ready;
 use rkube_api::object::{claims_of, find_annotation, name};
 use rkube_api::release::{self, Release};
 use rkube_compose_planner::{Binds, Model, PathGroup, Upload, paths_overlap};
@@ -276,6 +277,19 @@ pub async fn visible_nodes(session: &Session<'_>, tracker: &Tracker) -> Result<V
     let ctx = session.images();
     let nodes = Scope::of(ctx).await?.nodes(ctx.http().await?).await;
     Ok(unless_denied(nodes)?.unwrap_or_default())
+}
+
+/// Fails if a node on which a container could start is too old for `operation`.
+pub async fn require_release_of_all(
+    session: &Session<'_>,
+    tracker: &Tracker,
+    required: Release,
+    operation: &str,
+) -> Result<()> {
+    let nodes = visible_nodes(session, tracker).await?;
+    let ready = nodes.iter().filter(|node| is_node_ready(node));
+    release::require(required, operation, ready)
+        .map_err(|outdated| Error::msg(outdated.to_string()))
 }
 
 /// Fails if a node is too old for `operation`.

@@ -55,6 +55,7 @@ use rkube_api::claims::SELECTED_NODE;
 use rkube_api::extensions::docker::VOLUME_GROUP;
 use rkube_api::kinds;
 use rkube_api::object::{find_annotation, name, uid};
+use rkube_api::release::Release;
 use rkube_compose_planner::model::{BindSource, Mount};
 use rkube_compose_planner::{Binds, Inputs, OneOff, Upload, labels, names};
 use rkube_kubectl_core::error::{Error, Result};
@@ -159,6 +160,10 @@ impl<'a> Rollout<'a> {
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         let has_objects = !live.is_empty() || !existing.is_empty();
         namespace.check(session, has_objects).await?;
+        if needed.iter().any(|name| model.services[name].has_process_limit_or_tmpfs()) {
+            let keys = "a service with `pids_limit` or `tmpfs`";
+            node_paths::require_release_of_all(session, &tracker, Release::V0_4, keys).await?;
+        }
         inputs.links_binds = !request.is_addition && backups::links_binds(session, &binds).await?;
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;

@@ -30,6 +30,7 @@ use crate::context::Context;
 use crate::host::files::{read_versioned, remove_dir_if_exists};
 use crate::pod::state::is_outdated;
 use crate::pod::volumes::image::{InitialLayer, initial_layer};
+use crate::pod::volumes::tmpfs::is_in_memory;
 use crate::pod::volumes::{in_background, source_path};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
@@ -89,12 +90,11 @@ pub async fn keep(context: &Context, uid: &str, container: &str, id: &str) -> Re
 
 /// Whether a volume is an `emptyDir` in memory that no main container but the given one mounts.
 fn is_private_tmpfs(pod: &PodSpec, volume: &Volume, container: &str) -> bool {
-    let medium = volume.empty_dir.as_ref().and_then(|source| source.medium.as_deref());
     let users = pod
         .containers
         .iter()
         .filter(|spec| spec.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name));
-    medium == Some("Memory") && users.map(|spec| spec.name.as_str()).eq([container])
+    is_in_memory(volume) && users.map(|spec| spec.name.as_str()).eq([container])
 }
 
 fn private_tmpfs_paths(config: &KubeletConfig, pod: &Pod, container: &str) -> Vec<PathBuf> {

@@ -4,12 +4,15 @@
 
 use super::actions::Job;
 use crate::pod::spec::accounts;
+use crate::pod::spec::mounted::image_paths;
 use crate::pod::spec::security::{must_be_non_root, verify_non_root, with_image_user};
 use crate::pod::volumes::image::with_files;
+use crate::pod::volumes::tmpfs;
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rkube_api::accounts::Accounts;
 use rkube_api::extensions::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
+use rkube_cri::Amendments;
 use rkube_cri::config::{
     ContainerConfig, Device, Int64Value, LinuxContainerSecurityContext, SupplementalGroupsPolicy,
 };
@@ -26,6 +29,10 @@ impl Job {
         let options = docker::container_options(&self.pod.metadata, &spec.name)?;
         let invalid = || format!("the annotation {CONTAINER_OPTIONS} cannot be applied");
         config.devices.extend(devices(&self.pod, &options).with_context(invalid)?);
+        let dir = context.config.pod_dir(&uid);
+        for (target, options) in &options.tmpfs {
+            tmpfs::apply(&dir, &self.pod, spec, target, *options).with_context(invalid)?;
+        }
         let security =
             config.linux.get_or_insert_default().security_context.get_or_insert_default();
         let non_root = must_be_non_root(&self.pod, spec);
@@ -38,7 +45,6 @@ impl Job {
         }
         let accounts = if needs_accounts(&options) {
             let runtime = context.runtime.as_ref();
-            let dir = context.config.pod_dir(&uid);
             with_files(runtime, &dir, &uid, &spec.name, image, accounts::read)
                 .await
                 .with_context(invalid)?
@@ -48,9 +54,26 @@ impl Job {
         set_user(security, &options, &accounts, non_root).with_context(invalid)
     }
 
+    /// What the CRI cannot express. The OCI runtime replaces the flags of the node's mount with the options of the
+    /// container's mount.
+    pub(crate) fn amendments<'a>(
+        &self,
+        spec: &'a Container,
+        options: &'a ContainerOptions,
+    ) -> Amendments<'a> {
+        let of_images = image_paths(&self.pod, spec).into_iter().map(|path| (path, "noexec"));
+        let in_memory = options.tmpfs.iter().flat_map(|(path, tmpfs)| {
+            tmpfs.restrictions().map(move |option| (path.as_str(), option))
+        });
+        Amendments {
+            mount_options: of_images.chain(in_memory).collect(),
+            max_processes: options.max_processes,
+            rlimits: self.rlimits(spec, options),
+        }
+    }
+
     /// A container's resource limits, lowered to what the node can grant, because it would not start otherwise.
-    pub(crate) fn rlimits(&self, spec: &Container) -> Vec<(String, u64, u64)> {
-        let options = docker::container_options(&self.pod.metadata, &spec.name).unwrap_or_default();
+    fn rlimits(&self, spec: &Container, options: &ContainerOptions) -> Vec<(String, u64, u64)> {
         let lowered = |(name, limit): (String, docker::Ulimit)| {
             let (soft, hard) = limit.values();
             let most = max_limit(&name).unwrap_or(u64::MAX);
@@ -63,7 +86,7 @@ impl Job {
             }
             (name, soft.min(most), hard.min(most))
         };
-        options.ulimits.into_iter().map(lowered).collect()
+        options.ulimits.clone().into_iter().map(lowered).collect()
     }
 }
 

@@ -18,6 +18,7 @@ use anyhow::{Result, anyhow};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container;
 use rkube_api::extensions::attached_run::AttachedRun;
+use rkube_api::extensions::docker;
 use rkube_cri::config::{ContainerConfig, PodSandboxConfig};
 use rkube_cri::{self as cri, ContainerState};
 use rkube_runtime::EventType;
@@ -171,11 +172,9 @@ impl Job {
 
     /// Starts a created container. If the runtime does not respond, the container may be running anyway.
     async fn start_created(&self, id: &str, spec: &Container) -> cri::Result<()> {
-        // The OCI runtime replaces the flags of the node's mount with the options of the container's mount.
-        let amendments = cri::Amendments {
-            noexec: mounted::image_paths(&self.pod, spec),
-            rlimits: self.rlimits(spec),
-        };
+        // `apply_options` has rejected a malformed annotation.
+        let options = docker::container_options(&self.pod.metadata, &spec.name).unwrap_or_default();
+        let amendments = self.amendments(spec, &options);
         if amendments != cri::Amendments::default() {
             self.context.runtime.amend_container(id, &amendments).await?;
         }

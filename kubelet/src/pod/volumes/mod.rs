@@ -17,6 +17,7 @@ pub mod populate;
 mod removal;
 mod source;
 mod subpath;
+pub mod tmpfs;
 mod trust_bundles;
 mod writer;
 

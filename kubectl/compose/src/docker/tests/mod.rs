@@ -98,11 +98,12 @@ fn every_flag_reaches_the_planner_under_its_key() {
 
 #[test]
 fn problems_name_their_flag() {
-    let (_, warnings) = checked("--pids-limit -1 --log-opt max-size=1m -v /a:/a:odd app").unwrap();
+    let (_, warnings) =
+        checked("--oom-score-adj -1 --log-opt max-size=1m -v /a:/a:odd app").unwrap();
     let starts = [
         "the unknown volume option",
         "--log-opt (Compose key logging): ignored",
-        "--pids-limit (Compose",
+        "--oom-score-adj (Compose",
     ];
     assert!(
         warnings.len() == 3 && warnings.iter().zip(starts).all(|(w, start)| w.starts_with(start)),
