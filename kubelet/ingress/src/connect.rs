@@ -137,6 +137,7 @@ where
 {
     let handshake = http1::Builder::new()
         .max_headers(MAX_RESPONSE_HEADERS)
+        .max_buf_size(crate::port::MAX_HEADER_BYTES as usize)
         .handshake(TokioIo::new(stream))
         .await;
     let (sender, connection) = handshake.map_err(Error::other)?;

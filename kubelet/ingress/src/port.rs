@@ -15,6 +15,7 @@ use hyper_util::server::conn::auto::Builder;
 use nix::errno::Errno;
 use rkube_process::Tasks;
 use rustls::server::Acceptor;
+use socket2::SockRef;
 use std::convert::Infallible;
 use std::io::{Cursor, Error, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener as PlainListener};
@@ -38,7 +39,11 @@ const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a port that closes waits for the first request of a connection.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_HEADER_BYTES: u32 = 64 * 1024;
+/// Also the size of the buffers of HTTP, in which a download waits while its client does not read.
+pub const MAX_HEADER_BYTES: u32 = 64 * 1024;
+/// How much of that download TLS and the kernel each accept. The kernel would take megabytes, of the memory that all of the
+/// machine's connections share. Data that is on its way does not count, so a distant client is not slowed down.
+const MAX_UNSENT_BYTES: u32 = 16 * 1024;
 /// The limit for concurrent requests on one HTTP/2 connection.
 const MAX_STREAMS: u32 = 250;
 /// The idle time before TCP keepalive probes start.
@@ -190,6 +195,9 @@ async fn serve_connection(
     state: &PortState,
 ) {
     rkube_process::tcp::configure(&stream, KEEPALIVE_IDLE_SECONDS);
+    if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
+        tracing::debug!(%error, "failed to limit the unsent data of an Ingress connection");
+    }
     if core.settings.proxy_protocol && is_in(&core.settings.trusted_proxies, from) {
         match timeout(HANDSHAKE_TIMEOUT, read_proxy_header(&mut stream))
             .await
@@ -237,7 +245,8 @@ async fn serve_tls(
             let has_client_auth =
                 downstream.core.routing.read().has_client_auth(state.socket, &server);
             let config = if has_client_auth { &tls.with_client_auth } else { &tls.plain };
-            let stream = start.into_stream(config.clone()).await?;
+            let mut stream = start.into_stream(config.clone()).await?;
+            stream.get_mut().1.set_buffer_limit(Some(MAX_UNSENT_BYTES as usize));
             let chain = || stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             downstream.server = Some(server);
             downstream.client_chain = has_client_auth.then(chain);
@@ -313,5 +322,6 @@ fn builder() -> Builder<TokioExecutor> {
     let http2 = &mut builder.http2();
     http2.timer(TokioTimer::new()).max_header_list_size(MAX_HEADER_BYTES);
     http2.max_concurrent_streams(MAX_STREAMS).adaptive_window(true);
+    http2.max_send_buf_size(MAX_HEADER_BYTES as usize);
     builder
 }

@@ -31,7 +31,7 @@ pub struct Cost {
 
 impl Cost {
     /// A request in flight, with the buffers of a download whose client does not read.
-    pub const REQUEST: Cost = Cost { connections: 1, bytes: 160 << 10 };
+    pub const REQUEST: Cost = Cost { connections: 1, bytes: 192 << 10 };
     /// A WebSocket, or a connection that is passed through.
     pub const TUNNEL: Cost = Cost { connections: 1, bytes: 32 << 10 };
     /// The state of gzip.
