@@ -112,7 +112,7 @@ release:
 		--notes "See [CHANGELOG.md]($$REPOSITORY/blob/$$TAG/CHANGELOG.md)." $(DIST)/*
 
 # The Rust release of CI and of the published binaries. A rust-toolchain.toml would make every user download it.
-RUST_TOOLCHAIN := 1.95.0
+RUST_TOOLCHAIN := 1.100.1
 
 ## Use RUST_TOOLCHAIN in this checkout, and install it if necessary. `rustup override unset` reverts this
 toolchain:
@@ -137,10 +137,9 @@ $(CLIENTS)/python/ready: tests/clients/python/requirements.txt
 		DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends --no-remove python3-venv; }
 	python3 -m venv $(@D) && $(@D)/bin/pip install --quiet --disable-pip-version-check -r $< && touch $@
 
-# Runs after the Python client's rule, because only one apt-get can install at a time.
-$(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/package-lock.json | $(CLIENTS)/python/ready
-	@manifests/packages.sh node:nodejs npm:npm
-	mkdir -p $(@D) && cp $^ $(@D) && npm ci --silent --no-audit --no-fund --prefix $(@D)
+$(CLIENTS)/node/ready: tests/clients/node/package.json tests/clients/node/package-lock.json
+	@command -v npm >/dev/null || { echo 'The tests need Node.js 26 or later, with npm.' >&2; exit 1; }
+	mkdir -p $(@D) && cp $^ $(@D) && npm ci --engine-strict --loglevel error --no-audit --no-fund --prefix $(@D)
 	@# npm exits with status 0 when it is interrupted.
 	test -d $(@D)/node_modules && touch $@
 

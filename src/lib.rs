@@ -25,6 +25,7 @@ use repeats::Repeats;
 use rkube_admin::{backup, config_file, image, kubeconfig, member, rotate, snapshot, token};
 use rkube_process::descriptors;
 use rkube_up::{Launch, node_init};
+use rkube_workspace_hack as _;
 use std::process::ExitCode;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -80,7 +81,6 @@ fn try_main() -> Result<ExitCode> {
         _ => None,
     };
     let repeats = start_logging(&cli.log, cli.log_format)?;
-    rkube_transport::crypto::install();
     if let Command::Up(args) = &cli.command {
         // The control plane would report errors and warnings only in its log file.
         backup::Scheduled::of(&args.backup)?;

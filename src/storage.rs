@@ -12,7 +12,6 @@ use rkube_streaming::link::{self, Receiver, Sender};
 use rkube_transport::http::Declined;
 use rkube_wire::volumes::{PROTOCOL, tasks};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -94,13 +93,13 @@ pub async fn publish_settings(
             if let Some(settings) = &unconfirmed {
                 rkube_storage::confirm(&cluster, settings).await;
             }
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         tokio::select! {
             change = verdicts.changed() => if change.is_err() {
                 return;
             },
-            never = confirmation => match never {},
+            never = confirmation => never,
         }
     }
 }

@@ -35,6 +35,9 @@ jobs:
         with:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: tests/clients/node/package.json
       - name: Allow the user namespaces of the rootless test
         run: echo 0 >/proc/sys/kernel/apparmor_restrict_unprivileged_userns
       # The container's /dev is a copy. The agent creates missing nodes, but the tests also attach loop devices themselves.

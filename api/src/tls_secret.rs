@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use rustls::Error;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
@@ -91,8 +91,10 @@ pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
     }
     let key = PrivateKeyDer::from_pem_slice(key);
     let key = key.map_err(|error| format!("cannot parse tls.key: {error}"))?;
-    CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| match error {
-        Error::InconsistentKeys(_) => "tls.key does not match tls.crt".to_owned(),
-        error => format!("cannot use the certificate: {error}"),
-    })
+    CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(
+        |error| match error {
+            Error::InconsistentKeys(_) => "tls.key does not match tls.crt".to_owned(),
+            error => format!("cannot use the certificate: {error}"),
+        },
+    )
 }

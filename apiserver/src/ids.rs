@@ -66,7 +66,7 @@ pub fn token_part(length: usize) -> String {
 }
 
 fn letters(alphabet: &[u8], length: usize) -> String {
-    use rand::Rng;
+    use rand::RngExt;
     let mut rng = rand::rng();
     (0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())] as char).collect()
 }

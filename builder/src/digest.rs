@@ -1,6 +1,6 @@
 //! SHA-256 digests as hexadecimal text, and random names.
 
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use serde::Serialize;
 use std::io::{self, Read, Write};
 

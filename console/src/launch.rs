@@ -82,7 +82,7 @@ pub async fn run(ctx: &Context, args: &ConsoleArgs) -> Result<()> {
     };
     let serving = async {
         tokio::select! {
-            never = Rc::clone(&server).accept(listener) => match never {},
+            never = Rc::clone(&server).accept(listener) => never,
             () = links => {}
             () = platform::interrupted() => {}
         }

@@ -3,10 +3,10 @@
 //! The token is kept in the origin's storage and sent in the first message of each WebSocket. It is not a cookie,
 //! because browsers send cookies to every port of a host, and workloads are served on other ports of localhost.
 
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::rand::SystemRandom;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::digest::{SHA256, digest};
-use ring::rand::SystemRandom;
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
@@ -82,7 +82,7 @@ impl Logins {
 }
 
 fn secret() -> String {
-    let bytes = ring::rand::generate::<[u8; 24]>(&SystemRandom::new());
+    let bytes = aws_lc_rs::rand::generate::<[u8; 24]>(&SystemRandom::new());
     URL_SAFE_NO_PAD.encode(bytes.expect("the system provides random numbers").expose())
 }
 

@@ -14,7 +14,6 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -54,7 +53,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub async fn accept(self: Rc<Self>, listener: TcpListener) -> Infallible {
+    pub async fn accept(self: Rc<Self>, listener: TcpListener) -> ! {
         let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
         loop {
             let permit = Arc::clone(&permits).acquire_owned().await;
@@ -85,7 +84,7 @@ impl Server {
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 upgrade.set(Some(pending));
             }
-            std::future::ready(Ok::<_, Infallible>(response))
+            std::future::ready(Ok::<_, !>(response))
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(REQUEST_TIMEOUT);

@@ -23,7 +23,6 @@ pub fn main(
     args: Vec<OsString>,
     console: impl AsyncFnOnce(&Context, &ConsoleArgs) -> error::Result<()>,
 ) -> ExitCode {
-    rkube_transport::crypto::install();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {

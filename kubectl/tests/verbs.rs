@@ -10,7 +10,6 @@ use rkube_kubectl_core::client::Http;
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::io::Io;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 const RECORDED: &str = include_str!("recorded.json");
@@ -133,7 +132,7 @@ async fn run_with(line: &[&str], stdin: &str) -> Outcome {
                 value => value.to_string(),
             };
             let response = Response::builder().status(code).body(Full::new(Bytes::from(text)));
-            Ok::<_, Infallible>(response.unwrap())
+            Ok::<_, !>(response.unwrap())
         }
     });
     let (io, out, err) = Io::memory(stdin);

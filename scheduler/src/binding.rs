@@ -138,6 +138,7 @@ mod tests {
     use kube::core::Status;
     use rkube_runtime::ObjectKey;
     use serde_json::Value;
+    use std::assert_matches;
 
     fn failure(source: kube::Error) -> ClientError {
         ClientError::of::<Pod>("bind", &ObjectKey::new("default", "a"))(source)
@@ -201,6 +202,6 @@ mod tests {
         ] {
             assert_eq!(shown(value.clone()), expected, "{value}");
         }
-        assert!(matches!(found(None, "a"), LiveState::Gone));
+        assert_matches!(found(None, "a"), LiveState::Gone);
     }
 }

@@ -2,7 +2,6 @@
 //! wait for.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fmt::Display;
 
 /// A plugin's reason for rejecting a node. `Display` gives the detailed message, with amounts.
@@ -14,7 +13,7 @@ pub trait Explain: Display {
     fn helped_by(&self) -> ClusterEvents;
 }
 
-impl Explain for Infallible {
+impl Explain for ! {
     fn summarize(&self, _summary: &mut Summary) {
         match *self {}
     }

@@ -5,7 +5,7 @@ use crate::process::{median, memory_mb, rkubectl_path};
 use crate::up::Up;
 use crate::{Measurement, Target};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -161,7 +161,7 @@ pub fn on_two_nodes() -> Vec<Measurement> {
     }
     let mut content = vec![0; IMAGE_MB * 1_000_000];
     for _ in 0..ROUNDS {
-        SmallRng::from_os_rng().fill(&mut content[..]);
+        rand::make_rng::<SmallRng>().fill(&mut content[..]);
         write("large", &content);
         let progress =
             String::from_utf8(build("large").output().expect("a build").stderr).expect("text");
@@ -301,7 +301,8 @@ fn write_context(context: &Path, files: usize) {
 }
 
 fn edit(context: &Path, index: usize) {
-    fs::write(source_file(context, index), text(&mut SmallRng::from_os_rng())).expect("a file");
+    fs::write(source_file(context, index), text(&mut rand::make_rng::<SmallRng>()))
+        .expect("a file");
 }
 
 fn source_file(context: &Path, index: usize) -> PathBuf {

@@ -28,7 +28,6 @@ impl Credentials {
     /// Reads the credentials from a kubeconfig with embedded certificates.
     pub fn read(kubeconfig: &Path) -> Result<Self, BoxError> {
         use base64::Engine as _;
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let text = std::fs::read_to_string(kubeconfig)?;
         let value: serde_json::Value = serde_yaml::from_str(&text)?;
         let pem = |value: &serde_json::Value| -> Result<Vec<u8>, BoxError> {
@@ -45,7 +44,8 @@ impl Credentials {
             CertificateDer::from_pem_slice(&certificate).map_err(|e| format!("{e:?}"))?;
         let key = pem(&user["client-key-data"])?;
         let key = PrivateKeyDer::from_pem_slice(&key).map_err(|e| format!("{e:?}"))?;
-        let tls = rustls::ClientConfig::builder()
+        let tls = rustls::ClientConfig::builder_with_provider(rkube_transport::crypto::provider())
+            .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![certificate], key)?;
         let server = cluster["server"].as_str().ok_or("no server")?;

@@ -14,7 +14,6 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rkube_testing::process::kill_and_reap;
-use std::convert::Infallible;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -234,7 +233,6 @@ pub fn tls_transfer_ms(megabytes: usize) -> f64 {
 
 /// `constant-server DIR BYTES`: prints its port, then serves until it is killed.
 pub fn serve(args: &[String]) {
-    let _ = rustls::crypto::ring::default_provider().install_default();
     let certificates = Certificates::in_dir(Path::new(&args[0]).join("tls"));
     let large = Bytes::from(vec![b'x'; args[1].parse().expect("a size")]);
     let small = Bytes::from(vec![b'x'; 1024]);
@@ -270,7 +268,7 @@ async fn respond(
     request: Request<Incoming>,
     large: Bytes,
     small: Bytes,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let body = if request.uri().path() == "/large" { large } else { small };
     let _ = request.into_body().collect().await;
     Ok(Response::new(Full::new(body)))

@@ -76,7 +76,11 @@ async fn flood(cluster: &Cluster) -> usize {
     let mut roots = RootCertStore::empty();
     let ca = std::fs::read(cluster.data_dir(0).join("server/pki/ca.crt")).unwrap();
     roots.add(CertificateDer::from_pem_slice(&ca).unwrap()).unwrap();
-    let tls = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let tls = rustls::ClientConfig::builder_with_provider(rkube_transport::crypto::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     let tls = TlsConnector::from(Arc::new(tls));
     let host = cluster.net.address(0);
     let name = ServerName::from(host.parse::<IpAddr>().unwrap());

@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

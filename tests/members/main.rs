@@ -38,7 +38,6 @@ fn main() -> ExitCode {
     }
     net::prepare();
     // Install the crypto provider, as rkube does. Without it, the first handshake panics.
-    let _ = rustls::crypto::ring::default_provider().install_default();
     // The tests measure time, so they run sequentially.
     arguments.test_threads = Some(1);
     libtest_mimic::run(&arguments, trials()).exit_code()

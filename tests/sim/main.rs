@@ -32,7 +32,7 @@ use control::ControlPlane;
 use futures::StreamExt;
 use history::History;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use scenario::Scenario;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -230,7 +230,7 @@ impl Sim {
     async fn converge_and_recreate(&mut self) -> Result<(), Vec<String>> {
         tokio::select! {
             rested = rest::wait(&self.history, &self.wire, CONVERGE_TIMEOUT) => rested?,
-            never = self.user.sweep() => match never {},
+            never = self.user.sweep() => never,
         }
         self.user.create_all().await;
         self.user.set_schedules(false).await;

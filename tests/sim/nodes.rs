@@ -9,7 +9,7 @@ use http::Request;
 use jiff::Timestamp;
 use kube::Client;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_apiserver::Identity;
 use rkube_runtime::Clock;
 use serde_json::{Value, json};

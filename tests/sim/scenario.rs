@@ -2,7 +2,7 @@
 //! controller bugs, and the run is cheap. So most seeds have one or two, and every hundredth has all, which then
 //! compete for the nodes.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 /// The names of the Deployments.
@@ -36,7 +36,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    pub fn draw(seed: u64, rng: &mut impl Rng) -> Self {
+    pub fn draw(seed: u64, rng: &mut impl RngExt) -> Self {
         let every_workload = [&APPS[..], &STATEFUL, &[DAEMON, JOB, CRON, CLAIMS, OUTSIDE]].concat();
         if seed % 100 == 1 {
             return Scenario { workloads: every_workload, namespaces: &NAMESPACES, steps: 120 };

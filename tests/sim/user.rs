@@ -12,10 +12,9 @@ use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -354,7 +353,7 @@ impl User {
 
     /// Deletes orphans, which would take capacity and names from other objects. Lagging controllers may still orphan
     /// more, so this runs until it is dropped.
-    pub async fn sweep(&mut self) -> Infallible {
+    pub async fn sweep(&mut self) -> ! {
         loop {
             for kind in ["ReplicaSet", "Pod"] {
                 let all = self.history.objects(kind);

@@ -7,7 +7,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use parking_lot::{Mutex, RwLock};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_apiserver::http::body::{Body, BoxError};
 use rkube_apiserver::{ApiServer, Identity};
 use serde_json::Value;

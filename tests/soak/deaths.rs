@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 use crate::inventory::{self, Inventory};
 use crate::run::run;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -6,7 +6,7 @@ use crate::inventory::Inventory;
 use crate::run::eventually;
 use crate::starts;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 
 pub const NS: &str = "soak";

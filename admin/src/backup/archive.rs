@@ -9,10 +9,10 @@
 
 use crate::config_file;
 use anyhow::{Context, Result, anyhow, ensure};
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use flate2::Compression;
 use flate2::read::{GzDecoder, GzEncoder};
 use parking_lot::Mutex;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rkube_apiserver::membership::snapshot_file::{self, Summary};
 use rkube_apiserver::pki::shared_keys::SharedKeys;
 use rkube_wire::backups::{ONLY_FIRST_LINE, derive_key, has_further_lines, passphrase_in};

@@ -1,11 +1,11 @@
 //! The four S3 calls that backups need, with Signature Version 4. An S3 client from crates.io would add thirty crates.
 
 use anyhow::{Context, Result, ensure};
+use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Method, Request, Uri};
 use jiff::Timestamp;
-use ring::hmac;
 use rkube_api::hex;
 use rkube_api::uri::escape;
 use rkube_client::{Protocol, Route};

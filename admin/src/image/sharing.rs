@@ -48,7 +48,7 @@ async fn image_id(client: &Client, node: &str, digest: &str) -> Option<String> {
     let request = http::Request::get(format!("{}/{digest}", copy_path(node, digest)));
     let text = client.request_text(request.body(Vec::new()).ok()?).await.ok()?;
     let manifest: serde_json::Value = serde_json::from_str(&text).ok()?;
-    let is_genuine = format!("sha256:{:x}", Sha256::digest(&text)) == digest;
+    let is_genuine = format!("sha256:{}", rkube_api::hex(&Sha256::digest(&text))) == digest;
     // An index could carry a configuration that containerd does not use.
     let is_manifest = manifest["manifests"].is_null();
     if !is_genuine || !is_manifest {

@@ -29,7 +29,6 @@ use rkube_kubelet::Cgroups;
 use rkube_runtime::ListWatch;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -260,7 +259,7 @@ ready: {count} {}node{}. Type these in another terminal; Ctrl-C here stops the c
     }
 
     /// Serves `rkube node` requests and reports process exits until it is dropped.
-    pub async fn supervise(&mut self) -> Result<Infallible> {
+    pub async fn supervise(&mut self) -> Result<!> {
         let mut control = Control::listen(&self.names.control_socket())?;
         let client = self.client()?;
         let _localhost = (!self.args.simulate).then(|| {

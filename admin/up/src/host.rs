@@ -9,7 +9,6 @@ use rkube_net::family::FamilyKeywords;
 use rkube_net::firewall::{self, Allow};
 use rkube_net::forwarding;
 use rkube_net::notices::Guard;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -36,8 +35,8 @@ impl Host {
         let kept = rules.clone();
         let keeper = async move {
             tokio::select! {
-                never = firewall::keep(&mark, &pass) => match never {},
-                never = maintain_rules(&kept, guard) => match never {},
+                never = firewall::keep(&mark, &pass) => never,
+                never = maintain_rules(&kept, guard) => never,
             }
         };
         let keeper = AbortOnDropHandle::new(tokio::spawn(keeper));
@@ -114,7 +113,7 @@ fn connect(device: &str, ips: Dual<IpAddr>, subnets: Dual<IpNet>) -> String {
 }
 
 /// Rewrites the rules whenever another program removes them.
-async fn maintain_rules(rules: &str, mut guard: Guard) -> Infallible {
+async fn maintain_rules(rules: &str, mut guard: Guard) -> ! {
     loop {
         guard.lost().await;
         if let Err(error) = nft(rules).await {

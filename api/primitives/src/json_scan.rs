@@ -246,7 +246,7 @@ impl Strings {
         let mut escaped = std::mem::take(&mut self.escaped);
         let mut backslashes = backslashes & !escaped;
         while backslashes != 0 {
-            let first = backslashes & backslashes.wrapping_neg();
+            let first = backslashes.isolate_lowest_one();
             escaped |= first << 1;
             self.escaped = first >> 63;
             backslashes &= !(first | first << 1);
@@ -275,7 +275,7 @@ fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
 /// Returns a bit for each byte that equals `byte`.
 #[inline(always)]
 fn equal(bytes: u8x16, byte: u8) -> u64 {
-    u64::from(bytes.cmp_eq(u8x16::splat(byte)).move_mask() as u16)
+    u64::from(bytes.simd_eq(u8x16::splat(byte)).to_bitmask())
 }
 
 #[cfg(test)]

@@ -70,7 +70,8 @@ fn base64_text(text: &str) -> Result<String, String> {
     let offset = match STANDARD.decode(&clean) {
         Ok(_) => return Ok(clean),
         Err(
-            base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _),
+            base64::DecodeError::InvalidByte(at, _)
+            | base64::DecodeError::InvalidLastSymbol { offset: at, .. },
         ) => at,
         Err(_) => clean.len() / 4 * 4,
     };

@@ -231,6 +231,7 @@ fn parse_type_ref(text: &str, names: &HashMap<String, TypeId>) -> Result<FieldTy
 mod tests {
     use super::*;
     use crate::schema::builtin;
+    use std::assert_matches;
 
     #[test]
     fn reads_the_built_in_types() {
@@ -240,7 +241,7 @@ mod tests {
         let ports = schema.type_def("core.v1.Container").unwrap().fields.get("ports").unwrap();
         assert_eq!(ports.patch_merge_key.as_deref(), Some("containerPort"));
         let keys = vec!["containerPort".to_string(), "protocol".to_string()];
-        assert!(matches!(&ports.ty, FieldType::List { kind: ListKind::Map(k), .. } if *k == keys));
+        assert_matches!(&ports.ty, FieldType::List { kind: ListKind::Map(k), .. } if *k == keys);
         let rule = schema.type_def("admissionregistration.v1.NamedRuleWithOperations").unwrap();
         assert_eq!(rule.layouts.len(), 3, "two levels are inlined");
         assert!(schema.type_def("meta.v1.LabelSelector").unwrap().atomic);

@@ -1,8 +1,8 @@
 //! Backups of the cluster's objects: their passphrase, the state of the members' schedules, and what `rkube backup`
 //! reports to `rkubectl cluster restore`.
 
+use aws_lc_rs::pbkdf2;
 use jiff::Timestamp;
-use ring::pbkdf2;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;

@@ -6,7 +6,7 @@ use crate::peers::Shared;
 use crate::queue::{Amount, Outbound};
 use crate::state::PeerState;
 use crate::{FRAME_VERSION, OLDEST_FRAME_VERSION, clock};
-use rand::Rng;
+use rand::RngExt;
 use rkube_process::backoff::{Backoff, Exponential};
 use rkube_proto::peer::{Hello, LinkReply};
 use rkube_store::Identity;

@@ -177,7 +177,7 @@ fn full() -> FieldError {
 
 /// Picks a free address from the range, or returns `None` if it is full.
 fn draw_address(range: Range, view: &View, attempt: usize) -> Option<IpAddr> {
-    use rand::Rng;
+    use rand::RngExt;
     if range.dynamic_band().is_empty() {
         return None;
     }
@@ -301,7 +301,7 @@ fn allocate_port(
     own: &[u64],
     attempt: usize,
 ) -> Result<u64, FieldError> {
-    use rand::Rng;
+    use rand::RngExt;
     let first = u64::from(config.node_ports.0);
     let last = u64::from(config.node_ports.1);
     let dynamic = first + static_band_size(last - first + 1)..=last;

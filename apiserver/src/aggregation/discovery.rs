@@ -56,7 +56,7 @@ pub async fn respond(api: &Arc<Core>, path: &str, headers: &HeaderMap) -> Option
 
 fn document(headers: &HeaderMap, content_type: String, value: &Value) -> Response<Body> {
     let body = rkube_api::json_text::to_string(value);
-    let etag = format!("\"{:X}\"", Sha256::digest(&body));
+    let etag = format!("\"{}\"", rkube_api::hex(&Sha256::digest(&body)).to_uppercase());
     let tags = headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or("");
     let mut response = if tags.contains(&etag) {
         let mut response = Response::new(Body::Empty);

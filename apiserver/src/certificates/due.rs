@@ -55,6 +55,7 @@ mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
     use serde_json::json;
+    use std::assert_matches;
 
     fn csr(user: &str, conditions: &[&str]) -> Value {
         let key = crate::pki::private_key::generate().unwrap();
@@ -91,7 +92,7 @@ mod tests {
         assert_eq!(next_action(&signed), CsrAction::Nothing);
         let mut unsupported = csr("x", &["Approved"]);
         unsupported["spec"]["usages"] = json!(["server auth"]);
-        assert!(matches!(next_action(&unsupported), CsrAction::Fail(_)));
+        assert_matches!(next_action(&unsupported), CsrAction::Fail(_));
         unsupported["spec"]["signerName"] = "example.com/x".into();
         assert_eq!(next_action(&unsupported), CsrAction::Nothing);
     }

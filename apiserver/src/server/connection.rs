@@ -16,7 +16,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rkube_process::{ConnectionPermit, LimitedListener, Revocable, revocable};
 use rustls::pki_types::UnixTime;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -195,7 +194,7 @@ async fn handle(
     api: Arc<Core>,
     identity: Identity,
     request: Request<Incoming>,
-) -> Result<Response<Body>, Infallible> {
+) -> Result<Response<Body>, !> {
     let is_empty = request.body().is_end_stream();
     let request = request.map(|body| body.map_err(Into::into).boxed_unsync());
     if is_empty {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::BodyExt;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -39,10 +38,10 @@ where
     B::Error: Into<BoxError>,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Response<Body>, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -61,6 +60,6 @@ fn handle(
     api: Arc<Core>,
     identity: Identity,
     request: Request<RequestBody>,
-) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
+) -> BoxFuture<'static, Result<Response<Body>, !>> {
     Box::pin(async move { Ok(filters::handle(&api, identity, request).await) })
 }

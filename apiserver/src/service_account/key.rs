@@ -2,15 +2,15 @@
 
 use super::claims::Claims;
 use crate::pki::PkiError;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use parking_lot::Mutex;
-use ring::rand::SystemRandom;
-use ring::signature::{
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED,
     ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
     EcdsaVerificationAlgorithm, KeyPair, UnparsedPublicKey,
 };
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use parking_lot::Mutex;
 use rkube_api::ApiError;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -79,8 +79,7 @@ impl TokenKey {
         let bad = |why: String| PkiError::Crypto { what: "failed to load sa.key".into(), why };
         let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| bad(e.to_string()))?;
         let on = |curve: &'static Curve| {
-            let random = SystemRandom::new();
-            let pair = EcdsaKeyPair::from_pkcs8(curve.signs, der.secret_der(), &random);
+            let pair = EcdsaKeyPair::from_pkcs8(curve.signs, der.secret_der());
             Some((curve, pair.ok()?))
         };
         let (curve, pair) = CURVES.iter().find_map(on).ok_or_else(|| {

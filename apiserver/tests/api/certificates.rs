@@ -44,7 +44,7 @@ impl CertResolver {
     fn new(certificate: &Pair, key: &Pair) -> Self {
         let (chain, _) = certificate.der().unwrap();
         let (_, key) = key.der().unwrap();
-        let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).unwrap();
         CertResolver(Arc::new(CertifiedKey::new(chain, key)))
     }
 }
@@ -65,7 +65,7 @@ fn config(
     version: &'static SupportedProtocolVersion,
     resolver: CertResolver,
 ) -> Arc<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .unwrap()

@@ -6,6 +6,7 @@ use kube::api::{
     Api, DeleteParams, ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams,
 };
 use rkube_apiserver::Identity;
+use std::assert_matches;
 
 #[tokio::test]
 async fn kube_client_works_over_the_in_process_service() {
@@ -39,6 +40,6 @@ async fn kube_client_works_over_the_in_process_service() {
     let node = kube::Client::new(h.server.local(Identity::node("n1")), "default");
     let rejected =
         Api::<Namespace>::all(node.clone()).delete("default", &DeleteParams::default()).await;
-    assert!(matches!(rejected, Err(kube::Error::Api(status)) if status.code == 403));
+    assert_matches!(rejected, Err(kube::Error::Api(status)) if status.code == 403);
     h.stop().await;
 }

@@ -347,8 +347,8 @@ async fn tokens_can_be_verified_with_the_published_keys() {
     let part = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str().unwrap()).unwrap();
     let point = [&[4][..], &part("x"), &part("y")].concat();
     let (text, signature) = token.rsplit_once('.').unwrap();
-    let algorithm = &ring::signature::ECDSA_P256_SHA256_FIXED;
-    ring::signature::UnparsedPublicKey::new(algorithm, point)
+    let algorithm = &aws_lc_rs::signature::ECDSA_P256_SHA256_FIXED;
+    aws_lc_rs::signature::UnparsedPublicKey::new(algorithm, point)
         .verify(text.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).unwrap())
         .unwrap();
     h.anonymous().get("/openid/v1/jwks").await.rejected(401, "Unauthorized");

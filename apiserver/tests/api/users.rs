@@ -2,12 +2,12 @@
 
 use crate::common::hooks::HookServer;
 use crate::common::{ApiResponse, Harness};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as B64;
 use http::{Method, Response};
 use parking_lot::Mutex;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair, KeyPair};
 use rkube_apiserver::TokenWebhookConfig;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ async fn review_error(harness: &Harness, token: &str, audiences: &[&str]) -> Str
 
 fn new_key() -> EcdsaKeyPair {
     let der = EcdsaKeyPair::generate_pkcs8(&ES256, &SystemRandom::new()).unwrap();
-    EcdsaKeyPair::from_pkcs8(&ES256, der.as_ref(), &SystemRandom::new()).unwrap()
+    EcdsaKeyPair::from_pkcs8(&ES256, der.as_ref()).unwrap()
 }
 
 struct Issuer {

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use proptest::test_runner::RngSeed;
 use serde_json::json;
+use std::assert_matches;
 
 use crate::ignore::Ignore;
 use crate::*;
@@ -138,9 +139,7 @@ fn arguments_are_scoped_to_their_stage_and_its_children() {
     assert_eq!(pairs(&inherited.proxy_env), ["HTTP_PROXY=p", "http_proxy=p"]);
     assert!(!json!(inherited).to_string().contains("proxy"));
     assert_eq!(plan.stages[1].image.config.env[3..], ["GIVEN=env"]);
-    assert!(
-        matches!(&pairs(&run(&plan.stages[2], 1).env)[..], [only] if only.starts_with("PATH=/usr/"))
-    );
+    assert_matches!(&pairs(&run(&plan.stages[2], 1).env)[..], [only] if only.starts_with("PATH=/usr/"));
     assert_eq!(plan.warnings, ["Dockerfile: no ARG declares the build argument \"TYPO\""]);
 }
 
@@ -176,7 +175,7 @@ fn named_contexts_replace_stages_and_images() {
     let plan = plan_with("FROM base AS assets\nRUN x\nFROM node\nCOPY --from=assets a b", &options);
     assert_eq!((&plan.stages[0].base, plan.stages[0].steps.len()), (&Root::Scratch, 1));
     assert_eq!(copy(&plan.stages[0], 0).from, Root::Context(Some("assets".into())));
-    assert!(matches!(&plan.stages[1].base, Root::Image(name) if name.reference == "other:2"));
+    assert_matches!(&plan.stages[1].base, Root::Image(name) if name.reference == "other:2");
 }
 
 #[test]
@@ -483,7 +482,5 @@ fn onbuild_runs_once_after_from() {
 
     let plan = plan_with("FROM triggers", &Options::default());
     assert!(plan.needs_whole_contexts && plan.stages[0].image.config.on_build.is_empty());
-    assert!(
-        matches!(&copy(&plan.stages[0], 0).sources[0], CopySource::Path { path, .. } if path.ends_with("f1"))
-    );
+    assert_matches!(&copy(&plan.stages[0], 0).sources[0], CopySource::Path { path, .. } if path.ends_with("f1"));
 }

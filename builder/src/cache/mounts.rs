@@ -8,9 +8,9 @@ use rkube_dockerfile::Sharing;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use walkdir::os::unix::MetadataExt;
 
 /// The mounted directory within an entry. The entry's own modification time is its last use.
 const DATA: &str = "data";

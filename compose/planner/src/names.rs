@@ -72,7 +72,7 @@ pub(crate) fn shortened(name: &str, max_len: usize) -> String {
 
 /// The first `digits` hexadecimal digits of a SHA-256 hash.
 pub(crate) fn digest(bytes: impl AsRef<[u8]>, digits: usize) -> String {
-    let mut text = format!("{:x}", Sha256::digest(bytes));
+    let mut text = rkube_api::hex(&Sha256::digest(bytes));
     text.truncate(digits);
     text
 }

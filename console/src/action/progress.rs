@@ -190,6 +190,7 @@ pub async fn run(feed: &Feed<Dialogs>) -> Result<()> {
 mod tests {
     use super::*;
     use crate::action::tests::target;
+    use std::assert_matches;
 
     fn form(id: u64, replicas: &str, submitted: bool) -> Message {
         Message::Form { id, replicas: Some(replicas.into()), submitted }
@@ -220,14 +221,14 @@ mod tests {
     fn deletion_waits_for_its_own_plan_and_confirmation() {
         let mut dialogs = Dialogs::default();
         let open = |name| Message::Open { action: Action::Delete(target("shop", "pod", name)) };
-        assert!(matches!(dialogs.handle(open("a")), Some((1, Step::Plan(_)))));
+        assert_matches!(dialogs.handle(open("a")), Some((1, Step::Plan(_))));
         dialogs.handle(Message::Close { id: 1 });
         dialogs.handle(open("b"));
         dialogs.advance(1, Stage::Asking(None));
         assert_eq!(dialogs.handle(form(2, "", true)), None);
         dialogs.advance(2, Stage::Asking(None));
         assert_eq!(dialogs.handle(form(1, "", true)), None);
-        assert!(matches!(dialogs.handle(form(2, "", true)), Some((2, Step::Execute(_)))));
+        assert_matches!(dialogs.handle(form(2, "", true)), Some((2, Step::Execute(_))));
     }
 
     #[test]

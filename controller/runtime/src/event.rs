@@ -377,6 +377,7 @@ fn event(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn occurrence(message: &str, second: i64) -> Occurrence {
         Occurrence {
@@ -434,6 +435,6 @@ mod tests {
         assert!(dropped(302));
         assert_eq!(correlator.record(occurrence("y", 303)), Decision::Drop);
         let other = Occurrence { reason: "Killing".into(), ..occurrence("y", 303) };
-        assert!(matches!(correlator.record(other), Decision::Create(_)));
+        assert_matches!(correlator.record(other), Decision::Create(_));
     }
 }

@@ -433,6 +433,7 @@ mod tests {
     use kube::client::Body;
     use parking_lot::Mutex;
     use serde_json::{Value, json};
+    use std::assert_matches;
     use std::sync::Arc;
 
     type MockResponse = http::Response<Vec<u8>>;
@@ -448,7 +449,7 @@ mod tests {
             let query = request.uri().query().unwrap_or_default().to_owned();
             let response = handler(&query);
             received.lock().push(query);
-            async move { Ok::<_, std::convert::Infallible>(response.map(Body::from)) }
+            async move { Ok::<_, !>(response.map(Body::from)) }
         };
         let client = kube::Client::new(tower::service_fn(send), "default");
         (ListWatch::new(Api::all(client)), queries)
@@ -505,7 +506,7 @@ mod tests {
         let Event::Listed { items, revision, .. } = watch.next().await else { panic!("a list") };
         assert_eq!((items.len(), revision.as_str()), (3, "7"));
         for _ in 0..2 {
-            assert!(matches!(watch.next().await, Event::Applied(_)));
+            assert_matches!(watch.next().await, Event::Applied(_));
         }
         let queries = queries.lock();
         assert_eq!(queries.len(), 4, "{queries:?}");
@@ -561,9 +562,9 @@ mod tests {
         let Event::Listed { items, skipped, .. } = watch.next().await else { panic!("a list") };
         assert_eq!((items.len(), skipped.0.len()), (1, 1));
         assert!(skipped.contains("ns", "bad") && skipped.contains_uid("u"));
-        assert!(matches!(watch.next().await, Event::Applied(map) if map.name_any() == "good"));
+        assert_matches!(watch.next().await, Event::Applied(map) if map.name_any() == "good");
         let changed = watch.next().await;
-        assert!(matches!(&changed, Event::Undecodable(object) if object.name == "bad"));
+        assert_matches!(&changed, Event::Undecodable(object) if object.name == "bad");
         assert!(changed.applied().is_err(), "the object is not absent");
         let Event::Deleted(deleted) = watch.next().await else { panic!("a deletion") };
         assert_eq!((deleted.namespace(), deleted.uid()), (Some("ns".into()), Some("u".into())));

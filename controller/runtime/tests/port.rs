@@ -36,7 +36,7 @@ fn client(
                 return std::future::pending().await;
             };
             let response = Response::builder().status(code).body(Body::from(body.into_bytes()));
-            Ok::<_, std::convert::Infallible>(response.unwrap())
+            Ok::<_, !>(response.unwrap())
         }
     };
     kube::Client::new(tower::service_fn(serve), "default")

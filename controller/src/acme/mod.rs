@@ -110,7 +110,7 @@ struct StatusChange {
 }
 
 fn digest(value: &impl serde::Serialize) -> String {
-    format!("{:.20x}", Sha256::digest(serde_json::to_vec(value).unwrap_or_default()))
+    rkube_api::hex(&Sha256::digest(serde_json::to_vec(value).unwrap_or_default())[..10])
 }
 
 struct Reconciler;

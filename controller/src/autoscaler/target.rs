@@ -122,7 +122,7 @@ mod tests {
     use kube::client::Body;
     use parking_lot::Mutex;
     use serde_json::{Value, json};
-    use std::{convert::Infallible, sync::Arc};
+    use std::sync::Arc;
 
     fn scale(replicas: i32, version: &str) -> Value {
         json!({"kind": "Scale", "apiVersion": "autoscaling/v1",
@@ -157,7 +157,7 @@ mod tests {
                 let response = Response::builder()
                     .status(code)
                     .body(Body::from(payload.to_string().into_bytes()));
-                Ok::<_, Infallible>(response.unwrap())
+                Ok::<_, !>(response.unwrap())
             }
         });
         let client = Client::new(service, "default");

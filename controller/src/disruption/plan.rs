@@ -212,6 +212,7 @@ mod tests {
     use super::*;
     use crate::testing::{at, pod_of, ready, set};
     use serde_json::json;
+    use std::assert_matches;
 
     fn view(spec: Value, status: Value, pods: Vec<Pod>) -> View {
         let budget = json!({
@@ -232,11 +233,11 @@ mod tests {
 
     fn patch(view: &View) -> Value {
         let plan = Reconciler.reconcile(view, at(100));
-        let patches = plan.actions.into_iter().filter_map(|action| match action {
+        let last_patch = plan.actions.into_iter().rev().find_map(|action| match action {
             Action::PatchStatus(patch) => Some(patch),
             _ => None,
         });
-        patches.last().unwrap_or_default()
+        last_patch.unwrap_or_default()
     }
 
     fn empty() -> Value {
@@ -295,7 +296,7 @@ mod tests {
         assert_eq!(plan.recheck_after, Some(std::time::Duration::from_secs(111)));
         let late = view(json!({"minAvailable": 2}), note(-100), three());
         let plan = Reconciler.reconcile(&late, at(100));
-        assert!(matches!(plan.actions[0], Action::RecordNotDeleted(_)));
+        assert_matches!(plan.actions[0], Action::RecordNotDeleted(_));
         assert_eq!(patch(&late)["currentHealthy"], 3);
         assert_eq!(patch(&late)["disruptedPods"], Value::Null);
         let healthy_if_made_at = |second| {
@@ -329,7 +330,7 @@ mod tests {
         loose.iter_mut().for_each(|pod| pod.metadata.owner_references = None);
         let mut view = view(json!({"maxUnavailable": 1}), empty(), loose);
         let plan = Reconciler.reconcile(&view, at(100));
-        assert!(matches!(&plan.actions[0], Action::RecordEvent { reason: "UnmanagedPods", .. }));
+        assert_matches!(&plan.actions[0], Action::RecordEvent { reason: "UnmanagedPods", .. });
         let mut seen = view.budget.as_ref().clone();
         seen.status.get_or_insert_default().observed_generation = Some(1);
         view.budget = Arc::new(seen);

@@ -169,6 +169,7 @@ fn condition(
 mod tests {
     use super::*;
     use crate::testing::at;
+    use std::assert_matches;
 
     fn view(content: Vec<Content>) -> View {
         let namespace = serde_json::from_value(json!({
@@ -198,7 +199,7 @@ mod tests {
         let rest = Reconciler.reconcile(&view(vec![content(0, "configmaps.", 2)]), at(1));
         assert_eq!(rest.actions[0], Action::DeleteAll(0));
         let waiting = Reconciler.reconcile(&view(vec![content(0, "configmaps.", 0)]), at(1));
-        assert!(matches!(waiting.actions[..], [Action::PatchConditions(_)]));
+        assert_matches!(waiting.actions[..], [Action::PatchConditions(_)]);
         assert_eq!(Reconciler.reconcile(&view(vec![]), at(1)).actions, [Action::Finalize]);
     }
 

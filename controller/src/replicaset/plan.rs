@@ -238,6 +238,7 @@ mod tests {
         testing::{at, pod_of, ready, set},
     };
     use serde_json::json;
+    use std::assert_matches;
 
     fn view(set: &ReplicaSet, pods: Vec<Pod>) -> View {
         View {
@@ -280,7 +281,7 @@ mod tests {
         let plan = reconcile(&set, vec![kept, extra.clone(), ended.clone()]);
         assert_eq!(plan.actions, [Action::Delete(vec![Arc::new(extra)])]);
         let plan = reconcile(&set, vec![ended]);
-        assert!(matches!(&plan.actions[..], [Action::Create(pods)] if pods.len() == 1));
+        assert_matches!(&plan.actions[..], [Action::Create(pods)] if pods.len() == 1);
     }
 
     #[test]
@@ -304,7 +305,7 @@ mod tests {
         orphan.metadata.owner_references = None;
         let plan = reconcile(&set, vec![orphan.clone()]);
         assert_eq!(plan.actions[0], Action::Adopt(Arc::new(orphan)));
-        assert!(matches!(plan.actions[1], Action::PatchStatus(_)));
+        assert_matches!(plan.actions[1], Action::PatchStatus(_));
         assert_eq!(plan.actions.len(), 2);
     }
 

@@ -9,6 +9,7 @@ use k8s_openapi::api::{
 use rkube_api::patch::merge;
 use rkube_runtime::{EventType, Reconcile};
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::sync::Arc;
 
 fn claim(more: Value) -> Arc<PersistentVolumeClaim> {
@@ -221,7 +222,7 @@ mod of_claims {
         assert_eq!(actions(&view), [given]);
         // A claim without a class also matches a volume without a class.
         view.volumes = vec![volume("v", json!({}))];
-        assert!(matches!(actions(&view)[0], Take(..)));
+        assert_matches!(actions(&view)[0], Take(..));
     }
 
     #[test]

@@ -40,7 +40,6 @@ use rkube_compose_planner::model::Condition;
 use rkube_kubectl_core::error::{Error, Result};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -722,7 +721,7 @@ impl<'a> Lifecycle<'a> {
         &self,
         is_removed: impl Fn(&Value) -> bool,
         replaced: &BTreeSet<String>,
-    ) -> Result<Infallible> {
+    ) -> Result<!> {
         let mut abandoned = BTreeSet::new();
         loop {
             let next = self.tracker.until(|snapshot| {

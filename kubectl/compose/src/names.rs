@@ -20,7 +20,7 @@ fn random_number() -> u64 {
 
 /// 64 hexadecimal digits.
 pub fn random_id() -> String {
-    format!("{:x}", Sha256::digest(random_number().to_le_bytes()))
+    rkube_api::hex(&Sha256::digest(random_number().to_le_bytes()))
 }
 
 /// A name such as `brave_otter_17`.

@@ -191,7 +191,7 @@ pub fn needs_storage_class(object: &Value) -> bool {
 pub fn changed(planned: &[Value], existing: &[Value]) -> Result<Vec<Value>> {
     let mut changed = Vec::new();
     for object in planned {
-        let hash = format!("{:x}", Sha256::digest(object.to_string()));
+        let hash = rkube_api::hex(&Sha256::digest(object.to_string()));
         match counterpart(existing, object) {
             Some(live) if is_terminating(live) => {
                 let shown = rkube_why::object::shown(live);

@@ -35,6 +35,7 @@ mod tests {
     use crate::args::{ComposeArgs, DownArgs, RmArgs, Verb};
     use clap::{CommandFactory, FromArgMatches};
     use rkube_kubectl_core::flags::GlobalFlags;
+    use std::assert_matches;
 
     #[derive(clap::Parser)]
     struct Cli {
@@ -60,7 +61,7 @@ mod tests {
     #[test]
     fn docker_flags_shadow_global_flags_only_after_the_subcommand() {
         let (global, args) = parse("-v 6 compose down -v -n shop");
-        assert!(matches!(args.verb, Verb::Down(DownArgs { volumes: true, .. })));
+        assert_matches!(args.verb, Verb::Down(DownArgs { volumes: true, .. }));
         assert_eq!((global.verbosity, global.namespace.as_deref()), (6, Some("shop")));
 
         let (global, args) = parse("compose -n shop -f a.yaml logs -f -n 5");
@@ -72,10 +73,7 @@ mod tests {
         );
 
         let (global, args) = parse("compose rm -fsv");
-        assert!(matches!(
-            args.verb,
-            Verb::Rm(RmArgs { force: true, stop: true, volumes: true, .. })
-        ));
+        assert_matches!(args.verb, Verb::Rm(RmArgs { force: true, stop: true, volumes: true, .. }));
         assert_eq!(global.server, None);
     }
 

@@ -286,6 +286,7 @@ mod tests {
     use crate::cli::{self, Verb};
     use rkube_kubectl_core::flags::GlobalFlags;
     use rkube_kubectl_core::io::Io;
+    use std::assert_matches;
 
     fn parse(line: &str) -> Result<BuildOptions, String> {
         let words = ["rkubectl", "build"].into_iter().chain(line.split(' '));
@@ -303,9 +304,7 @@ mod tests {
         let options = parse(line).unwrap();
         assert_eq!((options.tags.len(), options.network), (2, Network::None));
         assert_eq!((options.args.len(), options.args["A"].as_str()), (2, "1,2=3"));
-        assert!(
-            matches!(options.dockerfile, DockerfileSource::Inline { text, .. } if text == "FROM scratch")
-        );
+        assert_matches!(options.dockerfile, DockerfileSource::Inline { text, .. } if text == "FROM scratch");
         let secrets = Vec::from_iter(options.secrets.values().map(|source| format!("{source:?}")));
         assert_eq!(secrets, ["variable E", "variable PATH", "file \"x\""]);
         assert_eq!(

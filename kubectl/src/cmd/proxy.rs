@@ -160,7 +160,7 @@ async fn serve(
 ) {
     let service = hyper::service::service_fn(move |request| {
         let proxy = proxy.clone();
-        async move { Ok::<_, std::convert::Infallible>(proxy.handle(request).await) }
+        async move { Ok::<_, !>(proxy.handle(request).await) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);

@@ -76,7 +76,7 @@ pub fn endpoint(text: &str) -> Result<String, &'static str> {
 
 /// Unpredictable text of this many bytes, in hexadecimal.
 pub fn random<const BYTES: usize>() -> Result<String> {
-    let random = ring::rand::generate::<[u8; BYTES]>(&ring::rand::SystemRandom::new());
+    let random = aws_lc_rs::rand::generate::<[u8; BYTES]>(&aws_lc_rs::rand::SystemRandom::new());
     Ok(hex(&random.map_err(|_| Error::msg("the system has no random numbers"))?.expose()))
 }
 

@@ -81,7 +81,6 @@ mod tests {
     use kube::client::Body;
     use parking_lot::Mutex;
     use serde_json::{Value, json};
-    use std::convert::Infallible;
     use std::sync::Arc;
     use tokio::sync::Notify;
 
@@ -97,7 +96,7 @@ mod tests {
             let fake = self.clone();
             let service = tower::service_fn(move |request: Request<Body>| {
                 let fake = fake.clone();
-                async move { Ok::<_, Infallible>(fake.respond(request).await) }
+                async move { Ok::<_, !>(fake.respond(request).await) }
             });
             Client::new(service, "default")
         }

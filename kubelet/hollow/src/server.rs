@@ -16,7 +16,6 @@ use rustls::server::Acceptor;
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -75,8 +74,7 @@ async fn serve(
     let cell = certificates.lock().entry(index).or_default().clone();
     let config = cell.get_or_try_init(|| certificate::obtain(&fleet.client, &name)).await?;
     let stream = handshake.into_stream(config.clone()).await?;
-    let service =
-        service_fn(async |request| Ok::<_, Infallible>(handle(fleet, index, request).await));
+    let service = service_fn(async |request| Ok::<_, !>(handle(fleet, index, request).await));
     let server = hyper::server::conn::http1::Builder::new();
     Ok(server.serve_connection(TokioIo::new(stream), service).await?)
 }

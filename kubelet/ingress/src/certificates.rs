@@ -8,7 +8,7 @@ use rkube_api::gateway::{Name, hostname::Specificity};
 use rkube_api::tls_secret;
 use rkube_transport::tls::{self, AnyClient, Insecure};
 use rustls::client::verify_server_name;
-use rustls::crypto::ring;
+use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::ServerName;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, NoClientAuth, ParsedCertificate, ResolvesServerCert};
@@ -114,7 +114,7 @@ impl ServerConfigs {
             let mut config = tls::server(verifier)
                 .with_cert_resolver(Arc::new(CertificateResolver(routing.clone(), socket)));
             config.alpn_protocols = ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-            config.ticketer = ring::Ticketer::new()?;
+            config.ticketer = aws_lc_rs::Ticketer::new()?;
             Ok(Arc::new(config))
         };
         Ok(ServerConfigs {

@@ -1,10 +1,10 @@
 //! Verifies passwords for basic authentication.
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::HeaderValue;
 use md5::{Digest, Md5};
 use parking_lot::Mutex;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use rkube_api::ingress::htpasswd::{Scheme, scheme};
 use std::collections::{BTreeMap, HashMap};
 use tokio::sync::Semaphore;

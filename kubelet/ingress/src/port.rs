@@ -7,6 +7,7 @@ use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{ClientConnection, Core};
 use crate::workers::{Clients, DRAIN_TIMEOUT, Worker, Workers, least_loaded};
+use futures::stream::{FuturesUnordered, StreamExt};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -16,7 +17,6 @@ use nix::errno::Errno;
 use rkube_process::Tasks;
 use rustls::server::Acceptor;
 use socket2::SockRef;
-use std::convert::Infallible;
 use std::io::{Cursor, Error, Result};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener as PlainListener};
 use std::pin::pin;
@@ -271,7 +271,7 @@ where
         let in_flight = activity.begin();
         async move {
             let (reply, reservation) = client.handle(request).await;
-            Ok::<_, Infallible>(reply.map(|body| in_flight.respond(body, reservation)))
+            Ok::<_, !>(reply.map(|body| in_flight.respond(body, reservation)))
         }
     });
     let builder = builder();
@@ -290,16 +290,24 @@ where
             }
         }
     };
+    let must_end = async {
+        tokio::select! {
+            () = port_closes => DRAIN_TIMEOUT,
+            () = must_yield => SHUTDOWN_TIMEOUT,
+            () = activity.until_stalled_for(port.clients.timeout) => SHUTDOWN_TIMEOUT,
+        }
+    };
+    // Polling it takes locks that all connections share. The set polls it only after its own wake-ups, not for each request.
+    let mut must_end = FuturesUnordered::from_iter([must_end]);
     let grace = tokio::select! {
+        biased;
+        grace = must_end.select_next_some() => grace,
         ended = connection.as_mut() => {
             if let Err(error) = ended {
                 tracing::debug!(error, "Ingress connection failed");
             }
             return;
         }
-        () = port_closes => DRAIN_TIMEOUT,
-        () = must_yield => SHUTDOWN_TIMEOUT,
-        () = activity.until_stalled_for(port.clients.timeout) => SHUTDOWN_TIMEOUT,
     };
     connection.as_mut().graceful_shutdown();
     // A request may cross the announcement of the shutdown, and then needs its response.

@@ -9,7 +9,8 @@ use netlink_packet_netfilter::conntrack::{
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+use netlink_sys::Socket;
+use nix::libc::NETLINK_NETFILTER;
 use rkube_api::family::Family;
 use std::io::{Error, ErrorKind, Result};
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +38,7 @@ pub enum FlowKind {
 /// Deletes the entries for which `is_stale` holds, so that the next packet goes through NAT again. Returns how
 /// many there were. Blocks.
 pub fn delete(family: Family, is_stale: impl Fn(&Flow) -> bool) -> Result<usize> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
     let mut stale = Vec::new();

@@ -11,9 +11,9 @@ pub struct Listener(TokioSocket);
 
 impl Listener {
     /// Subscribes to `groups`, a bit mask of the protocol's groups.
-    pub fn open(protocol: isize, groups: u32) -> io::Result<Self> {
-        let mut socket = TokioSocket::new(protocol)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, groups))?;
+    pub fn open(protocol: i32, groups: u32) -> io::Result<Self> {
+        let socket = TokioSocket::new(protocol)?;
+        socket.socket_ref().bind(&SocketAddr::new(0, groups))?;
         Ok(Listener(socket))
     }
 
@@ -21,7 +21,7 @@ impl Listener {
     pub fn discard_pending(&mut self) -> bool {
         let mut has_any = false;
         loop {
-            match self.0.socket_ref().recv(&mut &mut [0; MIN_MESSAGE][..], 0) {
+            match self.0.socket_ref().recv(&mut [0; MIN_MESSAGE], 0) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return has_any,
                 // The buffer has overflowed. The next call drops what it has.
                 Err(_) => return true,

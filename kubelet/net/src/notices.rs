@@ -4,7 +4,7 @@
 use crate::command::tables;
 use crate::family::FamilyKeywords;
 use crate::netlink::{Listener, messages};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 use rkube_api::family::{Dual, Family};
 use std::collections::BTreeSet;
 use std::io;

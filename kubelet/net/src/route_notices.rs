@@ -2,7 +2,7 @@
 //! kernel removes all routes of an interface that goes down, without a notification for the routes.
 
 use crate::netlink::{Listener, messages};
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 /// The routing protocol number that marks our routes (`ip route … proto 142`).
 pub const PROTO: u8 = 142;

@@ -6,7 +6,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use parking_lot::RwLock;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_api::family::{Family, OfFamily, nth};
 use rkube_net::NetError;
 use rkube_net::command::{ip_batch, nft, run};
@@ -276,7 +276,7 @@ fn random_change(node: &mut Node, random: &mut StdRng) {
     let n = random.random_range(1..5);
     let count = *[0, 1, 2, 3, 3, 16, 17].choose(random).unwrap();
     let service = random_service(node, n, random);
-    let mut slice = node.slice(n, (1..=PODS).choose_multiple(random, count));
+    let mut slice = node.slice(n, (1..=PODS).sample(random, count));
     let mut known = node.known.write();
     match random.random_range(0..20) {
         0 => known.delete_service(&service),

@@ -9,7 +9,6 @@ use rkube_net::services::node_ports::own_addresses;
 use rkube_net::services::{Name, NodeInfo, Services};
 use rkube_runtime::EventType;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -25,7 +24,7 @@ pub async fn keep(
     mut updates: watch::Receiver<()>,
     mut ingress_ips: watch::Receiver<Option<Dual<IpAddr>>>,
     mut events: ServiceEvents,
-) -> Infallible {
+) -> ! {
     let mut addresses = Addresses::default();
     let mut known = BTreeMap::new();
     let mut retry_delay = Duration::MAX;

@@ -4,19 +4,18 @@
 use rkube_client::Endpoints;
 use rkube_runtime::event::node_reference;
 use rkube_runtime::{EventType, Recorder};
-use std::convert::Infallible;
 use std::time::Duration;
 
 /// Events expire after an hour.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1800);
 
 /// Monitors the clock skew forever.
-pub async fn watch(endpoints: &Endpoints, node: &str) -> Infallible {
+pub async fn watch(endpoints: &Endpoints, node: &str) -> ! {
     let mut ahead = endpoints.clock();
     let recorder = Recorder::alone(endpoints.client(), "rkube-agent", node);
     loop {
         let Ok(seconds) = ahead.wait_for(|ahead| *ahead != 0).await.map(|ahead| *ahead) else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         };
         let message = skew_message(seconds);
         tracing::warn!("{message}");

@@ -16,7 +16,6 @@ use anyhow::{Context, Result, bail};
 use rkube_process::file;
 use rkube_transport::tls::{self, Verifier};
 use rkube_wire::node_conditions::DUPLICATE_AGENT;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
@@ -125,11 +124,11 @@ pub async fn report_rivals(
     own: IpAddr,
     mut rivals: watch::Receiver<Option<IpAddr>>,
     conditions: &Conditions,
-) -> Infallible {
+) -> ! {
     loop {
         let rival = match timeout(RIVAL_TIMEOUT, rivals.changed()).await {
             Ok(Ok(())) => *rivals.borrow_and_update(),
-            Ok(Err(_)) => return std::future::pending().await,
+            Ok(Err(_)) => std::future::pending::<!>().await,
             Err(_) => None,
         };
         let Some(rival) = rival else {

@@ -8,7 +8,6 @@ use rkube_net::dns::embedded::ClusterDns;
 use rkube_net::dns::{Forwarding, Resolver, server};
 use rkube_runtime::ListWatch;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +26,7 @@ pub fn new(membership: &Membership) -> ClusterDns {
 }
 
 /// Serves DNS on this address forever.
-pub async fn serve(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
+pub async fn serve(address: IpAddr, resolver: &Arc<Resolver>) -> ! {
     loop {
         if let Err(error) = server::run(address, resolver.clone()).await {
             tracing::error!(%error, "failed to serve cluster DNS on this node, will retry");
@@ -37,7 +36,7 @@ pub async fn serve(address: IpAddr, resolver: &Arc<Resolver>) -> Infallible {
 }
 
 /// Watches the settings forever. Invalid settings are ignored.
-pub async fn follow_settings(client: Client, resolver: &Resolver) -> Infallible {
+pub async fn follow_settings(client: Client, resolver: &Resolver) -> ! {
     let forwarding = follow(client.clone(), SETTINGS, |data| match Forwarding::read(data) {
         Ok(forwarding) => resolver.forward(forwarding),
         Err(error) => {
@@ -62,7 +61,7 @@ async fn follow(
     client: Client,
     (namespace, name): (&str, &str),
     apply: impl Fn(&BTreeMap<String, String>),
-) -> Infallible {
+) -> ! {
     let api = Api::<ConfigMap>::namespaced(client, namespace);
     let mut settings = ListWatch::new(api).fields(&format!("metadata.name={name}"));
     loop {

@@ -6,7 +6,6 @@ use kube::api::{Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -61,7 +60,7 @@ impl Conditions {
         self.stored.send_if_modified(|stored| std::mem::replace(stored, faults) != *stored);
     }
 
-    pub async fn publish(&self, client: Client, node: &str) -> Infallible {
+    pub async fn publish(&self, client: Client, node: &str) -> ! {
         let nodes = Api::<Node>::all(client);
         let mut found = self.found.subscribe();
         let mut stored = self.stored.subscribe();

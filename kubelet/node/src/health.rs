@@ -11,7 +11,6 @@ use rkube_process::LimitedListener;
 use rkube_process::listener::ConnectionLimits;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -103,7 +102,7 @@ async fn listen(port: u16) -> TcpListener {
 async fn respond(stream: TcpStream, known: watch::Receiver<Health>) {
     let service = service_fn(move |_: Request<Incoming>| {
         let response = response(&known.borrow());
-        async move { Ok::<_, Infallible>(response) }
+        async move { Ok::<_, !>(response) }
     });
     let mut server = hyper::server::conn::http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);

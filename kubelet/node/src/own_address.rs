@@ -12,7 +12,6 @@ use rkube_net::devices;
 use rkube_net::route_notices::AddressNotices;
 use rkube_process::host;
 use rkube_wire::node_conditions::NODE_IP_MISSING;
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
@@ -30,7 +29,7 @@ pub struct OwnAddress<'a> {
 
 impl OwnAddress<'_> {
     /// Watches the machine's addresses. Returns only if the kernel's notifications fail.
-    pub async fn follow(&self) -> std::io::Result<Infallible> {
+    pub async fn follow(&self) -> std::io::Result<!> {
         let mut notices = AddressNotices::open()?;
         loop {
             if self.missing().is_none() {

@@ -17,7 +17,6 @@ use rkube_net::{HostPorts, NetError, PortMapping};
 use rkube_wire::requests::LoggedRequest;
 use rkube_wire::routes::{RouteOutcome, RouteTest};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -67,7 +66,7 @@ struct Ranges {
 struct DnsServer {
     netns: PathBuf,
     /// Set once, although several containers of the pod may start at the same time.
-    task: Arc<OnceCell<AbortOnDropHandle<Infallible>>>,
+    task: Arc<OnceCell<AbortOnDropHandle<!>>>,
 }
 
 /// The pods started on this node, by UID.

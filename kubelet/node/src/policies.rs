@@ -20,7 +20,6 @@ use rkube_net::policy::{Kernel, Name, PodPeer, Policies, objects};
 use rkube_runtime::decode::Undecodable;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use rkube_wire::rehearsal::ISOLATION;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,7 +28,7 @@ use tokio::sync::watch;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Keeps the rules for this node's pods in sync.
-pub async fn follow(client: Client, network: &NodeNetwork, membership: &Membership) -> Infallible {
+pub async fn follow(client: Client, network: &NodeNetwork, membership: &Membership) -> ! {
     let isolation = Isolation {
         pods: network.cluster_cidr.iter().collect(),
         api: nth(membership.service_cidr.primary(), 1),
@@ -46,7 +45,7 @@ pub async fn follow(client: Client, network: &NodeNetwork, membership: &Membersh
         };
         let mut node = Node::new(client.clone(), place, isolation.clone(), network);
         tokio::select! {
-            never = node.follow() => match never {},
+            never = node.follow() => never,
             // The node's pod CIDR has changed: start over.
             _ = range.wait_for(|now| *now != Some(own)) => {}
         }
@@ -122,7 +121,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    async fn follow(&mut self) -> Infallible {
+    async fn follow(&mut self) -> ! {
         let mut retry_delay = Duration::MAX;
         loop {
             let mut next = tokio::time::timeout(retry_delay, self.next()).await.ok();

@@ -20,7 +20,6 @@ use rkube_api::authority::{CA_HASHES, NODE_KEY, ca_hashes};
 use rkube_client::Endpoints;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
@@ -39,7 +38,7 @@ pub struct Renewal<'a> {
 
 impl Renewal<'_> {
     /// Keeps the certificate valid. Returns only if the node's files are unreadable.
-    pub async fn keep(&self) -> Result<Infallible> {
+    pub async fn keep(&self) -> Result<!> {
         let (sender, receiver) = watch::channel(None);
         tokio::select! {
             never = self.follow_cas(&sender) => Ok(never),
@@ -48,7 +47,7 @@ impl Renewal<'_> {
     }
 
     /// Publishes the hashes of the cluster's CAs, if they were ever rotated.
-    async fn follow_cas(&self, sender: &watch::Sender<Option<String>>) -> Infallible {
+    async fn follow_cas(&self, sender: &watch::Sender<Option<String>>) -> ! {
         let api = Api::<Service>::namespaced(self.servers.client(), "default");
         let mut services = ListWatch::new(api).fields("metadata.name=kubernetes");
         let hashes = |service: &Service| service.annotations().get(CA_HASHES).cloned();
@@ -62,7 +61,7 @@ impl Renewal<'_> {
         }
     }
 
-    async fn renew_when_due(&self, mut cas: watch::Receiver<Option<String>>) -> Result<Infallible> {
+    async fn renew_when_due(&self, mut cas: watch::Receiver<Option<String>>) -> Result<!> {
         let mut membership =
             self.files.membership()?.context("this node has not joined a cluster")?;
         let mut certificate = Certificate::parse(&membership.certificate)?;

@@ -7,7 +7,6 @@ use rkube_net::dns::message::{Question, kind};
 use rkube_net::dns::upstream::PORT as DNS_PORT;
 use rkube_net::netns;
 use rkube_wire::node_conditions::NOT_SERVING;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -41,7 +40,7 @@ enum Failure {
 }
 
 impl SelfTest<'_> {
-    pub async fn run(&self) -> Infallible {
+    pub async fn run(&self) -> ! {
         let mut failures = 0;
         loop {
             sleep(if failures == 0 { TEST_INTERVAL } else { RETRY_INTERVAL }).await;

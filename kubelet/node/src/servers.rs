@@ -12,7 +12,6 @@ use rkube_client::Endpoints;
 use rkube_client::token;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 /// Selects the EndpointSlices of the `kubernetes` Service.
@@ -36,11 +35,7 @@ pub fn connect(given: &[String], files: &NodeFiles, member: &Membership) -> Resu
 }
 
 /// Watches the members and saves them for the next start. `other` checks the servers' CA when they are not trusted.
-pub async fn follow(
-    endpoints: &Endpoints,
-    files: &NodeFiles,
-    mut other: OtherCluster<'_>,
-) -> Infallible {
+pub async fn follow(endpoints: &Endpoints, files: &NodeFiles, mut other: OtherCluster<'_>) -> ! {
     let api = Api::<EndpointSlice>::namespaced(endpoints.client(), "default");
     let mut slices = ListWatch::new(api).labels(KUBERNETES_SELECTOR);
     let mut known = Known::default();
@@ -198,7 +193,7 @@ mod tests {
             }
         };
         tokio::select! {
-            never = follower => match never {},
+            never = follower => never,
             () = learned => {}
         }
         let port = server.config().secure_port;

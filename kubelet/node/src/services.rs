@@ -21,7 +21,6 @@ use rkube_net::services::unreachable::Unreachable;
 use rkube_net::services::{NodeInfo, Services};
 use rkube_process::Tasks;
 use rkube_runtime::list_watch::{Event, ListWatch};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -119,7 +118,7 @@ async fn publish_ingress_ports(
     node: &str,
     args: &IngressArgs,
     mut here: watch::Receiver<NodeInfo>,
-) -> Infallible {
+) -> ! {
     let ports = (args.ingress_http_port, args.ingress_https_port);
     let value = (ports != (80, 443)).then(|| format!("{},{}", ports.0, ports.1));
     loop {
@@ -131,7 +130,7 @@ async fn publish_ingress_ports(
             tracing::warn!(%error, "failed to annotate the node with its Ingress ports, will retry");
             tokio::time::sleep(RETRY_DELAY).await;
         } else if here.changed().await.is_err() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
     }
 }
@@ -169,7 +168,7 @@ async fn keep_rules(
     mut serving: Serving,
     services: &RwLock<Services>,
     updates: &watch::Sender<()>,
-) -> Infallible {
+) -> ! {
     let mut source = Source::new(client);
     let mut retry_delay = Duration::MAX;
     loop {

@@ -156,6 +156,7 @@ async fn create(crun: &Path, dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use rkube_testing::ErrorText;
+    use std::assert_matches;
 
     #[tokio::test]
     async fn auto_falls_back_to_runc_and_a_forced_crun_fails() {
@@ -174,7 +175,7 @@ mod tests {
             "{error}"
         );
         let forced = OciRuntime::Runc.choose(async { panic!("crun is examined") }).await;
-        assert!(matches!(forced, Ok(Choice::Runc(_))));
+        assert_matches!(forced, Ok(Choice::Runc(_)));
     }
 
     #[test]

@@ -9,7 +9,6 @@ use rkube_cri::channel;
 use rkube_proto::plugins::registration_client::RegistrationClient;
 use rkube_proto::plugins::{InfoRequest, PluginInfo, RegistrationStatus};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -48,7 +47,7 @@ pub async fn follow(context: Arc<Context>) {
 }
 
 /// Each socket gets a task that registers its plugin.
-async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<Infallible> {
+async fn try_follow(context: &Arc<Context>, dir: &Path) -> io::Result<!> {
     fs::create_dir_all(dir)?;
     let watcher = DirWatcher::new(dir)?;
     let mut known: BTreeMap<PathBuf, (SocketId, AbortOnDropHandle<()>)> = BTreeMap::new();

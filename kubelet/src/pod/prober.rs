@@ -301,6 +301,7 @@ mod tests {
     use super::*;
     use rkube_cri::{CriError, FakeRuntime};
     use rkube_testing::ErrorText;
+    use std::assert_matches;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     async fn http_server(with: &'static str) -> u16 {
@@ -387,7 +388,7 @@ mod tests {
             crate::pod::probes::run_check(&prober, &check, "c1", Duration::ZERO).await
         };
         assert_eq!(hang("ExecSync").await, Err(Failure::Failed("timed out after 0 s".into())));
-        assert!(matches!(hang("ContainerStatus").await, Err(Failure::Unanswered(_))));
+        assert_matches!(hang("ContainerStatus").await, Err(Failure::Unanswered(_)));
     }
 
     #[tokio::test]
@@ -407,7 +408,7 @@ mod tests {
         assert_eq!(failed, Err(Failure::Failed(String::new())));
         runtime.go_down();
         let unanswered = prober.exec("c1", &command, second).await;
-        assert!(matches!(unanswered, Err(Failure::Unanswered(_))), "{unanswered:?}");
+        assert_matches!(unanswered, Err(Failure::Unanswered(_)));
     }
 
     /// A gRPC server that returns this message for every call.
@@ -416,7 +417,7 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let respond = move |request: http::Request<hyper::body::Incoming>| async move {
             assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
-            Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(message))))
+            Ok::<_, !>(http::Response::new(Full::new(Bytes::from(message))))
         };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -458,6 +459,6 @@ mod tests {
         for errno in [Errno::EMFILE, Errno::ENFILE, Errno::ENOBUFS, Errno::EADDRNOTAVAIL] {
             assert!(matches!(failure(errno), Failure::Unanswered(_)), "{errno}");
         }
-        assert!(matches!(failure(Errno::EHOSTUNREACH), Failure::Failed(_)));
+        assert_matches!(failure(Errno::EHOSTUNREACH), Failure::Failed(_));
     }
 }

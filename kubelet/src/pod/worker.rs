@@ -715,7 +715,7 @@ impl Worker {
             }
             Err(failure) => match failure.container {
                 Some(container) if container.state == ContainerState::Exited => {
-                    self.state.on_container(container, now);
+                    self.state.on_container(*container, now);
                     self.record_back_off_event(name);
                 }
                 _ => self.state.on_start_error(name, failure.reason, &failure.message, now),

@@ -37,7 +37,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rkube_process::Revocable;
 use rkube_process::listener::{ConnectionLimits, ConnectionPermit, LimitedListener};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,7 +137,7 @@ async fn serve(stream: TcpStream, trust: Trust, shared: Shared, permit: &Connect
             {
                 return Ok(volumes::standby(shared, node.to_owned(), request));
             }
-            Ok::<_, Infallible>(match admit(&request, &shared, &caller).await {
+            Ok::<_, !>(match admit(&request, &shared, &caller).await {
                 Ok(()) => handle(request, shared).await,
                 Err(rejection) => rejection,
             })

@@ -31,7 +31,6 @@ use rkube_api::extensions::attached_run::{AttachedRun, CLIENT_TIMEOUT};
 use rkube_cri::{ContainerState, Store};
 use rkube_streaming::session::{Client, Input, Output};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -305,7 +304,7 @@ impl Run {
                 let _is_logged = is_logged.drop_guard();
                 tokio::select! {
                     read = self.read(fifos, queue) => read,
-                    never = self.forward(claimed) => match never {},
+                    never = self.forward(claimed) => never,
                 }
             };
             let (read, ()) = tokio::join!(reading, self.deliver(queued));
@@ -321,7 +320,7 @@ impl Run {
         });
     }
 
-    async fn forward(&self, claimed: oneshot::Receiver<mpsc::Receiver<Input>>) -> Infallible {
+    async fn forward(&self, claimed: oneshot::Receiver<mpsc::Receiver<Input>>) -> ! {
         let inputs = claimed.await.ok();
         if let Err(error) = remove_if_exists(&self.main.dir.join(UNCLAIMED)) {
             tracing::warn!(%error, "failed to record that the input of a container has a client");

@@ -16,7 +16,6 @@ use rkube_cri::Store;
 use rkube_cri::store::{ProcessOptions, ProcessUser};
 use rkube_streaming::session::{Client, Output};
 use rkube_streaming::spdy::StreamOptions;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -46,7 +45,7 @@ impl Command {
             let finished = async { tokio::join!(copy(fifos, &outputs), exec.process.wait()) };
             let (copied, exit) = tokio::select! {
                 finished = finished => finished,
-                never = exec.forward(Some(inputs)) => match never {},
+                never = exec.forward(Some(inputs)) => never,
             };
             copied?;
             Ok(exit?)
@@ -107,12 +106,12 @@ async fn abandon(exec: ConnectedProcess) {
         if let Ok(fifos) = exec.open_output() {
             let _ = copy(fifos, &nobody).await;
         }
-        std::future::pending::<Infallible>().await
+        std::future::pending::<!>().await
     };
     tokio::select! {
         _ = exec.process.wait() => remove(&exec).await,
-        never = discard => match never {},
-        never = exec.forward(None) => match never {},
+        never = discard => never,
+        never = exec.forward(None) => never,
     }
 }
 

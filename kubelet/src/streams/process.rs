@@ -25,7 +25,6 @@ use nix::sys::stat::Mode;
 use rkube_cri::store::Process;
 use rkube_streaming::CHUNK_BYTES;
 use rkube_streaming::session::Input;
-use std::convert::Infallible;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::{fs, io};
@@ -90,7 +89,7 @@ impl ConnectedProcess {
     }
 
     /// Passes on what a client sends to the started process. Without a client, it only settles the input.
-    pub async fn forward(&self, inputs: Option<mpsc::Receiver<Input>>) -> Infallible {
+    pub async fn forward(&self, inputs: Option<mpsc::Receiver<Input>>) -> ! {
         if let Some(inputs) = inputs
             && let Err(error) = self.write_input(inputs).await
         {

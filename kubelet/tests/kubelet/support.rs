@@ -13,7 +13,6 @@ use nix::sched::{CloneFlags, unshare};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -49,7 +48,7 @@ impl Drop for NodeDir {
 
 /// A watch event: collection path, event type and object.
 type Event = (String, &'static str, Value);
-type ApiResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>>;
+type ApiResponse = Response<http_body_util::combinators::UnsyncBoxBody<Bytes, !>>;
 
 #[derive(Default)]
 struct State {
@@ -95,7 +94,7 @@ impl Api {
         let api = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.handle(request).await) }
+            async move { Ok::<_, !>(api.handle(request).await) }
         });
         Client::new(service, "default")
     }
@@ -269,7 +268,7 @@ impl Api {
             futures::stream::iter(missed).chain(live).filter_map(move |(at, kind, object)| {
                 let wanted = is_in(&path, &at) && (kind == "ERROR" || selects(&query, &object));
                 let line = format!("{}\n", json!({"type": kind, "object": object}));
-                async move { wanted.then(|| Ok::<_, Infallible>(Frame::data(Bytes::from(line)))) }
+                async move { wanted.then(|| Ok::<_, !>(Frame::data(Bytes::from(line)))) }
             });
         Response::new(StreamBody::new(events).boxed_unsync())
     }

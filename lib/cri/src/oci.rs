@@ -115,7 +115,7 @@ impl Index {
 
 /// The digest of `content`, as `sha256:HEX`.
 pub fn digest(content: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(content))
+    format!("sha256:{}", data_encoding::HEXLOWER.encode(&Sha256::digest(content)))
 }
 
 /// The name of the snapshot that holds the layers with these uncompressed digests; `None` if there are no layers.

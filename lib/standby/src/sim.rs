@@ -5,7 +5,7 @@ use crate::decide::{self, Action, Observed, View, assess, decide};
 use crate::replica::{FENCE_TIMEOUT, PROMOTION_TIMEOUT, Replica};
 use jiff::Timestamp;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_api::extensions::standby::{Policy, Roles};
 use rkube_wire::volumes::standby::{Assignment, Checkpoint, Report, State};
 use std::collections::BTreeMap;

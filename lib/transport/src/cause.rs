@@ -76,18 +76,16 @@ impl<'a> Cause<'a> {
 mod tests {
     use super::*;
     use crate::proxy;
+    use std::assert_matches;
 
     #[test]
     fn causes_are_found_inside_io_errors() {
         let expired = rustls::Error::InvalidCertificate(CertificateError::Expired);
         let wrapped = io::Error::other(io::Error::new(ErrorKind::InvalidData, expired));
-        assert!(matches!(Cause::of(&wrapped), Some(Cause::Certificate(CertificateError::Expired))));
+        assert_matches!(Cause::of(&wrapped), Some(Cause::Certificate(CertificateError::Expired)));
         let alert = rustls::Error::AlertReceived(AlertDescription::UnknownCA);
         for error in [io::Error::other(alert.to_string()), io::Error::other(alert)] {
-            assert!(matches!(
-                Cause::of(&error),
-                Some(Cause::Rejected(AlertDescription::UnknownCA))
-            ));
+            assert_matches!(Cause::of(&error), Some(Cause::Rejected(AlertDescription::UnknownCA)));
         }
         assert!(Cause::of(&io::Error::other("connection refused")).is_none());
     }
@@ -99,9 +97,9 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let url = format!("http://{}", socket.local_addr().unwrap());
         let direct = proxy::connect(&url.parse().unwrap(), None).await.err().unwrap();
-        assert!(matches!(Cause::of(&*direct), Some(Cause::Refused)));
+        assert_matches!(Cause::of(&*direct), Some(Cause::Refused));
         let proxy = url.parse().unwrap();
         let proxied = proxy::connect(&url.parse().unwrap(), Some(&proxy)).await.err().unwrap();
-        assert!(matches!(Cause::of(&*proxied), Some(Cause::Proxy(_))));
+        assert_matches!(Cause::of(&*proxied), Some(Cause::Proxy(_)));
     }
 }

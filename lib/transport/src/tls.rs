@@ -1,7 +1,7 @@
 //! Verifiers and identities for rustls that accept the certificates that Go accepts.
 //!
 //! In addition to the Web PKI's certificates, these are: a leaf with `CA:TRUE`, a leaf that is itself
-//! in the CA bundle, a leaf of X.509 version 1, the extended key usage `any`, and P-521 keys.
+//! in the CA bundle, a leaf of X.509 version 1, and the extended key usage `any`.
 
 use crate::crypto::{self, algorithms};
 use crate::leaf::{Leaf, Purpose};
@@ -26,7 +26,7 @@ pub fn client(
 ) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(crypto::provider())
         .with_safe_default_protocol_versions()
-        .expect("ring supports TLS 1.2 and 1.3")
+        .expect("the provider supports TLS 1.2 and 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier)
 }
@@ -37,7 +37,7 @@ pub fn server(
 ) -> ConfigBuilder<ServerConfig, rustls::server::WantsServerCert> {
     ServerConfig::builder_with_provider(crypto::provider())
         .with_safe_default_protocol_versions()
-        .expect("ring supports TLS 1.2 and 1.3")
+        .expect("the provider supports TLS 1.2 and 1.3")
         .with_client_cert_verifier(verifier)
 }
 

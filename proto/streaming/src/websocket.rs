@@ -15,7 +15,6 @@ use crate::{CHUNK_BYTES, CLOSE_TIMEOUT};
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, Stream, StreamExt};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -89,7 +88,7 @@ where
     let end = tokio::select! {
         end = read_channels(&mut stream, &mut stdin, sizes) => end,
         () = writer => End::Broken,
-        never = async { tokio::join!(output, ping(&messages)).1 } => match never {},
+        never = async { tokio::join!(output, ping(&messages)).1 } => never,
     };
     if end == End::Closed && has_piped_input && !has_exited {
         // The last part of stdin may be in a buffer. Unread output would block the process.
@@ -151,7 +150,7 @@ where
 }
 
 /// Queues periodic pings, so that the writer detects a disconnected client.
-async fn ping(to: &mpsc::Sender<Message>) -> Infallible {
+async fn ping(to: &mpsc::Sender<Message>) -> ! {
     loop {
         tokio::time::sleep(PING_INTERVAL).await;
         let _ = to.send(Message::Ping(Default::default())).await;
@@ -228,7 +227,7 @@ where
     tokio::select! {
         () = up => {}
         () = send_all(sink, queue) => {}
-        never = async { tokio::join!(down, ping(&messages)).1 } => match never {},
+        never = async { tokio::join!(down, ping(&messages)).1 } => never,
     }
 }
 
@@ -260,7 +259,7 @@ where
     tokio::select! {
         () = hung_up => {}
         () = send_all(sink, queue) => {}
-        never = async { tokio::join!(send_pieces, ping(&messages)).1 } => match never {},
+        never = async { tokio::join!(send_pieces, ping(&messages)).1 } => never,
     }
 }
 

@@ -4,7 +4,6 @@ use super::interface::Plugin;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::scoring::Resource;
-use std::convert::Infallible;
 
 /// Prefers nodes whose CPU and memory utilization would be similar with the pod. A pod that requests neither scores 0
 /// everywhere (`NodeResourcesBalancedAllocation` in Kubernetes).
@@ -12,7 +11,7 @@ use std::convert::Infallible;
 pub struct BalancedAllocation;
 
 impl Plugin for BalancedAllocation {
-    type Reason = Infallible;
+    type Reason = !;
     const WEIGHT: i64 = 1;
     const NORMALIZE: bool = false;
 

@@ -5,7 +5,6 @@ use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::replicas::PerNode;
 use crate::snapshot::Snapshot;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// Prefers nodes with few pods of the same controller, such as a ReplicaSet. It replaces Kubernetes' default topology
@@ -14,7 +13,7 @@ use std::sync::Arc;
 pub struct ControllerSpread(Option<Arc<PerNode>>);
 
 impl Plugin for ControllerSpread {
-    type Reason = Infallible;
+    type Reason = !;
     const WEIGHT: i64 = 2;
 
     fn prepare(pod: &PodInfo, snapshot: &Snapshot) -> Self {

@@ -5,7 +5,6 @@ use crate::images::Name;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
-use std::convert::Infallible;
 
 /// Below this size, pulling is so fast that the score is 0.
 const MIN_BYTES: i64 = 23 << 20;
@@ -20,7 +19,7 @@ pub struct ImageLocality {
 }
 
 impl Plugin for ImageLocality {
-    type Reason = Infallible;
+    type Reason = !;
     const WEIGHT: i64 = 1;
     const NORMALIZE: bool = false;
 

@@ -7,7 +7,7 @@ use crate::snapshot::Snapshot;
 
 /// A scheduler plugin. An instance is prepared for one pod and then evaluated on many nodes.
 pub trait Plugin: Clone + Default {
-    /// Why a node does not fit. A plugin without a filter has [`Infallible`](std::convert::Infallible).
+    /// Why a node does not fit. A plugin without a filter has [`!`](!).
     type Reason: Explain;
 
     /// The weight of the plugin's score; 0 for a plugin without a score.

@@ -30,7 +30,6 @@ use crate::scoring;
 use crate::snapshot::Snapshot;
 use crate::volumes::Choice;
 use std::any::TypeId;
-use std::convert::Infallible;
 use std::fmt;
 
 pub use interface::{Change, Plugin};
@@ -61,7 +60,7 @@ macro_rules! plugins {
 
         /// All plugins in their order.
         pub fn listed() -> Vec<Listed> {
-            let never = TypeId::of::<Infallible>();
+            let never = TypeId::of::<!>();
             vec![$(Listed {
                 name: $name,
                 filters: TypeId::of::<<$module::$Plugin as Plugin>::Reason>() != never,
@@ -90,8 +89,8 @@ macro_rules! plugins {
 
             /// See [`Plugin::pre_filter_failure`].
             pub fn pre_filter_failure(&self, pod: &PodInfo) -> Option<Reason> {
-                $(if is_on(pod, PluginIndex::$Plugin) && let Some(reason) = self.$module.pre_filter_failure() {
-                    return Some(Reason::$Plugin(reason));
+                $(if is_on(pod, PluginIndex::$Plugin) && let Some(reason) = self.$module.pre_filter_failure().map(Reason::$Plugin) {
+                    return Some(reason);
                 })+
                 None
             }

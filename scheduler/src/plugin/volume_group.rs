@@ -5,7 +5,6 @@ use super::interface::Plugin;
 use crate::node::NodeState;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 /// Prefers the node that has most volumes of the groups of the pod's new claims.
@@ -13,7 +12,7 @@ use std::sync::Arc;
 pub struct VolumeGroup(Option<Arc<str>>);
 
 impl Plugin for VolumeGroup {
-    type Reason = Infallible;
+    type Reason = !;
 
     /// Outweighs the other plugins together, because a volume stays where it is created.
     const WEIGHT: i64 = 12;

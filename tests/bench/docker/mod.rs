@@ -9,7 +9,7 @@ use crate::process::{median, memory_mb};
 use crate::up::Up;
 use crate::{Measurement, Target};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_testing::docker::{Engine, PACKAGES_VARIABLE};
 use rkube_testing::run::{finish, sh};
 use std::fs::{self, File};

@@ -9,7 +9,6 @@ use crate::scale::wait_for_nodes;
 use crate::{Measurement, Target};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +42,7 @@ fn measure(case: &Case, floor: f64) -> Measurement {
         let bound = bindings(&credentials, &new, count).await;
         tokio::select! {
             _ = async { tokio::join!(create(&credentials, &new, pods), bound) } => {}
-            never = churn(&credentials, &churning, case) => match never {},
+            never = churn(&credentials, &churning, case) => never,
         }
     });
     let value = count as f64 / began.elapsed().as_secs_f64();
@@ -67,7 +66,7 @@ async fn create(credentials: &Credentials, path: &str, bodies: Rc<[Bytes]>) {
 }
 
 /// Five times a second, creates a churn pod and recreates a cordoned node.
-async fn churn(credentials: &Credentials, pods: &str, case: &Case) -> Infallible {
+async fn churn(credentials: &Credentials, pods: &str, case: &Case) -> ! {
     let mut connection = credentials.connect().await;
     let mut node = cases::node(NODES);
     node["spec"] = json!({"unschedulable": true});

@@ -2,7 +2,7 @@
 
 use super::model::Model;
 use super::world::{CLAIMS, CONTROL_PLANE, Class, Fate, MACHINES, Machine};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeMap;

@@ -18,7 +18,6 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use std::convert::Infallible;
 use std::process::ExitCode;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -84,7 +83,7 @@ async fn serve(args: Vec<String>) -> Result<()> {
 /// Builds a TLS acceptor for which client certificates are optional.
 fn acceptor(certificate: &str, key: &str, client_ca: &str) -> Result<TlsAcceptor> {
     let read = |file| CertificateDer::pem_file_iter(file)?.collect::<Result<Vec<_>, _>>();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read(client_ca)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
@@ -135,7 +134,7 @@ async fn serve_connection(
             let path = head.uri.path().to_owned();
             let response = handler(Request::from_parts(head, body)).await;
             println!("{method} {path}: {}", response.status());
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     // Ignore clients that disconnect mid-request.

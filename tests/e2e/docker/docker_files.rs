@@ -8,7 +8,7 @@ use crate::docker::compose_project::RKUBECTL;
 use crate::docker::shell::{Shell, WAIT};
 use crate::run::eventually;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_testing::docker::{Engine, PACKAGES_VARIABLE};
 use std::fmt::Write;
 

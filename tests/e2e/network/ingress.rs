@@ -13,7 +13,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use rkube_process::host::address_towards;
 use rkube_testing::ca::TestCa;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -293,7 +292,7 @@ fn publish(cluster: &Cluster, ns: &str, name: &str, at: SocketAddr, protocol: &s
 /// Serves HTTPS with a self-signed certificate, and responds with the request's HTTP version.
 async fn serve_tls(listener: TcpListener) {
     let own = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
-    let provider = rustls::crypto::ring::default_provider().into();
+    let provider = rustls::crypto::aws_lc_rs::default_provider().into();
     let config = rustls::ServerConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut config =
@@ -302,9 +301,8 @@ async fn serve_tls(listener: TcpListener) {
     let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
     while let Ok((stream, _)) = listener.accept().await {
         let stream = TokioIo::new(acceptor.accept(stream).await.expect("a TLS handshake"));
-        // An async closure here makes an incremental build of rustc 1.95 panic.
         let version = service_fn(|request: Request<Incoming>| async move {
-            Ok::<_, Infallible>(Response::new(format!("{:?}", request.version())))
+            Ok::<_, !>(Response::new(format!("{:?}", request.version())))
         });
         tokio::spawn(async move {
             auto::Builder::new(TokioExecutor::new()).serve_connection(stream, version).await
@@ -409,10 +407,8 @@ fn streams(cluster: &Cluster) {
 /// Responds as gRPC does, with the status in the trailers.
 async fn grpc_echo(
     request: Request<Incoming>,
-) -> Result<
-    Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>>,
-    hyper::Error,
-> {
+) -> Result<Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, !>>>>, hyper::Error>
+{
     let payload = request.into_body().collect().await?.to_bytes();
     let mut status = HeaderMap::new();
     status.insert("grpc-status", http::HeaderValue::from_static("0"));

@@ -10,6 +10,7 @@ use rkube_apiserver::plans::{Fork, PlanLimits, Simulation, Simulator};
 use rkube_plan::Planner;
 use rkube_wire::plan::{Action, Cause, Replicas, Report, Topic, Workload};
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,7 +133,7 @@ fn deleted_namespace_takes_its_objects_and_volumes() {
 
         let claim = "/api/v1/namespaces/shop/persistentvolumeclaims/data-db-0";
         let report = plan_of(cluster, "DELETE", claim, &Value::Null).await;
-        assert!(matches!(&report.volumes[..], [volume] if volume.deferred && volume.data_deleted));
+        assert_matches!(&report.volumes[..], [volume] if volume.deferred && volume.data_deleted);
 
         let report = plan_of(cluster, "DELETE", "/api/v1/namespaces/shop", &Value::Null).await;
         let mut deleted: Vec<_> = report.deleted.iter().map(ToString::to_string).collect();

@@ -7,7 +7,7 @@ use http::{Method, Request, Response};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_apiserver::http::body::{Body, BoxError};
 use rkube_apiserver::plans::{PlanLimits, Simulator};
 use rkube_apiserver::{ApiServer, ApiServerConfig, Identity};

@@ -25,7 +25,7 @@ use cluster::{Cluster, Pace};
 use observed::Summary;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use scenario::{SECRET_VALUE, Scenario};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

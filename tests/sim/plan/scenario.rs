@@ -7,7 +7,7 @@
 use super::cluster::{Api, BROKEN_IMAGE, Cluster};
 use super::manifests::*;
 use crate::history::name_of;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rkube_api::claims::LOCAL_PROVISIONER;

@@ -4,7 +4,7 @@ use super::{User, UserRequest};
 use crate::history::{Name, path_of};
 use crate::load;
 use crate::scenario::SCALED;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 
 impl User {

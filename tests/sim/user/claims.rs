@@ -3,7 +3,7 @@
 use super::{User, UserRequest};
 use crate::history::{Name, path_of};
 use crate::provisioner::{VOLUMES, is_provided};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 
 impl User {

@@ -3,7 +3,7 @@
 use super::{User, UserRequest};
 use crate::history::path_of;
 use crate::scenario::{GUARDED, OUTSIDE};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 
 impl User {

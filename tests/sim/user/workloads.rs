@@ -5,7 +5,7 @@ use crate::history::{Name, Objects, path_of};
 use crate::provisioner::CLASS;
 use crate::rest::is_terminating;
 use crate::scenario::{CLAIMS, CRON, DAEMON, GUARDED, JOB, SCALED, STATEFUL};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use std::sync::Arc;

@@ -99,7 +99,7 @@ impl Download {
         self.hash.update(&content);
         self.remaining -= length;
         if self.remaining == 0 {
-            let digest = format!("sha256:{:x}", self.hash.clone().finalize());
+            let digest = format!("sha256:{}", rkube_api::hex(&self.hash.clone().finalize()));
             ensure!(digest == self.digest, "the node's copy of {} is damaged", self.digest);
         }
         Ok(content)

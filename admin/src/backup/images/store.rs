@@ -17,7 +17,7 @@
 
 use crate::backup::location::Location;
 use anyhow::{Result, anyhow};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rkube_apiserver::HexId;
 use rkube_cri::oci::Descriptor;
 use rkube_wire::volumes::settings::Key;

@@ -12,7 +12,6 @@ use rkube_api::extensions::images::Entry;
 use rkube_cri::oci::{self, Descriptor, Manifest};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +58,7 @@ impl Site {
         let blobs = Arc::<Mutex<Blobs>>::default();
         let served = blobs.clone();
         let service = tower::service_fn(move |request: http::Request<Body>| {
-            std::future::ready(Ok::<_, Infallible>(respond(&served.lock(), request.uri().path())))
+            std::future::ready(Ok::<_, !>(respond(&served.lock(), request.uri().path())))
         });
         Site {
             store: Arc::new(ImageStore::in_dir(dir.path())),

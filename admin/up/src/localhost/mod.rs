@@ -23,7 +23,6 @@ use rkube_net::nft::Protocol as Transport;
 use rkube_runtime::list_watch::Event;
 use rkube_runtime::{GatewayWatch, ListWatch};
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use tokio::sync::watch;
@@ -59,7 +58,7 @@ enum Claim {
 type Targets = BTreeMap<(Transport, u16), Target>;
 
 /// Keeps the forwarded ports in sync with the cluster. Never returns.
-pub async fn serve(client: Client, names: Names, publisher: Publisher) -> Infallible {
+pub async fn serve(client: Client, names: Names, publisher: Publisher) -> ! {
     let (ports, to_publish) = watch::channel(published::Ports::new());
     let _publisher =
         AbortOnDropHandle::new(tokio::spawn(published::keep(client.clone(), to_publish)));

@@ -5,7 +5,7 @@
 //! repositories that it uses.
 
 use super::tasks::Repository;
-use ring::hmac;
+use aws_lc_rs::hmac;
 use rkube_api::hex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::PeerError;
+use std::assert_matches;
 
 #[tokio::test]
 async fn unresponsive_member_does_not_delay_other_statuses() {
@@ -19,8 +20,8 @@ async fn unresponsive_member_does_not_delay_other_statuses() {
         tokio::time::timeout(TEST_TIMEOUT, one.peers.statuses(&members, timeout)).await.unwrap();
     let ids: Vec<u64> = results.iter().map(|(id, _)| *id).collect();
     assert_eq!(ids, [3, 2, 4, 1]);
-    assert!(matches!(results[0].1, Err(PeerError::Timeout(limit)) if limit == timeout));
-    assert!(matches!(results[2].1, Err(PeerError::Connect { action: "connecting", .. })));
+    assert_matches!(results[0].1, Err(PeerError::Timeout(limit)) if limit == timeout);
+    assert_matches!(results[2].1, Err(PeerError::Connect { action: "connecting", .. }));
     for (id, result) in [&results[1], &results[3]] {
         let status = result.as_ref().unwrap();
         let cluster_id = status.cluster_id;

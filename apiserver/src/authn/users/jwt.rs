@@ -2,13 +2,12 @@
 
 use crate::config::file::require;
 use anyhow::{Context as _, Result, bail};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{
+use aws_lc_rs::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rkube_api::object::text;
-use rkube_transport::crypto::verify_es512;
 use serde_json::Value;
 
 /// How far an issuer's clock may be ahead, as in upstream.
@@ -28,8 +27,6 @@ pub enum Algorithm {
     Rsa(&'static RsaParameters),
     /// The curve's name and the verification algorithm.
     Ecdsa(&'static str, &'static EcdsaVerificationAlgorithm),
-    /// ECDSA on P-521, which `ring` does not support.
-    Es512,
 }
 
 impl<'a> Jwt<'a> {
@@ -54,7 +51,7 @@ impl<'a> Jwt<'a> {
             "PS512" => Algorithm::Rsa(&signature::RSA_PSS_2048_8192_SHA512),
             "ES256" => Algorithm::Ecdsa("P-256", &signature::ECDSA_P256_SHA256_FIXED),
             "ES384" => Algorithm::Ecdsa("P-384", &signature::ECDSA_P384_SHA384_FIXED),
-            "ES512" => Algorithm::Es512,
+            "ES512" => Algorithm::Ecdsa("P-521", &signature::ECDSA_P521_SHA512_FIXED),
             other => bail!("the algorithm {other:?} is not supported"),
         })
     }
@@ -98,9 +95,6 @@ impl<'a> Jwt<'a> {
             }
             Algorithm::Ecdsa(curve, parameters) if key["kty"] == "EC" && key["crv"] == curve => {
                 UnparsedPublicKey::new(parameters, point()?).verify(signed, &self.signature).ok()
-            }
-            Algorithm::Es512 if key["kty"] == "EC" && key["crv"] == "P-521" => {
-                verify_es512(&point()?, signed, &self.signature).then_some(())
             }
             _ => None,
         }

@@ -6,10 +6,10 @@
 
 use crate::ids::HexId;
 use crate::pki::shared_keys::SharedKeys;
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce};
-use ring::hkdf::{HKDF_SHA256, Salt};
 use rkube_api::ApiError;
 use rkube_store::{Header, Key, NewObject, Precondition, Scope, View, Write};
 use serde::{Deserialize, Serialize};

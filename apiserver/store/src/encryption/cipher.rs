@@ -7,8 +7,8 @@
 
 use crate::disk::{self, Disk};
 use crate::error::StoreError;
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use chacha20::{R20, hchacha};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -191,12 +191,11 @@ impl Cipher {
         let (text, tag) = rest.split_last_chunk::<TAG_BYTES>()?;
         let (key, nonce) = self.derive(nonce);
         let mut text = text.to_vec();
-        key.open_in_place_separate_tag(nonce, Aad::from(head), Tag::from(*tag), &mut text, 0..)
-            .ok()?;
+        key.open_in_place_separate_tag(nonce, Aad::from(head), tag, &mut text).ok()?;
         Some(text)
     }
 
-    /// Reduces XChaCha20-Poly1305 to ChaCha20-Poly1305, as draft-irtf-cfrg-xchacha defines it. ring has only the latter,
+    /// Reduces XChaCha20-Poly1305 to ChaCha20-Poly1305, as draft-irtf-cfrg-xchacha defines it. aws-lc-rs has only the latter,
     /// but is faster than the crate chacha20poly1305, which has both.
     fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
         let mut prefix = [0; NONCE_PREFIX_BYTES];
@@ -231,6 +230,7 @@ pub(crate) fn random_bytes() -> [u8; 48] {
 pub(crate) mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;
+    use std::assert_matches;
 
     /// Returns a source whose key and nonces are derived from `number`.
     pub(crate) fn source(number: u8) -> KeySource {
@@ -286,6 +286,6 @@ pub(crate) mod tests {
         let missing = foreign.find(&disk, dir).err().unwrap().to_string();
         assert!(missing.contains("/elsewhere/key"), "{missing}");
         disk.create(&dir.join("key"), 0).unwrap().write(b"short", 0).unwrap();
-        assert!(matches!(source(1).find(&disk, dir).err(), Some(StoreError::Key { .. })));
+        assert_matches!(source(1).find(&disk, dir).err(), Some(StoreError::Key { .. }));
     }
 }

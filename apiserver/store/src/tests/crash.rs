@@ -20,7 +20,7 @@ use crate::state::State;
 use crate::wal::{LogWrite, Reset};
 use raft::eraftpb::{ConfState, Entry, HardState};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::sync::Arc;
 

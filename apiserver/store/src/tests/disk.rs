@@ -12,6 +12,7 @@ use crate::snapshot::{self, Snapshot};
 use crate::state::State;
 use crate::wal::LogWrite;
 use raft::eraftpb::{ConfState, Entry, HardState};
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -205,7 +206,7 @@ fn full_disk_still_accepts_the_writes_of_an_election() {
         entries: (index..index + 200).map(|i| entry(i, &[])).collect(),
         ..LogWrite::default()
     };
-    assert!(matches!(opened.wal.append(&long), Err(StoreError::DiskFull { .. })));
+    assert_matches!(opened.wal.append(&long), Err(StoreError::DiskFull { .. }));
     disk.limit(None);
     opened.wal.append(&long).unwrap();
     drop(opened);

@@ -16,6 +16,7 @@ use crate::store::Store;
 use crate::wal::LogWrite;
 use crate::watch::history::History;
 use raft::eraftpb::Entry;
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -55,8 +56,8 @@ async fn a_failed_sync_stops_the_store_and_fails_every_call() {
     let error = put(&store, 2).await.unwrap_err();
     assert!(matches!(error, StoreError::Failed(_)), "{error}");
     assert!(store.failed().await.to_string().contains("sync"));
-    assert!(matches!(put(&store, 3).await, Err(StoreError::Failed(_))));
-    assert!(matches!(store.read_barrier().await, Err(StoreError::Failed(_))));
+    assert_matches!(put(&store, 3).await, Err(StoreError::Failed(_)));
+    assert_matches!(store.read_barrier().await, Err(StoreError::Failed(_)));
     assert!(store.shutdown().await.is_err());
     assert_eq!(store.view().revision(), 1, "what is not durable is not seen");
     drop(store);
@@ -81,7 +82,7 @@ async fn a_full_disk_rejects_writes_until_space_is_freed() {
     };
     assert!(matches!(error, StoreError::DiskFull { .. }), "{error}");
     assert!(acknowledged > 10);
-    assert!(matches!(put(&store, 0).await, Err(StoreError::DiskFull { .. })));
+    assert_matches!(put(&store, 0).await, Err(StoreError::DiskFull { .. }));
     assert_eq!(store.read_barrier().await.unwrap(), acknowledged, "reads still work");
     disk.limit(None);
     assert_eq!(

@@ -5,6 +5,7 @@ use crate::{
     StoreConfig, StoreError, ViewError, WatchError, WatchType, Write,
 };
 use serde_json::{Value, json};
+use std::assert_matches;
 use std::sync::mpsc;
 
 const UNLIMITED: ForkLimits = ForkLimits { writes: usize::MAX, bytes: usize::MAX };
@@ -57,7 +58,7 @@ async fn fork_and_original_diverge_at_the_same_revisions() {
         let view = store.view_at(base + 1, "pods").await.unwrap();
         assert_eq!(value_of(&view.get(&a).unwrap()), expected);
     }
-    assert!(matches!(fork.propose(create(&a, "x")).await, Ok(Outcome::Rejected { .. })));
+    assert_matches!(fork.propose(create(&a, "x")).await, Ok(Outcome::Rejected { .. }));
 
     // A fork can neither stop nor export the original.
     fork.shutdown().await.unwrap();
@@ -77,7 +78,7 @@ async fn watches_and_the_observer_receive_the_changes_after_the_base() {
     let (sender, observed) = mpsc::channel();
     let fork = store.fork(UNLIMITED, Box::new(move |all| sender.send(all[0].revision).unwrap()));
     assert!(matches!(fork.watch(pods.clone(), base - 1), Err(WatchError::Compacted { .. })));
-    assert!(matches!(fork.view_at(base - 1, "pods").await, Err(ViewError::Compacted(_))));
+    assert_matches!(fork.view_at(base - 1, "pods").await, Err(ViewError::Compacted(_)));
 
     let mut real = store.watch(pods.clone(), base).unwrap();
     let mut watch = fork.watch(pods, base).unwrap();

@@ -18,6 +18,7 @@ use crate::store::Store;
 use crate::wal::{LogWrite, Reset};
 use crate::{Scope, StoreConfig};
 use raft::eraftpb::{ConfState, Entry, HardState};
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -155,8 +156,8 @@ fn a_new_cluster_starts_at_entry_1_with_a_durable_identity() {
         assert_eq!(opened.snapshot_index, 0);
     }
     let error = open(&disk, Bootstrap::Join(JOINER)).err().unwrap();
-    assert!(matches!(error, StoreError::OtherMember { found, expected, .. }
-        if found == identity && expected == JOINER));
+    assert_matches!(error, StoreError::OtherMember { found, expected, .. }
+        if found == identity && expected == JOINER);
     assert!(error.to_string().contains("needs a new id"), "{error}");
 }
 

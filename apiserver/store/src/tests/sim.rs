@@ -22,7 +22,7 @@ use crate::wal::Wal;
 use crate::wal::record::make_newer;
 use raft::eraftpb::ConfState;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 

@@ -6,6 +6,7 @@ use rkube_store::{
     REVISIONS_SKIPPED, Restoration, Role, Scope, SnapshotInfo, Store, StoreConfig, StoreError,
     Write, existing, inspect_snapshot, log_end, recover,
 };
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -192,7 +193,7 @@ async fn restore_uses_the_given_key_file() {
     let identity = restore(&file, &dir, Some(key.clone())).unwrap();
     assert!(!dir.join("key").exists());
     let without = Store::open(config(&dir)).err();
-    assert!(matches!(without, Some(StoreError::Key { .. })), "{without:?}");
+    assert_matches!(without, Some(StoreError::Key { .. }));
     let end = log_end(&dir, Some(key.clone())).unwrap();
     assert_eq!((end.identity, end.commit), (identity, end.last_index));
     let config = StoreConfig { encryption_key: Some(key), ..config(&dir) };
@@ -240,14 +241,14 @@ async fn recovery_rejects_running_missing_and_damaged_members() {
     let empty = temp.path().join("empty");
     fs::create_dir(&empty).unwrap();
     assert_eq!(existing(&empty).unwrap(), None);
-    assert!(matches!(log_end(&empty, None), Err(StoreError::Io { .. })));
-    assert!(matches!(recover(&empty, None), Err(StoreError::Io { .. })));
+    assert_matches!(log_end(&empty, None), Err(StoreError::Io { .. }));
+    assert_matches!(recover(&empty, None), Err(StoreError::Io { .. }));
     assert_eq!(existing(&empty).unwrap(), None, "no member was created");
 
     let store = member(&dir).await;
     assert_eq!(existing(&dir).unwrap(), Some(store.identity()));
-    assert!(matches!(log_end(&dir, None), Err(StoreError::Locked { .. })));
-    assert!(matches!(recover(&dir, None), Err(StoreError::Locked { .. })));
+    assert_matches!(log_end(&dir, None), Err(StoreError::Locked { .. }));
+    assert_matches!(recover(&dir, None), Err(StoreError::Locked { .. }));
     store.shutdown().await.unwrap();
     drop(store);
     // A damaged member is not recovered, because the content of its log is unknown.
@@ -258,8 +259,8 @@ async fn recovery_rejects_running_missing_and_damaged_members() {
     bytes[40] ^= 1;
     fs::write(&log, bytes).unwrap();
     let before = files(&dir);
-    assert!(matches!(recover(&dir, None), Err(StoreError::Corrupt { .. })));
-    assert!(matches!(log_end(&dir, None), Err(StoreError::Corrupt { .. })));
+    assert_matches!(recover(&dir, None), Err(StoreError::Corrupt { .. }));
+    assert_matches!(log_end(&dir, None), Err(StoreError::Corrupt { .. }));
     assert!(files(&dir) == before);
 }
 

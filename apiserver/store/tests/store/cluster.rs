@@ -10,6 +10,7 @@ use rkube_store::{
     MemberInfo, Outcome, Role, Scope, Selector, Stamp, Store, StoreConfig, StoreError, Transport,
 };
 use rkube_testing::within;
+use std::assert_matches;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -60,7 +61,7 @@ async fn any_member_serves_and_reads_its_own_writes() {
         apply(store, create(&key, "1")).await;
         assert_eq!(value_of(&store.view().get(&key).unwrap()), "1");
         let rejected = store.propose(create(&key, "2")).await.unwrap();
-        assert!(matches!(rejected, Outcome::Rejected { precondition: 0, .. }));
+        assert_matches!(rejected, Outcome::Rejected { precondition: 0, .. });
     }
     for store in &stores {
         store.read_barrier().await.unwrap();
@@ -126,7 +127,7 @@ async fn new_leader_is_elected_when_the_leader_dies() {
     // The partitioned member serves neither writes nor reads.
     let alone = tokio::join!(first.read_barrier(), first.propose(put(&pod("x", "lost"), "1")));
     assert!(matches!(alone.0, Err(StoreError::NoQuorum { .. })), "{alone:?}");
-    assert!(matches!(alone.1, Err(StoreError::Unknown | StoreError::NoQuorum { .. })));
+    assert_matches!(alone.1, Err(StoreError::Unknown | StoreError::NoQuorum { .. }));
     let message = alone.0.unwrap_err().to_string();
     assert!(message.contains('b') && message.contains('c'), "{message}");
     net.connect(&first);
@@ -161,14 +162,12 @@ async fn a_removed_member_stops_and_cannot_rejoin() {
     let dir = tempfile::tempdir().unwrap();
     let [first, second, third] = three_voters(&net, dir.path()).await;
     second.change_members(MemberChange::Remove(3)).await.unwrap();
-    assert!(
-        matches!(third.failed().await, StoreError::Failed(cause) if matches!(*cause, StoreError::Removed))
-    );
+    assert_matches!(third.failed().await, StoreError::Failed(cause) if matches!(*cause, StoreError::Removed));
     // The two remaining members apply the removal at different times.
     within(WAIT_TIMEOUT, "the first knows", || first.was_removed(3) && first.members().len() == 2)
         .await;
     let again = MemberChange::Add { id: 3, info: MemberInfo::default() };
-    assert!(matches!(first.change_members(again).await, Err(StoreError::Members(_))));
+    assert_matches!(first.change_members(again).await, Err(StoreError::Members(_)));
     // The leader can be removed too: it transfers its leadership first.
     let leader = first.identity().member_id;
     second.change_members(MemberChange::Remove(leader)).await.unwrap();
@@ -192,7 +191,7 @@ async fn commands_of_an_old_term_are_rejected() {
     first.shutdown().await.unwrap();
     apply(&second, put(&pod("x", "after"), "1")).await;
     let late = third.propose(fenced("late", term)).await.unwrap();
-    assert!(matches!(late, Outcome::Fenced { .. }), "{late:?}");
+    assert_matches!(late, Outcome::Fenced { .. });
     third.read_barrier().await.unwrap();
     assert!(third.view().get(&pod("x", "late")).is_none());
     second.shutdown().await.unwrap();

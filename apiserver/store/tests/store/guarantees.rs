@@ -5,6 +5,7 @@ use rkube_store::{
     Command, EventKind, Key, Lagged, Outcome, Precondition, Scope, Store, StoreConfig, StoreError,
     View, ViewError, WatchError, WatchType, Write,
 };
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
@@ -19,7 +20,7 @@ async fn acknowledged_writes_survive_a_restart() {
     assert_eq!(apply(&store, delete(&b)).await, 4);
     let before = store.status();
     store.shutdown().await.unwrap();
-    assert!(matches!(store.propose(put(&a, "4")).await, Err(StoreError::Closed)));
+    assert_matches!(store.propose(put(&a, "4")).await, Err(StoreError::Closed));
 
     let store = Store::open(config(dir.path())).unwrap();
     let after = store.status();
@@ -68,9 +69,7 @@ async fn a_locked_directory_is_reported_with_the_owners_pid() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(config(dir.path())).unwrap();
     let error = Store::open(config(dir.path())).err().unwrap();
-    assert!(
-        matches!(&error, StoreError::Locked { pid, .. } if *pid == std::process::id().to_string())
-    );
+    assert_matches!(&error, StoreError::Locked { pid, .. } if *pid == std::process::id().to_string());
     assert!(error.to_string().contains(&dir.path().display().to_string()));
     store.shutdown().await.unwrap();
     Store::open(config(dir.path())).unwrap().shutdown().await.unwrap();
@@ -103,7 +102,7 @@ async fn failed_preconditions_take_no_revision() {
     };
     assert_eq!(rejected(store.propose(taken).await).1.unwrap().key, a);
     let fenced = Command { term: Some(99), ..put(&a, "n2") };
-    assert!(matches!(store.propose(fenced).await, Ok(Outcome::Fenced { term: 2 })));
+    assert_matches!(store.propose(fenced).await, Ok(Outcome::Fenced { term: 2 }));
     let current = Command { term: Some(store.status().term), ..put(&a, "n2") };
     assert_eq!(apply(&store, current).await, 2);
     // Writing the same bytes again is a no-op.
@@ -241,7 +240,7 @@ async fn a_watcher_that_falls_behind_gets_lagged() {
     for round in 1..100 {
         apply(&store, put(&pod("x", "a"), &format!("{round}"))).await;
     }
-    assert!(matches!(slow.next_batch().await, Err(Lagged { at: 1, .. })));
+    assert_matches!(slow.next_batch().await, Err(Lagged { at: 1, .. }));
     let Err(WatchError::Compacted { oldest }) = store.watch(Scope::all("pods"), 1) else {
         panic!("the history should be too short");
     };
@@ -278,7 +277,7 @@ async fn past_revisions_can_be_read() {
             expected.iter().filter(|v| **v == "1").count()
         );
     }
-    assert!(matches!(store.view_at(6, "pods").await, Err(ViewError::Future { .. })));
+    assert_matches!(store.view_at(6, "pods").await, Err(ViewError::Future { .. }));
     store.shutdown().await.unwrap();
 }
 

@@ -2,6 +2,7 @@
 
 use crate::common::{apply, config, delete, pod, put};
 use rkube_store::{EventKind, Interest, Outcome, Scope, Store, StoreConfig, Watch};
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -57,7 +58,7 @@ async fn write(store: &Store, writer: usize) {
             0 => delete(&key),
             _ => put(&key, &format!("{writer}-{round}")),
         };
-        assert!(matches!(store.propose(command).await, Ok(Outcome::Applied { .. })));
+        assert_matches!(store.propose(command).await, Ok(Outcome::Applied { .. }));
     }
 }
 

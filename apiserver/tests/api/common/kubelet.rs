@@ -9,7 +9,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rkube_apiserver::pki::Pair;
 use serde_json::json;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -29,14 +28,14 @@ pub async fn fake_kubelet<F>(
     handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> u16
 where
-    F: Future<Output = Result<Response<Full<Bytes>>, Infallible>> + Send,
+    F: Future<Output = Result<Response<Full<Bytes>>, !>> + Send,
 {
     let key = rkube_apiserver::pki::private_key::generate().unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
     let address = IpAddr::from([127, 0, 0, 1]);
     let certificate = h.server.pki().sign_node(&csr, name, &[address], SystemTime::now()).unwrap();
     let (chain, key) = Pair { certificate, key: key.serialize_pem() }.der().unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -63,7 +62,7 @@ where
 }
 
 /// Connects to the requested port as an agent does. Every pod is at 127.0.0.1 here.
-async fn dial(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn dial(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     let port = request.uri().path().rsplit('/').next().unwrap().parse::<u16>().unwrap();
     let server = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let upgraded = hyper::upgrade::on(&mut request);
@@ -77,7 +76,7 @@ async fn dial(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, I
     Ok(response)
 }
 
-async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     if request.uri().path().starts_with("/dial/") {
         return dial(request).await;
     }

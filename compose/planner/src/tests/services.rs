@@ -6,6 +6,7 @@ use crate::model::Condition;
 use crate::{OneOff, WorkloadKind, plan_one_off};
 use rkube_api::extensions::docker::CONTAINER_OPTIONS;
 use serde_json::json;
+use std::assert_matches;
 
 #[test]
 fn restart_policy_selects_the_workload() {
@@ -270,9 +271,7 @@ fn one_off_pod_joins_the_networks_but_not_the_service() {
         json!([["sh"], null])
     );
     assert!(spec["volumes"][0]["ephemeral"].is_object());
-    assert!(
-        matches!(&plan.owned[..], [secret] if secret["stringData"] == json!({"A": "1", "B": "2"}))
-    );
+    assert_matches!(&plan.owned[..], [secret] if secret["stringData"] == json!({"A": "1", "B": "2"}));
 
     run.service_ports = true;
     let plan = plan_one_off(&load(&text), &Inputs::default(), &run).unwrap();

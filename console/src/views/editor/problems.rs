@@ -162,6 +162,7 @@ mod tests {
     use super::*;
     use rkube_kubectl_core::error::Status;
     use rkube_kubectl_core::manifest;
+    use std::assert_matches;
 
     const TEXT: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\n---\n\
         apiVersion: v1\nkind: Pod\nmetadata:\n  labels:\n    a.b/c: x\nspec:\n  containers:\n  - image: 1\n";
@@ -224,7 +225,7 @@ mod tests {
         let problem = of_input(&nameless, &manifest::parse(SOURCE, TEXT).unwrap());
         assert_eq!(lines(&[problem]), [(7, "Pod: resource name may not be empty")]);
         assert_eq!(lines(&of_syntax("a: 1\n b: 2"))[0].0, 2);
-        assert!(matches!(&of_syntax("a: 1\na: 2")[..], [Problem { is_error: false, .. }]));
+        assert_matches!(&of_syntax("a: 1\na: 2")[..], [Problem { is_error: false, .. }]);
         assert!(has_error(&of_syntax(&"#".repeat(MAX_TEXT_BYTES + 1))));
     }
 }

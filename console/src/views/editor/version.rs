@@ -5,10 +5,10 @@
 
 use super::problems::{self, Problem, SOURCE};
 use crate::secret::{is_secret, map_masked, masked, masked_fields};
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use ring::hmac;
-use ring::rand::SystemRandom;
 use rkube_api::meta::LAST_APPLIED;
 use rkube_api::{meta, yaml_text};
 use rkube_kubectl_core::edit::without_server_fields;

@@ -134,7 +134,7 @@ impl Screen {
     pub fn skip_invisible<'a>(&mut self, output: &'a [u8]) -> &'a [u8] {
         let kept = MAX_SCROLLBACK_ROWS + 2 * self.terminal.size().1;
         let mut line_ends = output.windows(2).enumerate().rev().filter(|(_, pair)| pair == b"\r\n");
-        let changes_state = || [b'\x1b', b'\x0e', b'\x0f'].iter().any(|byte| output.contains(byte));
+        let changes_state = || b"\x1b\x0e\x0f".iter().any(|byte| output.contains(byte));
         match line_ends.nth(kept) {
             Some((start, _)) if self.parser.state == ParserState::Ground && !changes_state() => {
                 self.incomplete.clear();

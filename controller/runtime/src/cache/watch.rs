@@ -2,7 +2,6 @@
 
 use super::{Store, Stored, Trimmed};
 use crate::list_watch::{Event, ListWatch};
-use std::convert::Infallible;
 use std::fmt::Debug;
 
 /// Applies the events of `objects` to `store` indefinitely. `resource` names the kind in logs.
@@ -10,7 +9,7 @@ pub(super) async fn feed<K>(
     store: Store<K>,
     mut objects: ListWatch<Trimmed<K>>,
     resource: &str,
-) -> Infallible
+) -> !
 where
     K: Stored + kube::Resource + Debug,
 {

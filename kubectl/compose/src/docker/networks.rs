@@ -83,7 +83,7 @@ impl Network {
     }
 
     fn id(&self) -> String {
-        format!("{:x}", Sha256::digest(self.stored.as_ref().map_or(self.entry.name.as_str(), uid)))
+        rkube_api::hex(&Sha256::digest(self.stored.as_ref().map_or(self.entry.name.as_str(), uid)))
     }
 
     /// A network with a name connects all pods of the cluster that use that name.

@@ -21,7 +21,6 @@ use rkube_kubectl_core::error::{Error, Result};
 use rkube_kubectl_core::platform::interrupted;
 use rkube_kubectl_core::stream::{self, Process, Streams};
 use serde_json::{Value, json};
-use std::convert::Infallible;
 
 /// Docker's exit code for an error of its own.
 pub const DOCKER_FAILED: u8 = 125;
@@ -169,7 +168,7 @@ pub async fn attached(
         interrupted().await;
         up::stop(session, tracker, None, std::slice::from_ref(&known.workload)).await?;
         // The rest of the output and the exit code follow.
-        std::future::pending::<Result<Infallible>>().await
+        std::future::pending::<Result<!>>().await
     };
     tokio::select! {
         result = start_and_copy(containers, known, stdin, uploads) => result,

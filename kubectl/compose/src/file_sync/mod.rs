@@ -221,7 +221,7 @@ mod tests {
                 let offset = batch.part.map(|part| part.offset);
                 seen.lock().unwrap().push((offset, bytes.len() as u64, sizes));
                 let body = Body::from(serde_json::to_vec(&outcomes).unwrap());
-                Ok::<_, std::convert::Infallible>(http::Response::new(body))
+                Ok::<_, !>(http::Response::new(body))
             }
         });
         let (io, _, warnings) = Io::memory("");

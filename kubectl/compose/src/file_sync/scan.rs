@@ -207,6 +207,7 @@ pub fn join(base: &str, path: &str) -> String {
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
+    use std::assert_matches;
     use std::os::unix::fs::symlink;
 
     fn scan(source: &Path, scopes: &[&str]) -> Scan {
@@ -269,7 +270,7 @@ mod tests {
         fs::write(dir.path().join("f"), "123").unwrap();
         symlink("f", dir.path().join("link")).unwrap();
         let found = scan(&dir.path().join("link"), &[""]).entries;
-        assert!(matches!(found[""].kind, Kind::File { size: 3, .. }));
+        assert_matches!(found[""].kind, Kind::File { size: 3, .. });
         let missing = scan(&dir.path().join("none"), &[""]);
         assert!(missing.entries.is_empty() && missing.skipped.is_empty());
     }

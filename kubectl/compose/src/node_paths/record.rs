@@ -30,7 +30,7 @@ pub fn entry(session: &Session<'_>, writer: Writer) -> Writer {
 
 fn key(writer: &Writer) -> String {
     let identity = json!([writer.service, writer.path, writer.node]).to_string();
-    let hash = format!("{:x}", Sha256::digest(identity));
+    let hash = rkube_api::hex(&Sha256::digest(identity));
     format!("{}{KEY_SUFFIX}", &hash[..KEY_DIGITS])
 }
 

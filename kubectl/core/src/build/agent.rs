@@ -13,7 +13,6 @@ use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Frame;
 use kube::client::Body;
 use rkube_dockerfile::protocol::{Built, CacheUsage, Event, MAX_REQUEST_BYTES};
-use std::convert::Infallible;
 use std::fmt::Display;
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
@@ -166,8 +165,7 @@ pub fn explain_denial(mut error: Error) -> Error {
 async fn streaming_body(
     chunks: impl Stream<Item = Bytes> + Send + 'static,
 ) -> Result<Body, kube::Error> {
-    let mut body =
-        Some(StreamBody::new(chunks.map(|chunk| Ok::<_, Infallible>(Frame::data(chunk)))));
+    let mut body = Some(StreamBody::new(chunks.map(|chunk| Ok::<_, !>(Frame::data(chunk)))));
     let respond = move |_| {
         std::future::ready(body.take().map(Response::new).ok_or("the body was already taken"))
     };

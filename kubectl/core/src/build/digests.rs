@@ -7,7 +7,7 @@
 use super::inputs::unreadable;
 use crate::error::Result;
 use crate::platform;
-use ring::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use rkube_process::file::{PRIVATE, Replacement};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

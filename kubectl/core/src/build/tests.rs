@@ -9,7 +9,6 @@ use kube::client::Body;
 use rkube_dockerfile::protocol::{Entry, FILE_HEADER_BYTES, Kind};
 use rkube_dockerfile::{Options, Platform};
 use serde_json::json;
-use std::convert::Infallible;
 use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -61,7 +60,7 @@ fn server(status: u16, body: String) -> (Context, Arc<Mutex<Vec<u8>>>) {
             };
             let sent = request.into_body().collect_bytes().await.unwrap();
             log.lock().unwrap().extend(sent);
-            Ok::<_, Infallible>(
+            Ok::<_, !>(
                 Response::builder().status(status).body(Body::from(body.into_bytes())).unwrap(),
             )
         }

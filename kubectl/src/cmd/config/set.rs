@@ -174,9 +174,8 @@ fn value_of(field: &str, text: &str, raw_bytes: bool) -> Result<Value> {
 /// Formats a base64 error as Go does.
 fn go_base64_error(error: &base64::DecodeError) -> String {
     let at = match error {
-        base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _) => {
-            at
-        }
+        base64::DecodeError::InvalidByte(at, _)
+        | base64::DecodeError::InvalidLastSymbol { offset: at, .. } => at,
         base64::DecodeError::InvalidLength(length) => length,
         base64::DecodeError::InvalidPadding => return "illegal base64 data".into(),
     };

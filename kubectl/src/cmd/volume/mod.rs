@@ -155,7 +155,7 @@ pub struct Confirmed {
     yes: bool,
 }
 
-fn claim_name(text: &str) -> Result<String, std::convert::Infallible> {
+fn claim_name(text: &str) -> Result<String, !> {
     let name = ["pvc/", "persistentvolumeclaim/"].iter().find_map(|kind| text.strip_prefix(kind));
     Ok(name.unwrap_or(text).to_owned())
 }

@@ -3,8 +3,8 @@
 use super::Exchange;
 use crate::routing::Running;
 use crate::table::Route;
+use aws_lc_rs::digest::{SHA256, digest};
 use http::{HeaderMap, HeaderValue, header::COOKIE};
-use ring::digest::{SHA256, digest};
 use rkube_api::ingress::nginx::Canary;
 use std::net::SocketAddr;
 

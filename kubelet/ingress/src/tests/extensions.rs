@@ -13,7 +13,6 @@ use k8s_openapi::api::networking::v1::Ingress;
 use rkube_api::ingress::extensions::{
     COMPRESS, FORWARD_AUTH, RATE_LIMIT, REDIRECTS, REQUEST_HEADERS, RESPONSE_HEADERS, REWRITES,
 };
-use std::convert::Infallible;
 use std::io::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -210,7 +209,7 @@ async fn compressed_stream_delivers_each_part_at_once() {
     let proceed = received.clone();
     let application = application(move |_| {
         let proceed = proceed.clone();
-        let first = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from("first")))]);
+        let first = futures::stream::iter([Ok::<_, !>(Frame::data(Bytes::from("first")))]);
         let last = futures::stream::once(async move {
             proceed.notified().await;
             Ok(Frame::data(Bytes::from(" last")))

@@ -16,7 +16,6 @@ use k8s_openapi::api::networking::v1::Ingress;
 use rkube_net::services::AppProtocol;
 use serde_json::json;
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener as PlainListener};
 use std::sync::Arc;
 use std::time::Duration;
@@ -106,7 +105,7 @@ pub async fn application<F, A, B>(handler: F) -> SocketAddr
 where
     F: Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Response<B>> + Send + 'static,
-    B: http_body::Body<Data = Bytes, Error = Infallible> + Send + 'static,
+    B: http_body::Body<Data = Bytes, Error = !> + Send + 'static,
 {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -115,7 +114,7 @@ where
             let respond = handler.clone();
             let service = service_fn(move |request| {
                 let response = respond(request);
-                async move { Ok::<_, Infallible>(response.await) }
+                async move { Ok::<_, !>(response.await) }
             });
             tokio::spawn(async move {
                 let builder = Builder::new(TokioExecutor::new());

@@ -9,7 +9,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rkube_net::services::AppProtocol;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
@@ -30,7 +29,7 @@ pub fn call(path: &str) -> Request<Full<Bytes>> {
 /// Responds like a gRPC server: the status comes after the body.
 pub async fn grpc_echo(
     request: Request<Incoming>,
-) -> Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, Infallible>>>> {
+) -> Response<StreamBody<impl futures::Stream<Item = Result<Frame<Bytes>, !>>>> {
     assert_eq!(
         (request.version(), &request.headers()["te"]),
         (http::Version::HTTP_2, &"trailers".parse().unwrap())

@@ -12,7 +12,6 @@ use futures::stream::{self, FuturesUnordered, StreamExt};
 use http::Response;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -129,7 +128,7 @@ async fn client_may_wait_for_a_slow_application() {
         pause().await;
         let event = async move {
             pause().await;
-            Ok::<_, Infallible>(Frame::data(Bytes::from("event")))
+            Ok::<_, !>(Frame::data(Bytes::from("event")))
         };
         Response::new(StreamBody::new(Box::pin(stream::once(event))))
     });

@@ -21,7 +21,7 @@ pub fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
     let secret = secret(&made.cert.pem(), &made.signing_key.serialize_pem());
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();

@@ -17,7 +17,6 @@ use super::upstream::{PORT, Transport, exchange, is_failure};
 use crate::command::{NetError, run};
 use crate::netns;
 use rkube_api::extensions::docker::RESOLVER;
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,7 +59,7 @@ pub struct Settings {
 pub async fn listen(
     cluster: ClusterDns,
     pod: Settings,
-) -> Result<impl Future<Output = Infallible> + Send, NetError> {
+) -> Result<impl Future<Output = !> + Send, NetError> {
     let bind = || {
         let at = (RESOLVER, 0);
         let udp = std::net::UdpSocket::bind(at)?;

@@ -11,7 +11,6 @@ use crate::family::FamilyKeywords;
 use rkube_api::family::Family;
 use rkube_process::host;
 use rkube_process::listener::{ConnectionLimits, LimitedListener};
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -114,11 +113,7 @@ pub async fn run(own: IpAddr, resolver: Arc<Resolver>) -> Result<(), NetError> {
 }
 
 /// Serves queries on both sockets until dropped.
-pub(super) async fn serve<R: Responder>(
-    udp: UdpSocket,
-    tcp: TcpListener,
-    resolver: Arc<R>,
-) -> Infallible {
+pub(super) async fn serve<R: Responder>(udp: UdpSocket, tcp: TcpListener, resolver: Arc<R>) -> ! {
     tokio::select! {
         never = datagrams(Arc::new(udp), resolver.clone()) => never,
         never = connections(tcp, resolver) => never,
@@ -126,7 +121,7 @@ pub(super) async fn serve<R: Responder>(
 }
 
 /// Serves UDP queries. Only a query that must wait gets a separate task.
-pub async fn datagrams<R: Responder>(socket: Arc<UdpSocket>, resolver: Arc<R>) -> Infallible {
+pub async fn datagrams<R: Responder>(socket: Arc<UdpSocket>, resolver: Arc<R>) -> ! {
     let mut in_flight = JoinSet::new();
     let mut buffer = vec![0; MAX_MESSAGE];
     loop {
@@ -155,7 +150,7 @@ pub async fn datagrams<R: Responder>(socket: Arc<UdpSocket>, resolver: Arc<R>) -
     }
 }
 
-async fn connections<R: Responder>(listener: TcpListener, resolver: Arc<R>) -> Infallible {
+async fn connections<R: Responder>(listener: TcpListener, resolver: Arc<R>) -> ! {
     let limited =
         LimitedListener::new(listener, ConnectionLimits::share_of_descriptors(8, R::MAX_IN_FLIGHT));
     let mut in_flight = JoinSet::new();

@@ -37,8 +37,12 @@ fn query(name: &str, kind: TYPE, udp_size: Option<u16>) -> Vec<u8> {
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     let class = QCLASS::CLASS(CLASS::IN);
     query.questions.push(Question::new(Name::new(name).unwrap(), kind.into(), class, false));
-    *query.opt_mut() =
-        udp_size.map(|udp_packet_size| OPT { opt_codes: vec![], udp_packet_size, version: 0 });
+    *query.opt_mut() = udp_size.map(|udp_packet_size| OPT {
+        opt_codes: vec![],
+        udp_packet_size,
+        version: 0,
+        flags: 0,
+    });
     query.build_bytes_vec().unwrap()
 }
 
@@ -255,7 +259,7 @@ async fn coredns_custom_adds_hosts_rewrites_and_forwards() {
 #[test]
 fn corrupted_messages_cause_no_panic_or_oversized_response() {
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     let resolver = resolver(40);
     let names = ["peers.shop.svc.cluster.local", "_http._tcp.peers.shop.svc.cluster.local"];
     let mut seeds: Vec<Vec<u8>> = Vec::new();

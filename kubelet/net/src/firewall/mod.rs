@@ -11,7 +11,6 @@ use crate::notices::{Notice, Notices};
 use ipnet::IpNet;
 use rkube_api::family::{Family, OfFamily};
 use serde_json::Value;
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -83,7 +82,7 @@ pub async fn foreign_chains(hook: &str) -> Result<Vec<String>, NetError> {
 }
 
 /// Keeps this traffic allowed for as long as it is polled, even if another process rewrites the firewall.
-pub async fn keep(mark: &str, wanted: &[Allow]) -> Infallible {
+pub async fn keep(mark: &str, wanted: &[Allow]) -> ! {
     loop {
         let Err(error) = keep_once(mark, wanted).await;
         tracing::warn!(%error, "failed to configure the host firewall, which may block cluster traffic; will retry");
@@ -91,7 +90,7 @@ pub async fn keep(mark: &str, wanted: &[Allow]) -> Infallible {
     }
 }
 
-async fn keep_once(mark: &str, wanted: &[Allow]) -> Result<Infallible, NetError> {
+async fn keep_once(mark: &str, wanted: &[Allow]) -> Result<!, NetError> {
     let to_error = |source| NetError::File { path: "nftables notifications".into(), source };
     let mut notices = Notices::open().map_err(to_error)?;
     loop {

@@ -16,7 +16,7 @@ use crate::command::{NetError, nft};
 use crate::family::FamilyKeywords;
 use crate::nft::{HostPortList, Protocol};
 use parking_lot::{Mutex, RwLock};
-use rand::Rng;
+use rand::RngExt;
 use rkube_api::family::Family;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -6,7 +6,7 @@ use super::table::Table;
 use super::{Name, Policies, kernel::LocalNode};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -3,6 +3,7 @@
 use super::vxlan::Device;
 use super::*;
 use crate::devices::Links;
+use std::assert_matches;
 
 fn local() -> Local {
     Local {
@@ -82,7 +83,7 @@ fn plan_changes_only_routes_that_differ() {
     ];
     let actions = plan(&wanted, &have, &BTreeSet::new());
     assert_eq!(actions[0], Action::Delete("10.42.7.0/24".parse().unwrap()));
-    assert!(matches!(&actions[1], Action::Replace(r) if r.to.to_string() == "10.42.2.0/24"));
+    assert_matches!(&actions[1], Action::Replace(r) if r.to.to_string() == "10.42.2.0/24");
     assert_eq!(actions.len(), 2);
 }
 

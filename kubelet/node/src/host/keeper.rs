@@ -7,7 +7,6 @@ use rkube_net::route_notices::ChangeNotices;
 use rkube_runtime::event::node_reference;
 use rkube_runtime::{EventType, Recorder};
 use rkube_wire::node_conditions::{CLOCK_SKEW, DISK_FAILED, HOST_MISCONFIGURED};
-use std::convert::Infallible;
 use std::time::Duration;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(10);
@@ -56,7 +55,7 @@ impl<'a> Keeper<'a> {
         keeper
     }
 
-    pub async fn run(&mut self) -> Infallible {
+    pub async fn run(&mut self) -> ! {
         loop {
             let has_failure = self.statuses.iter().any(|status| status.failures > 0);
             tokio::time::sleep(if has_failure { RETRY_INTERVAL } else { PASS_INTERVAL }).await;

@@ -35,7 +35,6 @@ use rkube_runtime::GatewayWatch;
 use rkube_runtime::list_watch::{Event, ListWatch};
 use runner::{ClusterView, ProxyRunner, Served};
 use std::collections::{BTreeMap, HashMap};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -110,7 +109,7 @@ pub async fn follow(
     args: &IngressArgs,
     mut known: Known<'_>,
     tasks: &Tasks,
-) -> Infallible {
+) -> ! {
     let ingresses = ListWatch::new(Api::all(client.clone()));
     let mut watches = Watches { ingresses, gateways: GatewayWatch::new(client.clone()) };
     let mut wanted = Wanted::default();

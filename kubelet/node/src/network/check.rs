@@ -8,7 +8,6 @@ use kube::Client;
 use rkube_net::routes::{vxlan, wireguard};
 use rkube_net::{Mode, Transport, firewall};
 use rkube_wire::node_conditions::POD_NETWORK_BLOCKED;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -48,7 +47,7 @@ struct Checker<'a> {
 }
 
 /// Tests the paths forever. `kubelet_port` is that of the other nodes.
-pub async fn check(client: &Client, network: &NodeNetwork, kubelet_port: u16) -> Infallible {
+pub async fn check(client: &Client, network: &NodeNetwork, kubelet_port: u16) -> ! {
     let mut checker = Checker {
         client,
         network,

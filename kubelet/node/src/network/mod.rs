@@ -29,7 +29,6 @@ use rkube_net::services::NodeInfo;
 use rkube_net::{Links, Local, Mode, Peer, Transport, cni, command, forwarding, links, nft};
 use rkube_runtime::list_watch::{Event, ListWatch};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -153,7 +152,7 @@ struct State {
 
 impl NodeNetwork {
     /// Watches the cluster's Nodes forever.
-    pub async fn follow(&self, client: Client) -> Infallible {
+    pub async fn follow(&self, client: Client) -> ! {
         let mut state = State::default();
         let mut nodes = ListWatch::<Node>::new(Api::all(client.clone()));
         let mut rules = Guard::of_families(self.ips.families(), nft::NAME);
@@ -373,7 +372,7 @@ impl NodeNetwork {
     }
 
     /// Keeps the host firewall open for cluster traffic, forever.
-    pub async fn keep_firewall_open(&self, cluster_dns: IpAddr) -> Infallible {
+    pub async fn keep_firewall_open(&self, cluster_dns: IpAddr) -> ! {
         let mut range = self.own_range.subscribe();
         loop {
             let own = *range.borrow_and_update();
@@ -382,7 +381,7 @@ impl NodeNetwork {
             all.extend(self.cluster_cidr.families().iter().map(Allow::ByService));
             all.extend(own.into_iter().flat_map(Dual::iter).map(links::own_address).map(Allow::To));
             tokio::select! {
-                never = firewall::keep(firewall::NODE_MARK, &all) => match never {},
+                never = firewall::keep(firewall::NODE_MARK, &all) => never,
                 _ = range.wait_for(|now| *now != own) => {}
             }
         }

@@ -11,7 +11,6 @@ use rkube_net::echo::Echo;
 use rkube_net::services::unreachable::Unreachable;
 use rkube_process::backoff::RECONNECT;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::panic::resume_unwind;
@@ -90,11 +89,11 @@ pub async fn follow(
     client: Client,
     network: &NodeNetwork,
     unreachable: Option<&watch::Sender<Unreachable>>,
-) -> Infallible {
+) -> ! {
     let names = watch::Sender::new(String::new());
     let annotation = Annotation::new(client, &network.name, UNREACHABLE_NODES);
     let report = report(annotation, &names, &network.reported);
-    let Some(unreachable) = unreachable else { return report.await };
+    let Some(unreachable) = unreachable else { report.await };
     // In the caller's task, each round would poll all other futures of the node.
     let probing =
         tokio::spawn(probe(network.neighbors.subscribe(), unreachable.clone(), names.clone()));
@@ -110,7 +109,7 @@ async fn report(
     mut annotation: Annotation,
     wanted: &watch::Sender<String>,
     stored: &watch::Sender<String>,
-) -> Infallible {
+) -> ! {
     let mut wanted = wanted.subscribe();
     let mut stored = stored.subscribe();
     let mut failures = 0;
@@ -130,7 +129,7 @@ async fn probe(
     mut neighbors: watch::Receiver<Neighbors>,
     unreachable: watch::Sender<Unreachable>,
     names: watch::Sender<String>,
-) -> Infallible {
+) -> ! {
     let mut probed = BTreeMap::<[IpAddr; 2], (Echo, Silence)>::new();
     let mut known = neighbors.borrow_and_update().clone();
     let mut has_warned = false;
@@ -175,7 +174,7 @@ async fn probe(
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     /// Whether a node is avoided, reset and reported.
     fn verdict(silence: Silence, is_unknown: bool) -> [bool; 3] {

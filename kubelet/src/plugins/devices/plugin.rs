@@ -11,7 +11,6 @@ use rkube_proto::devices::{
     PreferredAllocationRequest,
 };
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +118,7 @@ async fn listen(
     socket: &Path,
     last: &Mutex<Option<Offer>>,
     changed: &watch::Sender<()>,
-) -> Result<Infallible> {
+) -> Result<!> {
     let mut client = DevicePluginClient::new(rkube_cri::channel(socket.to_owned()));
     let options =
         call_plugin("GetDevicePluginOptions", client.get_device_plugin_options(Empty {})).await?;

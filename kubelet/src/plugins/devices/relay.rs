@@ -3,7 +3,6 @@
 //! Many plugins send the socket's path as `:authority`, and `h2` resets such a call before any service sees it. The
 //! socket has one method, so the headers carry no information and are replaced without being parsed.
 
-use std::convert::Infallible;
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const PREFACE_BYTES: u64 = 24;
@@ -20,7 +19,7 @@ const REGISTER_HEADERS: &[u8] =
 pub async fn relay(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-) -> io::Result<Infallible> {
+) -> io::Result<!> {
     io::copy(&mut from.take(PREFACE_BYTES), to).await?;
     loop {
         let mut head = [0; 9];

@@ -8,7 +8,6 @@ use hyper_util::service::TowerToHyperService;
 use rkube_process::backoff::RECONNECT;
 use rkube_proto::devices::registration_server::{Registration, RegistrationServer};
 use rkube_proto::devices::{Empty, RegisterRequest};
-use std::convert::Infallible;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +38,7 @@ struct Registrar {
 }
 
 impl Registrar {
-    async fn listen(&self) -> io::Result<Infallible> {
+    async fn listen(&self) -> io::Result<!> {
         let listener = self.bind().await?;
         let mut connections = JoinSet::new();
         loop {
@@ -67,7 +66,7 @@ impl Registrar {
 
     async fn handle_connection(self, mut connection: UnixStream) {
         let (mut from, back) = connection.split();
-        let (relayed, mut to) = tokio::io::simplex(BUFFER_BYTES);
+        let (mut to, relayed) = tokio_util::io::simplex::new(BUFFER_BYTES);
         let io = TokioIo::new(tokio::io::join(relayed, back));
         let service = TowerToHyperService::new(RegistrationServer::new(self));
         // A plugin retries an interrupted call.

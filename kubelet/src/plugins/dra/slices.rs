@@ -43,7 +43,6 @@ mod tests {
     use http::{Request, Response};
     use kube::client::Body;
     use rkube_proto::plugins::PluginInfo;
-    use std::convert::Infallible;
     use std::path::Path;
     use tokio::time::Instant;
 
@@ -53,7 +52,7 @@ mod tests {
         let api = tower::service_fn(move |request: Request<Body>| {
             sender.try_send(request.uri().to_string()).unwrap();
             let list = br#"{"kind": "ResourceSliceList", "metadata": {}, "items": []}"#;
-            async { Ok::<_, Infallible>(Response::new(Body::from(list.to_vec()))) }
+            async { Ok::<_, !>(Response::new(Body::from(list.to_vec()))) }
         });
         let drivers = Drivers::default();
         let supported_versions = vec!["v1.DRAPlugin".into()];

@@ -54,7 +54,7 @@ pub struct StartFailure {
     pub reason: &'static str,
     pub message: String,
     /// The container's status, if it was created.
-    pub container: Option<cri::Container>,
+    pub container: Option<Box<cri::Container>>,
 }
 
 /// Why a status update failed.

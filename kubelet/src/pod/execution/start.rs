@@ -140,7 +140,7 @@ impl Job {
                 if container.message.is_empty() {
                     container.message.clone_from(&failure.message);
                 }
-                container
+                Box::new(container)
             });
             return Err(failure);
         }

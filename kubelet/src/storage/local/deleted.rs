@@ -218,6 +218,7 @@ mod tests {
     use crate::config::KubeletConfig;
     use jiff::SignedDuration;
     use nix::mount::{MsFlags, mount};
+    use std::assert_matches;
 
     const MIB: u64 = 1 << 20;
 
@@ -291,7 +292,7 @@ mod tests {
                 delete_with(volumes, name, 25);
             }
             assert!(volumes.free_bytes().abs_diff(free_when_empty) < MIB);
-            assert!(matches!(volumes.put("huge", 200 * MIB), Err(VolumeError::NoSpace(_))));
+            assert_matches!(volumes.put("huge", 200 * MIB), Err(VolumeError::NoSpace(_)));
             assert_eq!(kept(volumes), "old newer newest");
             volumes.put("new", 25 * MIB).unwrap();
             assert_eq!(kept(volumes), "newer newest");

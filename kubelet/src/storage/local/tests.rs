@@ -5,6 +5,7 @@ use super::*;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use rkube_testing::ErrorText;
+use std::assert_matches;
 use std::fs::File;
 use std::io::Write;
 
@@ -321,7 +322,7 @@ fn volume_in_use_is_detected_and_not_removed() {
                 && !volumes.is_used_by("pvc-1", "u2", &[]).unwrap()
         );
         let file = File::create(volume.path.join("open")).unwrap();
-        assert!(matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_))));
+        assert_matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_)));
         assert!(volume.path.join("open").exists());
         drop(file);
     });
@@ -419,7 +420,7 @@ fn block_device_stays_attached_while_in_use_and_expands_online() {
             volumes.is_used_by("pvc-1", "u1", &[]).unwrap()
                 && !volumes.is_used_by("pvc-1", "u3", &[]).unwrap()
         );
-        assert!(matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_))));
+        assert_matches!(volumes.remove("pvc-1"), Err(VolumeError::Busy(_)));
         assert_eq!(volumes.put_device("pvc-1", 32 * MIB).unwrap().bytes, 32 * MIB);
         assert_eq!(places.each_ref().map(|place| size_of_device(place)), [32 * MIB; 2]);
 

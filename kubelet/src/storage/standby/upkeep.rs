@@ -9,7 +9,6 @@ use futures::future::join_all;
 use rkube_standby::replica::HEARTBEAT_INTERVAL;
 use rkube_streaming::link::Frame;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -143,7 +142,7 @@ async fn send_heartbeats(context: Arc<Context>, peer: Peer) {
     }
 }
 
-async fn exchange_heartbeats(context: &Context, peer: &Peer) -> Result<Infallible> {
+async fn exchange_heartbeats(context: &Context, peer: &Peer) -> Result<!> {
     let (to, mut from) = peer.connect(&context.config, &CancellationToken::new()).await?;
     let replicas = &context.replicas;
     loop {

@@ -15,7 +15,6 @@ use rkube_wire::volumes::standby::{Assignment, Report};
 use rkube_wire::volumes::tasks::{Activated, Task};
 use serde_json::{Value, json};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io::{BufRead, BufReader, BufWriter};
 use std::time::{Duration, Instant};
 
@@ -44,7 +43,7 @@ impl<'a> Tasks<'a> {
     }
 
     /// Returns when a task fails or the connection closes.
-    pub fn serve(&mut self) -> Result<Infallible> {
+    pub fn serve(&mut self) -> Result<!> {
         loop {
             let Frame::Message(task) = self.from.blocking_next()? else { bail!("expected a task") };
             let result = self.execute(serde_json::from_value(task)?)?;

@@ -15,7 +15,7 @@ use crate::run::catch;
 use crate::storage::random_volumes::variable;
 use model::{Action, Command, NODES, PROJECTS, Step, Verb};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use runtime::Faults;
 use std::time::{Duration, Instant};
 use user::User;

@@ -1,6 +1,6 @@
 //! The steps of a user, and what Docker would make of them. Pure.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::collections::BTreeMap;

@@ -9,8 +9,8 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -89,7 +89,7 @@ pub fn as_proxy() -> Option<ExitCode> {
     let faults = PathBuf::from(std::env::var_os(DIRECTORY_ENV)?);
     let dir = PathBuf::from(std::env::args_os().nth(1)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let proxy = Proxy { faults, random: Mutex::new(StdRng::from_os_rng()) };
+    let proxy = Proxy { faults, random: Mutex::new(rand::make_rng()) };
     runtime.block_on(listen(Arc::new(proxy), &dir))
 }
 

@@ -5,6 +5,7 @@ use crate::codec::{put_bytes, put_u64, write_object};
 use crate::journal::database::{BODIES, HEADS, key};
 use crate::journal::migrate::migrate;
 use crate::{Event, JournalError, Scope};
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 /// A change of these bytes needs a new version of the journal.
@@ -120,7 +121,7 @@ fn the_archive_of_earlier_releases_is_converted_whole() {
     write_archive(&archive, &fixture.writer.database.cipher, &events[..190]);
     let too_late = Queue::new(200, GapReason::NotRecorded).take().remove(0);
     let failed = migrate(&archive, &mut fixture.writer, (&too_late, &view), fixture.now);
-    assert!(matches!(failed, Err(JournalError::Damaged(_))));
+    assert_matches!(failed, Err(JournalError::Damaged(_)));
     fixture.queue = Queue::new(180, GapReason::NotRecorded);
     fixture.queue.push(&events[180..], fixture.now);
     let run = fixture.queue.take().remove(0);

@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     Coverage, JournalError, MemberInfo, REVISIONS_SKIPPED, Retention, Store, StoreConfig, stamp,
 };
+use std::assert_matches;
 use std::fs;
 
 fn open(dir: &Path) -> Store {
@@ -125,7 +126,7 @@ async fn a_journal_that_was_deleted_reports_why() {
     let disable = async |dir: &Path| {
         let config = StoreConfig { journal: Retention::DISABLED, ..StoreConfig::new(dir) };
         let store = Store::open(config).unwrap();
-        assert!(matches!(store.read_journal(|_| ()).await, Err(JournalError::Disabled)));
+        assert_matches!(store.read_journal(|_| ()).await, Err(JournalError::Disabled));
         store.shutdown().await.unwrap();
         assert!(!dir.join("history").exists());
     };
@@ -167,5 +168,5 @@ async fn abandoned_query_stops_at_its_next_read() {
         _ = query => panic!("the query ended while its caller waited"),
         _ = is_running => {}
     }
-    assert!(matches!(has_stopped.await.unwrap(), Some(JournalError::Abandoned)));
+    assert_matches!(has_stopped.await.unwrap(), Some(JournalError::Abandoned));
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{Gap, JournalError, Operation, Scope};
 use proptest::prelude::*;
+use std::assert_matches;
 
 const RESOURCES: [&str; 2] = ["pods", "podtemplates"];
 
@@ -158,11 +159,11 @@ fn a_gap_keeps_earlier_changes_and_only_provable_objects_are_returned() {
     let reader = fixture.read();
     assert_eq!(revisions(&reader), [4, 4, 1, 1]);
     let gaps = reader.coverage().gaps;
-    assert!(matches!(gaps[0], Gap { after: 1, reason: GapReason::Snapshot, .. }));
+    assert_matches!(gaps[0], Gap { after: 1, reason: GapReason::Snapshot, .. });
     assert_eq!((gaps[0].from, gaps.last().unwrap().until), (1001 * SECOND, 1004 * SECOND));
     let at = |name, revision| reader.object_at(&pod(name), revision).map(|o| o.unwrap().revision);
     assert_eq!([at("a", 1), at("a", 3), at("b", 2)].map(Result::unwrap), [1, 3, 1]);
-    assert!(matches!(at("a", 2), Err(JournalError::Gap(_))));
+    assert_matches!(at("a", 2), Err(JournalError::Gap(_)));
 }
 
 #[test]
@@ -202,7 +203,7 @@ fn times_never_decrease_and_a_wrong_clock_affects_only_its_own_changes() {
     fixture.now = crate::stamp::now() + year;
     fixture.apply(vec![put(&pod("a"), 1)]);
     let reader = fixture.read();
-    assert!(matches!(reader.revision_at(crate::stamp::now()), Err(JournalError::Clock)));
+    assert_matches!(reader.revision_at(crate::stamp::now()), Err(JournalError::Clock));
     assert_eq!(reader.revision_at(now + 4).unwrap(), 5);
 }
 
@@ -217,6 +218,6 @@ fn leases_are_omitted_without_a_gap() {
     }
     let reader = fixture.read();
     assert_eq!((revisions(&reader), reader.coverage().gaps), (vec![5, 3, 1], vec![]));
-    assert!(matches!(reader.object_at(&lease, 2), Err(JournalError::Omitted(_))));
-    assert!(matches!(reader.object_at(&pod("a"), 7), Err(JournalError::Future { .. })));
+    assert_matches!(reader.object_at(&lease, 2), Err(JournalError::Omitted(_)));
+    assert_matches!(reader.object_at(&pod("a"), 7), Err(JournalError::Future { .. }));
 }

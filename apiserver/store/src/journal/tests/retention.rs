@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{JournalError, Retention, Scope, Start, splitmix};
+use std::assert_matches;
 use std::time::Duration;
 
 #[test]
@@ -104,7 +105,7 @@ fn flooding_namespace_expires_only_its_own_changes() {
     let [("flood", start)] = Vec::from_iter(reader.later_starts())[..] else { panic!() };
     for time in (written[0].0..start.time).step_by(SECOND as usize) {
         let revision = reader.revision_at(time).unwrap();
-        assert!(matches!(reader.object_at(&flood, revision), Err(JournalError::BeforeStart(_))));
+        assert_matches!(reader.object_at(&flood, revision), Err(JournalError::BeforeStart(_)));
     }
     assert!(reader.view_at(&Scope::all("pods"), start.revision - 1).is_err());
     assert!(reader.view_at(&Scope::all("nodes"), 1).is_ok());

@@ -9,7 +9,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rkube_api::claims::{self, LOCAL_NODE, LOCAL_PROVISIONER, OPERATION};
 use rkube_api::extensions::standby::Roles;
 use rkube_api::object::typed::annotation;
@@ -22,7 +22,6 @@ use rkube_wire::volumes::{self, Action, Backup, Row};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -144,7 +143,7 @@ impl Cluster {
         }
     }
 
-    async fn expand_on_request(&self) -> Infallible {
+    async fn expand_on_request(&self) -> ! {
         loop {
             self.claims_changed.notified().await;
             self.expand_volumes().await;
@@ -160,7 +159,7 @@ impl Cluster {
         let mut call = self.application(index).start(claim, action).await;
         let result = tokio::select! {
             result = tokio::time::timeout(OPERATION_TIMEOUT, call.result()) => result.expect("an end in time"),
-            never = self.expand_on_request() => match never {},
+            never = self.expand_on_request() => never,
         };
         call.member.abort();
         Ok(serde_json::from_value(result?)?)
