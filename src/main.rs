@@ -7,7 +7,7 @@ compile_error!("rkube needs Linux. To build only the client, add `--bin rkubectl
 
 /// Requests allocate on one thread and free on another. With glibc's allocator, the contention on
 /// arena locks is a quarter of the CPU cost of a pod (`make bench`, scale).
-/// `allocator.c` sets its options.
+/// `.cargo/config.toml` sets its options.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 /// The scheduler's profiles: the default one, and `packed`.
 const SCHEDULER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../manifests/scheduler.yaml");
 
-/// The path of a binary that Cargo built. The test executable is in the `deps` directory next to it.
+/// The path of a binary that Cargo built for this test.
 pub fn program(name: &str) -> String {
-    let test = std::env::current_exe().expect("the path of this test");
-    test.parent().expect("the deps directory").with_file_name(name).display().to_string()
+    std::env::var(format!("CARGO_BIN_EXE_{name}")).expect("the test runs under Cargo")
 }
 
 /// Builds a command that runs a shell line in a new pseudo-terminal.

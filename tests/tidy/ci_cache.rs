@@ -101,7 +101,7 @@ fn unusable_cache_is_discarded() {
     for (script, reason) in [
         ("export CI_CACHE_LIMIT_MB=0", "it exceeds 0 MB"),
         ("rm ../cache/toolchain", "was interrupted"),
-        ("touch -d tomorrow ../cache/tree/target/debug/deps/*", "from the future"),
+        ("touch -d tomorrow ../cache/tree/target/debug/build/*", "from the future"),
         (other_rustc, "the toolchain has changed"),
     ] {
         let output = checkout.run_after(script);

@@ -4,6 +4,7 @@ use crate::body::Upload;
 use crate::early_response::ReadFirst;
 use crate::headers::{for_http1, for_http2};
 use crate::pool::PoolKey;
+use crate::shares::MAX_HEADER_BYTES;
 use crate::upstream::is_allowed_target;
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -137,7 +138,7 @@ where
 {
     let handshake = http1::Builder::new()
         .max_headers(MAX_RESPONSE_HEADERS)
-        .max_buf_size(crate::port::MAX_HEADER_BYTES as usize)
+        .max_buf_size(MAX_HEADER_BYTES as usize)
         .handshake(TokioIo::new(stream))
         .await;
     let (sender, connection) = handshake.map_err(Error::other)?;

@@ -144,6 +144,10 @@ fn md5_crypt(password: &[u8], prefix: &str, salt: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::future::{join_all, select};
+    use futures::poll;
+    use std::pin::pin;
+    use tokio::task::unconstrained;
 
     #[tokio::test]
     async fn wrong_passwords_delay_only_their_own_secret() {
@@ -158,18 +162,25 @@ mod tests {
         };
         let busy = HASHING.acquire().await;
         let flood = (0..=MAX_WAITING).map(|number| check(&flooded, number.to_string()));
-        let everything =
-            futures::future::join(futures::future::join_all(flood), check(&other, "right".into()));
-        tokio::join!(biased; tokio::task::unconstrained(everything), async {
-            while verdicts.lock().is_empty() {
-                tokio::task::yield_now().await;
-            }
-            drop(busy);
-        });
-        let verdicts = verdicts.into_inner();
-        assert_eq!(verdicts[0], Verdict::Overloaded);
-        assert!(verdicts[1..3].contains(&Verdict::Accepted), "{verdicts:?}");
-        assert_eq!(verdicts[3..], [Verdict::Rejected; MAX_WAITING - 1]);
+        let mut flood = pin!(unconstrained(join_all(flood)));
+        while verdicts.lock().is_empty() {
+            assert!(poll!(&mut flood).is_pending());
+        }
+        let mut bystander = pin!(check(&other, "right".into()));
+        assert!(poll!(&mut bystander).is_pending());
+        // This place in the queue stops all hashing after the bystander's.
+        let mut stop = Box::pin(HASHING.acquire());
+        assert!(poll!(&mut stop).is_pending());
+        drop(busy);
+        select(bystander, &mut flood).await;
+        let so_far = verdicts.lock().clone();
+        assert_eq!(so_far[0], Verdict::Overloaded);
+        assert!(so_far.len() <= 3 && so_far.contains(&Verdict::Accepted), "{so_far:?}");
+        drop(stop);
+        flood.await;
+        let rejected =
+            verdicts.lock().iter().filter(|verdict| **verdict == Verdict::Rejected).count();
+        assert_eq!(rejected, MAX_WAITING);
     }
 
     /// The hashes are from `htpasswd` and `openssl passwd`.

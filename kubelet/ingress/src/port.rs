@@ -6,6 +6,7 @@ use crate::client::{is_in, read_proxy_header};
 use crate::listeners::Socket;
 use crate::passthrough;
 use crate::service::{ClientConnection, Core};
+use crate::shares::MAX_HEADER_BYTES;
 use crate::workers::{Clients, DRAIN_TIMEOUT, Worker, Workers, least_loaded};
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::Request;
@@ -39,9 +40,7 @@ const CROWDED_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a port that closes waits for the first request of a connection.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Also the size of the buffers of HTTP, in which a download waits while its client does not read.
-pub const MAX_HEADER_BYTES: u32 = 64 * 1024;
-/// How much of that download TLS and the kernel each accept. The kernel would take megabytes, of the memory that all of the
+/// How much of a download TLS and the kernel each accept. The kernel would take megabytes, of the memory that all of the
 /// machine's connections share. Data that is on its way does not count, so a distant client is not slowed down.
 const MAX_UNSENT_BYTES: u32 = 16 * 1024;
 /// The limit for concurrent requests on one HTTP/2 connection.

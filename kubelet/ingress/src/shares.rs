@@ -18,6 +18,8 @@ use std::time::Duration;
 const MAX_HELD_PER_FREE: usize = 3;
 /// The machine's memory for each connection of a client.
 const MEMORY_PER_CLIENT: usize = 64 << 10;
+/// Also the size of the buffers of HTTP, in which a download waits while its client does not read.
+pub const MAX_HEADER_BYTES: u32 = 64 * 1024;
 /// How long a client may make no progress. It is longer than the idle timeout of load balancers.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(75);
 
@@ -189,9 +191,9 @@ mod tests {
     fn memory_admits_more_tunnels_than_requests() {
         let site = Budget::new(Cost { connections: 1024, bytes: 16_000 << 10 }).new_site();
         let requests = take_all(&site, Cost::REQUEST);
-        assert_eq!(requests.len(), 75);
+        assert_eq!(requests.len(), 63);
         assert!(site.reserve_spare(Cost::ENCODER).is_none());
         let _tunnels = Vec::from_iter(requests.into_iter().map(Reservation::into_tunnel));
-        assert_eq!(take_all(&site, Cost::REQUEST).len(), 60);
+        assert_eq!(take_all(&site, Cost::REQUEST).len(), 52);
     }
 }

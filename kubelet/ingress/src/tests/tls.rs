@@ -17,10 +17,14 @@ use tokio_rustls::client::TlsStream;
 
 /// A certificate for a host, and a client configuration that trusts it.
 pub fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
-    let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-    let secret = secret(&made.cert.pem(), &made.signing_key.serialize_pem());
+    certificate_with_key(host, &rcgen::KeyPair::generate().unwrap())
+}
+
+fn certificate_with_key(host: &str, key: &rcgen::KeyPair) -> (Certificate, Arc<ClientConfig>) {
+    let made = rcgen::CertificateParams::new([host.to_owned()]).unwrap().self_signed(key).unwrap();
+    let secret = secret(&made.pem(), &key.serialize_pem());
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(made.der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -52,7 +56,8 @@ async fn certificate_is_selected_by_host_and_rotation_keeps_connections() {
     let app = named("app").await;
     let harness = Harness::new();
     let (old, trusts_old) = certificate("app.example");
-    let (new, trusts_new) = certificate("app.example");
+    let p521 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
+    let (new, trusts_new) = certificate_with_key("app.example", &p521);
     let (wild, trusts_wild) = certificate("*.b.example");
     let show = |one: Certificate| {
         let all = [("app.example", one), ("*.b.example", wild.clone())];
