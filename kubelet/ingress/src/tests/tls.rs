@@ -17,7 +17,10 @@ use tokio_rustls::client::TlsStream;
 
 /// A certificate for a host, and a client configuration that trusts it.
 pub fn certificate(host: &str) -> (Certificate, Arc<ClientConfig>) {
-    certificate_with_key(host, &rcgen::KeyPair::generate().unwrap())
+    certificate_with_key(
+        host,
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+    )
 }
 
 fn certificate_with_key(host: &str, key: &rcgen::KeyPair) -> (Certificate, Arc<ClientConfig>) {
