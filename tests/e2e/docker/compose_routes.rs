@@ -284,7 +284,7 @@ fn side_by_side(cluster: &Cluster) {
         assert_has(&cluster.rkubectl(&["-n", namespace, "why"]).ok(), &["No problem found"]);
     }
     // The redirect to HTTPS shows that the container has reached the proxy. No other project resolves the name.
-    let call_site = r#"nc -w 5 wiki.localhost 80 -e sh -c 'printf "GET /open HTTP/1.1\r\nHost: wiki.localhost\r\n\r\n"; head -1 >&2' 2>&1"#;
+    let call_site = r#"nc -w 5 wiki.localhost 80 -e sh -c 'printf "GET /open HTTP/1.1\r\nHost: wiki.localhost\r\n\r\n"; timeout 20 head -1 >&2' 2>&1"#;
     assert_has(&guarded.sh("login", call_site), &["308 Permanent Redirect"]);
     let lookup = "nslookup -type=a wiki.localhost 2>&1 || true";
     assert_has(&guarded.sh("login", lookup), &["Name:"]);

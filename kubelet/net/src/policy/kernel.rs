@@ -170,9 +170,10 @@ fn base(place: &LocalNode) -> String {
     line(format_args!(
         "chain forward-ingress {{ type filter hook forward priority 2; jump ingress; }}"
     ));
-    line(format_args!(
-        "chain proxy {{ type filter hook output priority 1; meta skuid {PROXY_UID} jump ingress; }}"
-    ));
+    line(format_args!("chain proxy {{ type filter hook output priority 1;"));
+    // The proxy's user also sends the responses to pods that are its clients.
+    line(format_args!("ct direction reply accept"));
+    line(format_args!("meta skuid {PROXY_UID} jump ingress\n}}"));
     if let Some(isolation) = &place.isolation {
         line(format_args!("{}", isolation.chain(place)));
     }
