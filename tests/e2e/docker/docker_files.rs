@@ -167,12 +167,17 @@ fn random_streams(cluster: &Cluster) {
 /// The log exceeds the size of one file. Docker's own `logs -f` may end early here.
 fn rotated_log(cluster: &Cluster) {
     let shell = Shell::new(cluster, "docker-rotation");
-    let talk = "sh -c 'sleep 2; for part in 0 1 2 3 4 5 6 7; do seq ${part}00000 ${part}59999; sleep 1.5; done'";
-    shell.ok(&format!("docker run -d --name talk shell {talk}; docker logs -f talk >lines"));
-    shell.ok("for part in 0 1 2 3 4 5 6 7; do seq $((part * 100000)) $((part * 100000 + 59999)); done | cmp - lines");
-    let rotated =
-        format!("find {} -path '*docker-rotation_*' -name '0.log.*'", cluster.data_dir().display());
-    assert_ne!(shell.run(&rotated).stdout, "", "the log was rotated");
+    // It starts when its log is followed, and writes until the node has rotated that.
+    let talk = "sh -c 'echo 1; until [ -e /tmp/go ]; do sleep 0.1; done; seq 2 250000; last=250000
+        until [ -e /tmp/stop ]; do seq $((last + 1)) $((last += 2000)); sleep 0.1; done; echo end'";
+    let data = cluster.data_dir().display().to_string();
+    shell.ok(&format!(
+        "docker run -d --name talk shell {talk}; touch lines; docker logs -f talk >lines & follower=$!
+        until [ -s lines ]; do sleep 0.1; done; docker exec talk touch /tmp/go
+        until find {data} -path '*docker-rotation_*' -name '0.log.*' 2>/dev/null | grep -q .; do sleep 0.5; done
+        sleep 0.5; docker exec -d talk touch /tmp/stop; wait $follower"
+    ));
+    shell.ok("{ seq $(($(wc -l <lines) - 1)); echo end; } | cmp - lines");
 }
 
 fn images(cluster: &Cluster) {
