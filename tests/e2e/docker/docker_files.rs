@@ -167,17 +167,26 @@ fn random_streams(cluster: &Cluster) {
 /// The log exceeds the size of one file. Docker's own `logs -f` may end early here.
 fn rotated_log(cluster: &Cluster) {
     let shell = Shell::new(cluster, "docker-rotation");
-    // It starts when its log is followed, and writes until the node has rotated that.
+    // It starts when its log is followed, writes until the node has rotated that, and ends with its count of lines.
     let talk = "sh -c 'echo 1; until [ -e /tmp/go ]; do sleep 0.1; done; seq 2 250000; last=250000
-        until [ -e /tmp/stop ]; do seq $((last + 1)) $((last += 2000)); sleep 0.1; done; echo end'";
-    let data = cluster.data_dir().display().to_string();
-    shell.ok(&format!(
-        "docker run -d --name talk shell {talk}; touch lines; docker logs -f talk >lines & follower=$!
-        until [ -s lines ]; do sleep 0.1; done; docker exec talk touch /tmp/go
-        until find {data} -path '*docker-rotation_*' -name '0.log.*' 2>/dev/null | grep -q .; do sleep 0.5; done
-        sleep 0.5; docker exec -d talk touch /tmp/stop; wait $follower"
-    ));
-    shell.ok("{ seq $(($(wc -l <lines) - 1)); echo end; } | cmp - lines");
+        more() { seq $((last + 1)) $((last += 2000)); }
+        until [ -e /tmp/stop ]; do more; sleep 0.1; done; more; echo $last in all'";
+    shell.ok(&format!("docker run -d --name talk shell {talk}"));
+    let mut follower = shell.command("exec docker logs -f talk >lines").spawn().unwrap();
+    eventually("the log is followed", 60, || {
+        (shell.run("cat lines").stdout == "1\n").then_some(())
+    });
+    shell.ok("docker exec talk touch /tmp/go");
+    let rotated =
+        format!("find {} -path '*docker-rotation_*' -name '0.log.*'", cluster.data_dir().display());
+    eventually("the log is rotated", 120, || {
+        (!shell.run(&rotated).stdout.is_empty()).then_some(())
+    });
+    shell.ok("docker exec -d talk touch /tmp/stop");
+    assert!(follower.wait().unwrap().success());
+    shell.ok(
+        "last=$(tail -1 lines | cut -d' ' -f1); { seq $last; echo $last in all; } | cmp - lines",
+    );
 }
 
 fn images(cluster: &Cluster) {
