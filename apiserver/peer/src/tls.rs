@@ -46,7 +46,7 @@ impl PeerTls {
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, TlsError> {
         let certified_key =
-            CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider())
+            CertifiedKey::from_der(chain, key, &rkube_transport::crypto::provider())
                 .map_err(bad("failed to load the member certificate"))?;
         Self::with_resolver(
             std::slice::from_ref(ca),
@@ -59,7 +59,7 @@ impl PeerTls {
         cas: &[CertificateDer<'_>],
         own: Arc<impl ResolvesServerCert + ResolvesClientCert + 'static>,
     ) -> Result<Self, TlsError> {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = rkube_transport::crypto::provider();
         let mut roots = RootCertStore::empty();
         for ca in cas {
             roots.add(ca.clone()).map_err(bad("failed to load the cluster CA bundle"))?;

@@ -49,8 +49,7 @@ impl Issued {
             .first()
             .and_then(fresh)
             .ok_or_else(|| bad("cannot parse its validity period".into()))?;
-        let key =
-            CertifiedKey::from_der(chain, key, &rustls::crypto::aws_lc_rs::default_provider());
+        let key = CertifiedKey::from_der(chain, key, &rkube_transport::crypto::provider());
         Ok(Arc::new(Issued { pair, key: Arc::new(key.map_err(|e| bad(e.to_string()))?), fresh }))
     }
 }

@@ -65,7 +65,7 @@ fn config(
     version: &'static SupportedProtocolVersion,
     resolver: CertResolver,
 ) -> Arc<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
         .unwrap()

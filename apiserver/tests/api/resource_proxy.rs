@@ -28,7 +28,7 @@ async fn backend(tls: bool) -> u16 {
         let created = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
         let key =
             PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(created.signing_key.serialize_der()));
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = rkube_transport::crypto::provider();
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

@@ -80,7 +80,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Opens a raw TLS connection as the administrator.
 async fn raw(h: &Harness, protocol: &[u8]) -> TlsStream<TcpStream> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let (chain, key) = h.server.pki().admin.pair().der().unwrap();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

@@ -30,7 +30,7 @@ pub async fn obtain(client: &Client, node: &str) -> Result<Arc<ServerConfig>> {
     let chain: std::result::Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(&certificate).collect();
     let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

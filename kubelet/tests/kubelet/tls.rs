@@ -46,7 +46,7 @@ pub async fn send_request(
 ) -> String {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.certificate().der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

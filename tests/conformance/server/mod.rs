@@ -83,7 +83,7 @@ async fn serve(args: Vec<String>) -> Result<()> {
 /// Builds a TLS acceptor for which client certificates are optional.
 fn acceptor(certificate: &str, key: &str, client_ca: &str) -> Result<TlsAcceptor> {
     let read = |file| CertificateDer::pem_file_iter(file)?.collect::<Result<Vec<_>, _>>();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read(client_ca)?);
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());

@@ -292,7 +292,7 @@ fn publish(cluster: &Cluster, ns: &str, name: &str, at: SocketAddr, protocol: &s
 /// Serves HTTPS with a self-signed certificate, and responds with the request's HTTP version.
 async fn serve_tls(listener: TcpListener) {
     let own = rcgen::generate_simple_self_signed(["backend".to_owned()]).unwrap();
-    let provider = rustls::crypto::aws_lc_rs::default_provider().into();
+    let provider = rkube_transport::crypto::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let mut config =

@@ -86,7 +86,7 @@ async fn client_without_a_certificate_is_rejected() {
     let one = Node::start(&ca, 1).await;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(ca.certificate().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let client = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -35,7 +35,7 @@ where
     let address = IpAddr::from([127, 0, 0, 1]);
     let certificate = h.server.pki().sign_node(&csr, name, &[address], SystemTime::now()).unwrap();
     let (chain, key) = Pair { certificate, key: key.serialize_pem() }.der().unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

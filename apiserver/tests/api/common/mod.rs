@@ -148,7 +148,7 @@ impl ApiResponse {
 
 impl Client {
     pub fn new(address: SocketAddr, ca_pem: &str, pair: Option<Pair>) -> Self {
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let provider = rkube_transport::crypto::provider();
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

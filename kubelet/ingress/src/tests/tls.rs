@@ -28,7 +28,7 @@ fn certificate_with_key(host: &str, key: &rcgen::KeyPair) -> (Certificate, Arc<C
     let secret = secret(&made.pem(), &key.serialize_pem());
     let mut roots = RootCertStore::empty();
     roots.add(made.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = rkube_transport::crypto::provider();
     let config =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.unwrap().with_root_certificates(roots).with_no_client_auth();
