@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// On a pod: [`PodNetworks`]. The pod also gets Docker's resolver address, [`RESOLVER`].
 pub const NETWORKS: &str = "rkube.dev/networks";
@@ -101,6 +101,70 @@ pub struct ContainerOptions {
     /// By the mount path of an `emptyDir` in memory.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tmpfs: BTreeMap<String, Tmpfs>,
+    /// By the path of any mount.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub mount_restrictions: BTreeMap<String, BTreeSet<MountRestriction>>,
+    /// By the mount path of one file of a Secret or a ConfigMap.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_owners: BTreeMap<String, FileOwner>,
+    /// The processors on which the container runs, such as `0-2,5`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpuset: Option<String>,
+    /// The limit for the sum of its memory and its swap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_memory_and_swap_bytes: Option<i64>,
+    /// Whether the node keeps no log of its output.
+    #[serde(skip_serializing_if = "is_default")]
+    pub discards_log: bool,
+    /// Whether it has a cgroup namespace, also with cgroup v1 or if it is privileged.
+    #[serde(skip_serializing_if = "is_default")]
+    pub private_cgroups: bool,
+    /// As `allowPrivilegeEscalation: false`, which a privileged container cannot have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub no_new_privileges: bool,
+}
+
+impl ContainerOptions {
+    /// Whether it has an option that the agents before 0.4 reject.
+    pub fn needs_release_0_4(&self) -> bool {
+        let Self { user, groups, devices, populate, ulimits, .. } = self.clone();
+        *self != Self { user, groups, devices, populate, ulimits, ..Self::default() }
+    }
+}
+
+/// A mount option that denies something.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MountRestriction {
+    NoExec,
+    NoSuid,
+    NoDev,
+    /// The mount and all mounts below it are read-only.
+    #[serde(rename = "rro")]
+    RecursiveReadOnly,
+}
+
+impl MountRestriction {
+    /// Those that the kernel knows by their [`option`](Self::option).
+    pub const OF_KERNEL: [Self; 3] = [Self::NoExec, Self::NoSuid, Self::NoDev];
+
+    /// The name in the OCI runtime specification.
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::NoExec => "noexec",
+            Self::NoSuid => "nosuid",
+            Self::NoDev => "nodev",
+            Self::RecursiveReadOnly => "rro",
+        }
+    }
+}
+
+/// The default is root.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct FileOwner {
+    pub uid: u32,
+    pub gid: u32,
 }
 
 /// The options of a mount in memory. Each flag permits what the mount option of its name does.
@@ -124,9 +188,9 @@ pub struct Tmpfs {
 
 impl Tmpfs {
     /// The mount options that deny what the flags do not permit.
-    pub fn restrictions(self) -> impl Iterator<Item = &'static str> {
-        let options = [(self.exec, "noexec"), (self.suid, "nosuid"), (self.dev, "nodev")];
-        options.into_iter().filter(|(is_permitted, _)| !is_permitted).map(|(_, option)| option)
+    pub fn restrictions(self) -> impl Iterator<Item = MountRestriction> {
+        let options = [self.exec, self.suid, self.dev].into_iter().zip(MountRestriction::OF_KERNEL);
+        options.filter(|(is_permitted, _)| !is_permitted).map(|(_, option)| option)
     }
 }
 
@@ -284,6 +348,18 @@ pub fn container_options(
 ) -> Result<ContainerOptions, MalformedAnnotation> {
     let by_container: Option<BTreeMap<String, ContainerOptions>> = read(pod, CONTAINER_OPTIONS)?;
     Ok(by_container.and_then(|mut by_container| by_container.remove(container)).unwrap_or_default())
+}
+
+/// The options of a pod or a pod template, by container.
+///
+/// # Errors
+/// The annotation is malformed.
+pub fn options_of_containers(
+    pod: &Value,
+) -> Result<BTreeMap<String, ContainerOptions>, MalformedAnnotation> {
+    let text = pod["metadata"]["annotations"][CONTAINER_OPTIONS].as_str().unwrap_or("{}");
+    serde_json::from_str(text)
+        .map_err(|cause| MalformedAnnotation { key: CONTAINER_OPTIONS, cause })
 }
 
 /// An error for each annotation that an update of a pod adds, changes or removes.

@@ -3,9 +3,9 @@
 use super::access::{get, items, text};
 use super::field::{ErrorList, Path};
 use crate::extensions::docker::{
-    Account, CONTAINER_OPTIONS, ContainerOptions, Device, HOST_GATEWAY, MAX_ID, MAX_MODE,
-    MAX_NAME_BYTES, NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks, REPLICA_NAMES,
-    ReplicaNames, Tmpfs, ULIMITS, is_host_name,
+    Account, CONTAINER_OPTIONS, ContainerOptions, Device, FileOwner, HOST_GATEWAY, MAX_ID,
+    MAX_MODE, MAX_NAME_BYTES, NETWORK_ALIASES, NETWORKS, NetworkAliases, PodNetworks,
+    REPLICA_NAMES, ReplicaNames, Tmpfs, ULIMITS, is_host_name,
 };
 use crate::extensions::kept::{self, Control};
 use serde::de::DeserializeOwned;
@@ -131,13 +131,62 @@ fn container(
     for (target, options) in &options.tmpfs {
         tmpfs(errors, &path.field("tmpfs"), target, *options, container, spec);
     }
+    if let Some(bytes @ ..=0) = options.max_memory_and_swap_bytes {
+        errors.invalid(&path.field("maxMemoryAndSwapBytes"), bytes, "must be greater than 0");
+    }
+    if let Some(cpuset) = options.cpuset.as_deref().filter(|text| !is_cpuset(text)) {
+        errors.invalid(&path.field("cpuset"), cpuset, "must be a list such as '0-2,5'");
+    }
+    for (target, owner) in &options.file_owners {
+        file_owner(errors, &path.field("fileOwners"), target, *owner, container, spec);
+    }
+    let detail = "must be the `mountPath` of one of the container's volume mounts";
+    for target in options.mount_restrictions.keys() {
+        if mount_at(container, target).is_none() {
+            errors.invalid(&path.field("mountRestrictions"), target.as_str(), detail);
+        }
+    }
     for (index, target) in options.populate.iter().enumerate() {
-        if !items(container, "volumeMounts").any(|(_, mount)| text(mount, "mountPath") == target) {
-            let detail = "must be the `mountPath` of one of the container's volume mounts";
+        if mount_at(container, target).is_none() {
             errors.invalid(&path.field("populate").index(index), target.as_str(), detail);
         } else {
             absolute_path(errors, &path.field("populate").index(index), target);
         }
+    }
+}
+
+fn is_cpuset(text: &str) -> bool {
+    text.split(',').all(|part| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        first.parse::<u16>().is_ok_and(|first| last.parse().is_ok_and(|last| first <= last))
+    })
+}
+
+fn mount_at<'a>(container: &'a Value, target: &str) -> Option<&'a Value> {
+    let mut mounts = items(container, "volumeMounts").map(|(_, mount)| mount);
+    mounts.find(|mount| text(mount, "mountPath") == target)
+}
+
+fn volume_at<'a>(container: &Value, target: &str, spec: &'a Value) -> Option<&'a Value> {
+    let mount = mount_at(container, target)?;
+    items(spec, "volumes").map(|(_, volume)| volume).find(|volume| volume["name"] == mount["name"])
+}
+
+fn file_owner(
+    errors: &mut ErrorList,
+    path: &Path<'_>,
+    target: &str,
+    owner: FileOwner,
+    container: &Value,
+    spec: &Value,
+) {
+    let has_keys = |volume: &Value| volume["secret"].is_object() || volume["configMap"].is_object();
+    let is_part = mount_at(container, target).is_some_and(|m| !text(m, "subPath").is_empty());
+    if !is_part || !volume_at(container, target, spec).is_some_and(has_keys) {
+        let detail = "must be the `mountPath` of a `subPath` of a `secret` or `configMap` volume";
+        errors.invalid(path, target, detail);
+    } else if owner.uid.max(owner.gid) > MAX_ID {
+        errors.invalid(path, target, format!("must have IDs of at most {MAX_ID}"));
     }
 }
 
@@ -149,14 +198,8 @@ fn tmpfs(
     container: &Value,
     spec: &Value,
 ) {
-    let is_in_memory = |mount: &Value| {
-        let mut volumes = items(spec, "volumes").map(|(_, volume)| volume);
-        volumes.any(|volume| {
-            volume["name"] == mount["name"] && volume["emptyDir"]["medium"] == "Memory"
-        })
-    };
-    let mut mounts = items(container, "volumeMounts").map(|(_, mount)| mount);
-    if !mounts.any(|mount| text(mount, "mountPath") == target && is_in_memory(mount)) {
+    let is_in_memory = |volume: &Value| volume["emptyDir"]["medium"] == "Memory";
+    if !volume_at(container, target, spec).is_some_and(is_in_memory) {
         errors.invalid(path, target, "must be the `mountPath` of an `emptyDir` in memory");
     } else if options.mode > Some(MAX_MODE) || options.uid.max(options.gid) > Some(MAX_ID) {
         let detail = format!("must have a mode of at most {MAX_MODE}, and IDs of at most {MAX_ID}");
@@ -234,6 +277,11 @@ mod tests {
             (json!({"maxProcesses": 1}), ""),
             (json!({"maxProcesses": -1}), ".maxProcesses"),
             (json!({"tmpfs": {"/data": {"mode": 448}}}), ".tmpfs"),
+            (json!({"cpuset": "0-2,5", "mountRestrictions": {"/data": ["rro", "noexec"]}}), ""),
+            (json!({"cpuset": "0,"}), ".cpuset"),
+            (json!({"mountRestrictions": {"/proc": ["nodev"]}}), ".mountRestrictions"),
+            (json!({"fileOwners": {"/data": {"uid": 1}}}), ".fileOwners"),
+            (json!({"maxMemoryAndSwapBytes": 0}), ".maxMemoryAndSwapBytes"),
             (json!({"user": ""}), ".user"),
             (json!({"user": "a:b:c"}), ".user"),
             (json!({"user": "4294967296"}), ".user"),

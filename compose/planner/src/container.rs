@@ -1,11 +1,10 @@
-//! The container of a service: its image, command, environment and hooks.
+//! The container of a service: its image, command and environment, and its `pre_start` hooks.
 
 use crate::health::Health;
 use crate::model::{Hook, PullPolicy, Service};
 use crate::object::{compact, flag};
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
-use crate::report::Key;
 use crate::storage::{Mounts, Needs};
 use crate::{names, resources, security};
 use serde_json::{Value, json};
@@ -23,8 +22,9 @@ impl Planner<'_> {
     pub fn add_containers(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) {
         let service = member.service;
         let mut mounts = self.volume_mounts(member, pod, needs);
-        mounts.entries.extend(self.file_mounts(member, pod, needs));
+        self.add_files(member, &mut mounts, pod, needs);
         self.add_init_containers(member, &mounts, pod);
+        let [post_start, pre_stop] = self.hook_handlers(member, &mut mounts, pod);
 
         let mut container = self.container(member, member.object_name, &mounts, pod);
         let health = Health::of(member);
@@ -34,8 +34,8 @@ impl Planner<'_> {
         container["stdinOnce"] = json!(flag(service.stdin_open && member.is_one_off));
         container["tty"] = json!(flag(service.tty));
         container["lifecycle"] = compact(json!({
-            "postStart": hook_handler(member, "post_start", &service.post_start),
-            "preStop": hook_handler(member, "pre_stop", &service.pre_stop),
+            "postStart": post_start,
+            "preStop": pre_stop,
             "stopSignal": stop_signal(member),
         }));
         pod.containers.push(compact(container));
@@ -73,6 +73,8 @@ impl Planner<'_> {
         let (context, mut options) = security::of_container(member, pod);
         options.populate.clone_from(&mounts.populate);
         options.tmpfs.clone_from(&mounts.tmpfs);
+        options.mount_restrictions.clone_from(&mounts.restrictions);
+        options.file_owners.clone_from(&mounts.file_owners);
         if options != Default::default() {
             pod.options.insert(name.into(), options);
         }
@@ -183,53 +185,6 @@ fn hook_service(service: &Service, hook: &Hook, has_other_image: bool) -> Servic
     service.working_dir = hook.working_dir.clone().or(service.working_dir);
     service.privileged |= hook.privileged;
     service
-}
-
-/// The handler for a list of hooks. A container has one for each event, so several hooks are joined in a script.
-fn hook_handler(member: &Member, name: &str, hooks: &[Hook]) -> Option<Value> {
-    for (key, hook) in member.key.items(name, hooks) {
-        check_hook(member.service, hook, &key);
-    }
-    let command = match hooks {
-        [] => return None,
-        [hook] if hook.working_dir.is_none() && hook.environment.is_empty() => {
-            hook.command.clone()?
-        }
-        _ => {
-            let script = Vec::from_iter(hooks.iter().map(hook_script)).join(" && ");
-            vec!["/bin/sh".into(), "-c".into(), script]
-        }
-    };
-    Some(json!({"exec": {"command": command}}))
-}
-
-fn check_hook(service: &Service, hook: &Hook, key: &Key) {
-    let remedy = "move the command to `pre_start`, or to the entrypoint";
-    let both_are_root =
-        [&hook.user, &service.user].iter().all(|user| security::is_root(user.as_deref()));
-    if hook.user.is_some() && hook.user != service.user {
-        if both_are_root {
-            key.at("user").warn("the hook runs as the image's user, which may not be root");
-        } else {
-            key.at("user").reject(format!("hooks run as the container's user; {remedy}"));
-        }
-    }
-    if hook.privileged && !service.privileged {
-        key.at("privileged").reject(format!("hooks have the container's privileges; {remedy}"));
-    }
-    if hook.command.as_ref().is_none_or(Vec::is_empty) {
-        key.reject("the hook has no command");
-    }
-}
-
-fn hook_script(hook: &Hook) -> String {
-    let quoted = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
-    let directory = hook.working_dir.iter().map(|path| format!("cd {}", quoted(path)));
-    let variables = hook.environment.iter().filter_map(|(name, value)| {
-        Some(format!("export {}", quoted(&format!("{name}={}", value.as_ref()?))))
-    });
-    let command = Vec::from_iter(hook.command.iter().flatten().map(quoted)).join(" ");
-    format!("({})", Vec::from_iter(directory.chain(variables).chain([command])).join(" && "))
 }
 
 /// The name of the stop signal, which Compose also accepts as a number or without `SIG`.

@@ -6,12 +6,12 @@ use crate::object::flag;
 use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::report::Key;
-use crate::security::is_root;
-use crate::storage::Needs;
-use crate::{External, names};
+use crate::storage::{Mounts, Needs};
+use crate::{External, FileAccess, names};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use rkube_api::extensions::docker::{FileOwner, MAX_ID};
+use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The limit of Kubernetes for the data of a Secret or ConfigMap.
@@ -32,8 +32,14 @@ struct Category<'a> {
 }
 
 impl Planner<'_> {
-    /// The mounts of a service's secrets and configs.
-    pub fn file_mounts(&self, member: &Member, pod: &mut Pod, needs: &mut Needs) -> Vec<Value> {
+    /// Adds the mounts of a service's secrets and configs.
+    pub fn add_files(
+        &self,
+        member: &Member,
+        mounts: &mut Mounts,
+        pod: &mut Pod,
+        needs: &mut Needs,
+    ) {
         let secrets = Category {
             section: "secrets",
             kind: "Secret",
@@ -48,12 +54,13 @@ impl Planner<'_> {
             sources: &self.model.configs,
             contents: &self.inputs.configs,
         };
-        let mut mounts = Vec::new();
         for (category, files) in
             [(secrets, &member.service.secrets), (configs, &member.service.configs)]
         {
             for (key, file) in member.key.items(category.section, files) {
-                let mode = mode(member, file, &key);
+                let path = category.sources.get(&file.source).and_then(|s| s.file.as_ref());
+                let of_source = path.and_then(|path| self.inputs.file_access.get(path));
+                let FileAccess { mode, owner } = access(file, of_source.copied(), &key);
                 let Some((name, data_key)) = self.file_object(&category, &file.source, pod, needs)
                 else {
                     continue;
@@ -62,15 +69,21 @@ impl Planner<'_> {
                     "Secret" => json!({"secret": {"secretName": name, "defaultMode": mode}}),
                     _ => json!({"configMap": {"name": name, "defaultMode": mode}}),
                 };
-                mounts.push(json!({
-                    "name": pod.add_volume(&file.source, volume),
-                    "mountPath": file.path(category.directory),
+                let target = file.path(category.directory);
+                let volume_name = if owner == FileOwner::default() {
+                    pod.add_volume(&file.source, volume)
+                } else {
+                    mounts.file_owners.insert(target.clone(), owner);
+                    pod.add_own_volume(&file.source, volume)
+                };
+                mounts.entries.push(json!({
+                    "name": volume_name,
+                    "mountPath": target,
                     "subPath": data_key,
                     "readOnly": true,
                 }));
             }
         }
-        mounts
     }
 
     /// Adds the object that holds a file, and returns its name and the file's key.
@@ -130,18 +143,23 @@ fn data_key(name: &str) -> String {
     if names::is_data_key(name) { name.into() } else { names::hashed(name) }
 }
 
-/// Kubernetes gives these files to root. Where another user must read one, it becomes readable by all.
-fn mode(member: &Member, file: &FileReference, key: &Key) -> u32 {
-    let mode = file.mode.unwrap_or(READABLE);
-    let has_owner = !is_root(file.uid.as_deref()) || !is_root(file.gid.as_deref());
-    if has_owner {
-        key.warn("`uid` and `gid` are ignored: the file belongs to root, and every user in the container can read it");
-    }
-    let user = member.service.user.as_deref().or(member.image.user.as_deref());
-    if has_owner || !is_root(user) {
-        let executable = if mode & 0o111 == 0 { 0 } else { 0o111 };
-        mode | READABLE | executable
-    } else {
-        mode
-    }
+/// What a service's entry gives, and otherwise what the source has, which Docker would mount.
+fn access(file: &FileReference, of_source: Option<FileAccess>, key: &Key) -> FileAccess {
+    let public = |mode: u32| FileAccess { mode, owner: FileOwner::default() };
+    let default = match of_source {
+        None => public(READABLE),
+        // Its owner and the umask make no difference in a read-only mount, and would replace the container.
+        Some(source) if source.mode & READABLE == READABLE => public(source.mode & 0o555),
+        Some(source) => source,
+    };
+    let id = |name: &str, text: &Option<String>| {
+        let id = text.as_deref().filter(|text| !text.is_empty())?.parse().ok();
+        if id.is_none_or(|id| id > MAX_ID) {
+            key.at(name).reject(format!("expected a number of at most {MAX_ID}"));
+        }
+        id
+    };
+    let uid = id("uid", &file.uid).unwrap_or(default.owner.uid);
+    let gid = id("gid", &file.gid).unwrap_or(default.owner.gid);
+    FileAccess { mode: file.mode.unwrap_or(default.mode), owner: FileOwner { uid, gid } }
 }

@@ -2,6 +2,7 @@
 
 use crate::model::Protocol;
 use crate::{PathGroup, PublishedPort};
+use rkube_api::extensions::docker::FileOwner;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,8 @@ pub struct Inputs {
     pub secrets: BTreeMap<String, Vec<u8>>,
     /// The same for configs.
     pub configs: BTreeMap<String, Vec<u8>>,
+    /// By the path of a secret's or a config's file. A file without an entry is readable by all.
+    pub file_access: BTreeMap<String, FileAccess>,
     /// `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     pub binds: Binds,
@@ -48,6 +51,13 @@ pub struct Inputs {
     pub path_nodes: BTreeMap<PathGroup, String>,
     /// By the name of a volume, the existing claim that holds it under another name than the plan would choose.
     pub claims_by_volume: BTreeMap<String, String>,
+}
+
+/// The permission bits and the owner of a file.
+#[derive(Clone, Copy, Debug)]
+pub struct FileAccess {
+    pub mode: u32,
+    pub owner: FileOwner,
 }
 
 /// A resolved image.

@@ -10,6 +10,7 @@ mod container;
 mod engine_socket;
 mod files;
 mod health;
+mod hooks;
 mod inputs;
 mod keys;
 pub mod labels;
@@ -44,7 +45,7 @@ mod tests;
 
 pub use check::{Checked, check};
 pub use container::signal_number;
-pub use inputs::{Binds, Image, Inputs};
+pub use inputs::{Binds, FileAccess, Image, Inputs};
 pub use labels::PublishedPort;
 pub use model::Model;
 pub use node_paths::{NodePaths, PathGroup, paths_overlap};

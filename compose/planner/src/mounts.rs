@@ -7,9 +7,9 @@ use crate::report::Key;
 use crate::size::claim_size;
 use crate::storage::{Claim, Purpose, UPLOAD_PATH};
 use crate::{Binds, engine_socket, names, tmpfs};
-use rkube_api::extensions::docker::{DIRECTORY_CLASS, Tmpfs};
+use rkube_api::extensions::docker::{DIRECTORY_CLASS, MountRestriction, Tmpfs};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// What is mounted at a path.
@@ -22,6 +22,18 @@ pub(crate) struct Resolved {
     /// Whether an empty volume receives the image's files.
     pub populate: bool,
     pub tmpfs: Option<Tmpfs>,
+    /// Those that the options of its volume name.
+    pub restrictions: BTreeSet<MountRestriction>,
+    /// Whether `read_only` applies to mounts below the source.
+    pub covers_mounts_below: bool,
+}
+
+impl Resolved {
+    pub fn all_restrictions(&self) -> BTreeSet<MountRestriction> {
+        let is_recursive = self.read_only && self.covers_mounts_below;
+        let recursive = is_recursive.then_some(MountRestriction::RecursiveReadOnly);
+        self.restrictions.iter().copied().chain(recursive).collect()
+    }
 }
 
 #[derive(Clone)]
@@ -46,6 +58,8 @@ impl From<Source> for Resolved {
             propagation: None,
             populate: false,
             tmpfs: None,
+            restrictions: BTreeSet::new(),
+            covers_mounts_below: false,
         }
     }
 }
@@ -88,10 +102,8 @@ impl Planner<'_> {
         }
         for (key, mount) in member.key.items("volumes", &service.volumes) {
             if let Some(resolved) = self.resolve(member, mount, &key) {
-                mounts.insert(
-                    clean(&mount.target),
-                    Resolved { read_only: mount.read_only, ..resolved },
-                );
+                let read_only = mount.read_only || resolved.read_only;
+                mounts.insert(clean(&mount.target), Resolved { read_only, ..resolved });
             }
         }
         mounts
@@ -185,9 +197,9 @@ impl Planner<'_> {
                 "volume plugins need Docker; create a claim with a CSI driver, and set `external: true`",
             );
         } else if let Some(path) = volume.bind_source() {
-            return self.bind(member, mount, path, key);
+            return restricted(self.bind(member, mount, path, key), volume);
         } else if let Some(export) = nfs(volume, &definition) {
-            return Source::Other(export).into();
+            return restricted(Source::Other(export).into(), volume);
         } else if volume.has_driver_options() {
             definition.at("driver_opts").reject(
                 "only bind mounts and NFS exports are supported; create a claim, and set `external: true`",
@@ -242,7 +254,14 @@ impl Planner<'_> {
             Some("slave" | "rslave") => Some("HostToContainer"),
             _ => None,
         };
-        Resolved { propagation, ..Source::Host(path.into()).into() }
+        let recursive = mount.bind.as_ref().and_then(|bind| bind.recursive.as_deref());
+        if recursive == Some("disabled") {
+            key.at("bind").at("recursive").reject(
+                "a bind mount always includes the mounts below its source; mount the directories that you need",
+            );
+        }
+        let covers_mounts_below = recursive != Some("writable");
+        Resolved { propagation, covers_mounts_below, ..Source::Host(path.into()).into() }
     }
 
     /// Whether a path stands for files of the client, rather than for those of whichever node runs the pod.
@@ -273,14 +292,29 @@ impl Planner<'_> {
     }
 }
 
+/// Adds what the mount options of a volume deny.
+fn restricted(mount: Resolved, volume: &Volume) -> Resolved {
+    let is_named =
+        |restriction: &MountRestriction| volume.mount_option(restriction.option()).is_some();
+    let restrictions = MountRestriction::OF_KERNEL.into_iter().filter(is_named).collect();
+    Resolved { restrictions, read_only: volume.mount_option("ro").is_some(), ..mount }
+}
+
 /// The source for a volume whose options describe an NFS export.
 fn nfs(volume: &Volume, key: &Key) -> Option<Value> {
     volume.driver_opts.get("type").filter(|kind| matches!(kind.as_str(), "nfs" | "nfs4"))?;
     let (host, path) = volume.driver_opts.get("device")?.rsplit_once(':')?;
     let server = volume.mount_option("addr").unwrap_or(host);
-    let is_applied = |option: &str| option.starts_with("addr=") || option == "ro" || option == "rw";
-    if volume.driver_opts.get("o").is_some_and(|options| !options.split(',').all(is_applied)) {
-        key.at("driver_opts").at("o").warn("only `addr` and `ro` apply to an NFS export");
+    let is_applied = |option: &str| {
+        option.starts_with("addr=") || ["ro", "rw", "noexec", "nosuid", "nodev"].contains(&option)
+    };
+    let protects_traffic = volume.mount_option("sec").is_some_and(|flavor| flavor != "sys")
+        || volume.mount_option("xprtsec").is_some_and(|policy| policy != "none");
+    let key = key.at("driver_opts").at("o");
+    if protects_traffic {
+        key.reject("`sec` and `xprtsec` need a PersistentVolume with `mountOptions`; create its claim, and set `external: true`");
+    } else if volume.driver_opts.get("o").is_some_and(|all| !all.split(',').all(is_applied)) {
+        key.warn("only `addr`, `ro`, `noexec`, `nosuid` and `nodev` apply to an NFS export");
     }
     let read_only = volume.mount_option("ro").map(|_| true);
     Some(json!({"nfs": compact(json!({"server": server, "path": path, "readOnly": read_only}))}))

@@ -10,7 +10,7 @@ use crate::{names, security};
 use rkube_api::extensions::docker::{self, ContainerOptions};
 use rkube_api::extensions::linked_paths::LINKED_PATHS;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Docker's default; that of Kubernetes is 30.
 const DEFAULT_GRACE_SECONDS: i32 = 10;
@@ -28,6 +28,8 @@ pub(crate) struct Pod {
     pub options: BTreeMap<String, ContainerOptions>,
     /// Volume sources by name.
     volumes: BTreeMap<String, Value>,
+    /// The names of the volumes that no further mount may share.
+    own_volumes: BTreeSet<String>,
     /// The value of [`LINKED_PATHS`].
     pub linked_paths: BTreeMap<String, String>,
     /// What is not in the pod's spec but requires a new pod when it changes, such as the digest of an image.
@@ -51,14 +53,22 @@ impl Pod {
 
     /// Returns the name of the volume with this source, which is added unless the pod has it.
     pub fn add_volume(&mut self, hint: &str, source: Value) -> String {
-        match self.volumes.iter().find(|(_, known)| **known == source) {
+        let mut shared = self.volumes.iter().filter(|(name, _)| !self.own_volumes.contains(*name));
+        match shared.find(|(_, known)| **known == source) {
             Some((name, _)) => name.clone(),
-            None => self.add_own_volume(hint, source),
+            None => self.insert_volume(hint, source),
         }
     }
 
-    /// Adds a volume that no other mount shares, with a name that resembles `hint`.
+    /// Adds a volume that no other mount shares.
     pub fn add_own_volume(&mut self, hint: &str, source: Value) -> String {
+        let name = self.insert_volume(hint, source);
+        self.own_volumes.insert(name.clone());
+        name
+    }
+
+    /// Returns its name, which resembles `hint`.
+    fn insert_volume(&mut self, hint: &str, source: Value) -> String {
         let plain = names::shortened(hint, names::MAX_NAME_LEN);
         let numbered = (2..).map(|number: usize| format!("{plain}-{number}"));
         let mut candidates = std::iter::once(plain.clone()).chain(numbered);

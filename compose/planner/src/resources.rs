@@ -38,6 +38,17 @@ pub(crate) fn of(member: &Member) -> Value {
     }))
 }
 
+/// `memswap_limit`, which includes the memory.
+pub(crate) fn max_memory_and_swap(member: &Member) -> Option<i64> {
+    let service = member.service;
+    let total = positive([service.memswap_limit])?;
+    let memory = positive([service.deploy.resources.limits.memory, service.mem_limit]);
+    if memory.is_none_or(|memory| memory > total) {
+        member.key.at("memswap_limit").reject("expected a `mem_limit` of at most this size");
+    }
+    Some(total)
+}
+
 /// The first amount that is set. Zero and negative amounts mean that there is no limit.
 pub(crate) fn positive<T: Default + PartialOrd, const N: usize>(
     amounts: [Option<Number<T>>; N],

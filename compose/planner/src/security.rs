@@ -5,6 +5,7 @@ use crate::object::{compact, flag};
 use crate::planner::Member;
 use crate::pod::Pod;
 use crate::report::Key;
+use crate::resources;
 use rkube_api::extensions::docker::{ContainerOptions, Device, Ulimit};
 use rkube_api::sysctl;
 use serde_json::{Value, json};
@@ -34,9 +35,6 @@ pub(crate) fn of_container(member: &Member, pod: &mut Pod) -> (Value, ContainerO
             "drop": capabilities(&service.cap_drop),
         })),
     });
-    for (key, option) in member.key.items("security_opt", &service.security_opt) {
-        apply_option(option, &mut context, &key);
-    }
     let mut options = ContainerOptions {
         groups: service.group_add.clone(),
         devices: devices(member, pod),
@@ -46,10 +44,35 @@ pub(crate) fn of_container(member: &Member, pod: &mut Pod) -> (Value, ContainerO
             .map(|(name, limit)| (name.clone(), ulimit(*limit)))
             .collect(),
         max_processes: service.max_processes(),
+        cpuset: service.cpuset.clone().filter(|cpuset| !cpuset.is_empty()),
+        max_memory_and_swap_bytes: resources::max_memory_and_swap(member),
+        discards_log: discards_log(member),
+        private_cgroups: has_private_cgroups(member),
         ..ContainerOptions::default()
     };
+    for (key, option) in member.key.items("security_opt", &service.security_opt) {
+        apply_option(option, &mut context, &mut options, &key);
+    }
     set_user(service.user.as_deref().unwrap_or_default(), &mut context, &mut options);
     (compact(context), options)
+}
+
+fn discards_log(member: &Member) -> bool {
+    let driver = member.service.logging.driver.as_deref();
+    if !matches!(driver, None | Some("" | "none" | "json-file" | "local")) {
+        let key = member.key.at("logging").at("driver");
+        key.warn("ignored: the node stores the log, and sends it nowhere");
+    }
+    driver == Some("none")
+}
+
+fn has_private_cgroups(member: &Member) -> bool {
+    let mode = member.service.cgroup.as_deref();
+    if mode == Some("host") {
+        let key = member.key.at("cgroup");
+        key.warn("ignored: with cgroup v2, only a privileged container sees the node's cgroups");
+    }
+    mode == Some("private")
 }
 
 fn ulimit(limit: model::Ulimit) -> Ulimit {
@@ -77,13 +100,13 @@ fn set_user(text: &str, context: &mut Value, options: &mut ContainerOptions) {
     }
 }
 
-fn apply_option(option: &str, context: &mut Value, key: &Key) {
+fn apply_option(option: &str, context: &mut Value, options: &mut ContainerOptions, key: &Key) {
     match option.split_once(['=', ':']).unwrap_or((option, "")) {
         ("no-new-privileges", "false")
         | ("seccomp", "builtin")
         | ("apparmor", "docker-default") => {}
         ("no-new-privileges", "" | "true") if context["privileged"] == true => {
-            key.warn("ignored: Kubernetes does not combine `no-new-privileges` with `privileged`");
+            options.no_new_privileges = true;
         }
         ("no-new-privileges", "" | "true") => context["allowPrivilegeEscalation"] = json!(false),
         ("seccomp", "unconfined") => context["seccompProfile"] = json!({"type": "Unconfined"}),

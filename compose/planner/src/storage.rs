@@ -6,7 +6,9 @@ use crate::planner::{Member, Planner};
 use crate::pod::Pod;
 use crate::{Binds, External, PathGroup, Upload, labels, names, tmpfs};
 use rkube_api::claims::{BACKUP_COMMAND, BACKUP_MODE};
-use rkube_api::extensions::docker::{DIRECTORY_CLASS, Tmpfs, VOLUME_GROUP};
+use rkube_api::extensions::docker::{
+    DIRECTORY_CLASS, FileOwner, MountRestriction, Tmpfs, VOLUME_GROUP,
+};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -99,6 +101,8 @@ pub(crate) struct Mounts {
     /// The paths that the agent fills from the image.
     pub populate: Vec<String>,
     pub tmpfs: BTreeMap<String, Tmpfs>,
+    pub restrictions: BTreeMap<String, BTreeSet<MountRestriction>>,
+    pub file_owners: BTreeMap<String, FileOwner>,
 }
 
 impl Planner<'_> {
@@ -139,6 +143,10 @@ impl Planner<'_> {
                 "mountPropagation": mount.propagation,
             })));
             mounts.tmpfs.extend(mount.tmpfs.map(|options| (target.clone(), options)));
+            let restrictions = mount.all_restrictions();
+            if !restrictions.is_empty() {
+                mounts.restrictions.insert(target.clone(), restrictions);
+            }
             if mount.populate {
                 mounts.populate.push(target);
             }

@@ -4,12 +4,16 @@ use super::args::ProjectFlags;
 use super::session::Session;
 use super::state::{OwnedWorkload, State};
 use super::tracker::Tracker;
+use rkube_api::extensions::docker::FileOwner;
 use rkube_compose_loader::{self as loader, Disk, Files, Memory, Options, Project};
 use rkube_compose_planner::labels::ServiceRecord;
 use rkube_compose_planner::model::FileSource;
-use rkube_compose_planner::{Diagnostic, Inputs, Model, PROXY_LABELS, Rejections, check};
+use rkube_compose_planner::{
+    Diagnostic, FileAccess, Inputs, Model, PROXY_LABELS, Rejections, check,
+};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
+use rkube_kubectl_core::platform;
 use rkube_kubectl_core::printers::yaml;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -155,6 +159,17 @@ impl Checked {
                     if let Some(bytes) = self.content(section, key, sources)? {
                         contents.insert(key.clone(), bytes);
                     }
+                    if let Some(FileSource { file: Some(file), external: false, .. }) =
+                        sources.get(key)
+                    {
+                        let access = access_of(file).map_err(|error| {
+                            self.error_at(
+                                &[section, key],
+                                &format!("failed to read {file}: {error}"),
+                            )
+                        })?;
+                        inputs.file_access.extend(access.map(|access| (file.clone(), access)));
+                    }
                 }
             }
         }
@@ -189,6 +204,14 @@ impl Checked {
         let location = self.project.location(path).map(|at| format!("{at}: ")).unwrap_or_default();
         Error::msg(format!("{location}{}: {problem}", path.join(".")))
     }
+}
+
+/// `None` where the owners of files mean nothing to a container.
+fn access_of(file: &str) -> std::io::Result<Option<FileAccess>> {
+    let metadata = std::fs::metadata(file)?;
+    let mode = platform::mode(&metadata) & 0o777;
+    let owner = platform::linux_owner(&metadata).map(|(uid, gid)| FileOwner { uid, gid });
+    Ok(owner.map(|owner| FileAccess { mode, owner }))
 }
 
 /// A running container.

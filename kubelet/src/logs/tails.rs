@@ -30,7 +30,8 @@ pub type Output = [Vec<u8>; 2];
 pub struct Tail {
     pod_uid: String,
     fifos: [Option<File>; 2],
-    log: PathBuf,
+    /// `None` if the container keeps no log.
+    log: Option<PathBuf>,
     unread: OnceLock<Output>,
 }
 
@@ -39,7 +40,7 @@ pub struct Tail {
 pub struct Tails(Mutex<HashMap<String, Arc<Tail>>>);
 
 /// Opens the FIFOs of a created or running container.
-pub async fn hold(context: &Context, pod_uid: String, id: &str, log: PathBuf) {
+pub async fn hold(context: &Context, pod_uid: String, id: &str, log: Option<PathBuf>) {
     let found = context.runtime.stream_fifos(id).await;
     let found =
         found.inspect_err(|error| tracing::warn!(%error, "failed to find a container's output"));
@@ -98,9 +99,10 @@ impl Tail {
             let _ = fifo.as_ref().map(|mut fifo| fifo.read_to_end(bytes));
         }
         if output.iter().any(|bytes| !bytes.is_empty())
-            && let Err(error) = append(&self.log, &output)
+            && let Some(log) = &self.log
+            && let Err(error) = append(log, &output)
         {
-            tracing::warn!(%error, log = %self.log.display(), "failed to complete a container's log");
+            tracing::warn!(%error, log = %log.display(), "failed to complete a container's log");
         }
         output
     }

@@ -220,7 +220,7 @@ impl Worker {
     async fn run(mut self) -> String {
         self.restore_network().await;
         for instance in self.state.running() {
-            let log = self.job().log_of(&instance.name, instance.attempt);
+            let log = self.job().kept_log(&instance.name, instance.attempt);
             crate::logs::tails::hold(&self.context, self.state.uid(), &instance.id, log).await;
         }
         loop {

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use http::{Response, StatusCode};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
+use rkube_api::extensions::docker::container_options;
 use rkube_cri::ContainerState;
 use rkube_wire::diagnostics::{LogRecord, RECORDS_STREAM};
 use std::collections::VecDeque;
@@ -111,6 +112,10 @@ pub async fn serve(
     };
     if crate::pod::spec::containers::find_any(&found, container).is_none() {
         let message = format!("container {container} is not valid for pod {pod}");
+        return text(StatusCode::BAD_REQUEST, message);
+    }
+    if container_options(&found.metadata, container).is_ok_and(|options| options.discards_log) {
+        let message = format!("container {container} of pod {pod} keeps no log");
         return text(StatusCode::BAD_REQUEST, message);
     }
     let uid = found.uid().unwrap_or_default();

@@ -21,6 +21,7 @@
 use super::process::{ConnectedProcess, OutputFifo, OutputFifos};
 use crate::context::Context;
 use crate::host::files::{names, remove_if_exists};
+use crate::host::rooted::if_exists;
 use crate::logs::log_files;
 use crate::logs::rotation;
 use crate::poll_delays::PollDelays;
@@ -39,7 +40,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-/// A link to the container's log.
+/// A link to the container's log, if it keeps one.
 const LOG: &str = "log";
 /// A file that exists while the input waits for its client.
 const UNCLAIMED: &str = "unclaimed";
@@ -187,7 +188,7 @@ pub struct Created<'a> {
     pub id: &'a str,
     pub has_stdin: bool,
     pub has_terminal: bool,
-    pub log: PathBuf,
+    pub log: Option<PathBuf>,
 }
 
 /// Starts a created container with `start`, and relays its streams. One with `stdinOnce` needs no `request`.
@@ -208,7 +209,9 @@ pub async fn start(
     let started = async {
         let has_stdin = container.has_stdin && request.is_none_or(|request| request.stdin);
         let paths = run.main.create_fifos(has_stdin, container.has_terminal)?;
-        symlink(&container.log, run.main.dir.join(LOG))?;
+        if let Some(log) = &container.log {
+            symlink(log, run.main.dir.join(LOG))?;
+        }
         if request.is_none() {
             fs::File::create(run.main.dir.join(UNCLAIMED))?;
         }
@@ -335,12 +338,13 @@ impl Run {
         queue: mpsc::UnboundedSender<Queued>,
     ) -> Result<u32> {
         let permits = Arc::new(Semaphore::new(MAX_QUEUED_CHUNKS));
-        let log = fs::read_link(self.main.dir.join(LOG))?;
+        let log = if_exists(fs::read_link(self.main.dir.join(LOG)))?;
         let read = async |fifo: Option<OutputFifo>, stream, output: fn(Bytes) -> Output| {
             let Some(mut fifo) = fifo else { return Ok(()) };
             let mut has_warned = false;
             while let Some(bytes) = fifo.next().await? {
-                if let Err(error) = append(&log, stream, bytes.clone()).await
+                if let Some(log) = &log
+                    && let Err(error) = append(log, stream, bytes.clone()).await
                     && !std::mem::replace(&mut has_warned, true)
                 {
                     tracing::warn!(%error, log = %log.display(), "failed to write a container's log");

@@ -196,6 +196,12 @@ fn amended(spec: &[u8], amendments: &Amendments<'_>) -> serde_json::Result<Vec<u
     if let Some(limit) = amendments.max_processes {
         spec["linux"]["resources"]["pids"]["limit"] = limit.into();
     }
+    if amendments.has_cgroup_namespace
+        && let Some(namespaces) = spec["linux"]["namespaces"].as_array_mut()
+    {
+        namespaces.retain(|namespace| namespace["type"] != "cgroup");
+        namespaces.push(serde_json::json!({"type": "cgroup"}));
+    }
     for (name, soft, hard) in &amendments.rlimits {
         let all = &mut spec["process"]["rlimits"];
         let kind = format!("RLIMIT_{}", name.to_uppercase());

@@ -154,6 +154,7 @@ pub struct Amendments<'a> {
     pub mount_options: Vec<(&'a str, &'a str)>,
     /// The limit for the processes and threads in the container's cgroup.
     pub max_processes: Option<i64>,
+    pub has_cgroup_namespace: bool,
     /// Resource limits: the name without `RLIMIT_`, the soft and the hard limit.
     pub rlimits: Vec<(String, u64, u64)>,
 }

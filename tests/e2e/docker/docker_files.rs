@@ -21,6 +21,8 @@ pub const TESTS: &[Test] = &[
     ("a run on a remote cluster returns its files", returned_files),
     ("the cluster removes a container of --rm", removal),
     ("limits of processes and options of tmpfs apply", guards),
+    ("restrictions of mounts, logs and cgroups apply", restrictions),
+    ("secrets keep their modes and owners", secrets),
 ];
 
 /// Defines `fails COMMAND`, and `show DIRECTORY`, which lists what a copy must keep.
@@ -107,6 +109,53 @@ fn guards(cluster: &Cluster) {
     // With runc 1.1, Docker loses the mode at a restart.
     shell.ok("docker exec app chmod 777 /own; docker restart app");
     assert_eq!(shell.ok("docker exec app stat -c %a /own"), "750");
+}
+
+fn restrictions(cluster: &Cluster) {
+    let shell = Shell::new(cluster, "docker-restrictions");
+    let script = r#"tree='-u 0 --mount type=bind,src=/dev,dst=/host,ro'
+        docker run --rm $tree shell grep -c ' /host/shm [a-z]* rw' /proc/mounts || true
+        docker run --rm $tree,bind-recursive=writable shell grep -qm1 ' /host/shm [a-z]* rw' /proc/mounts
+        docker run --name quiet --log-driver none shell sh -c 'echo unlogged-$((6 * 7))'; fails docker logs quiet
+        docker run --rm --cpuset-cpus 0 shell grep Cpus_allowed_list /proc/self/status | cut -f2
+        docker run --rm --cgroupns private shell cut -d: -f3 /proc/self/cgroup | sort -u
+        docker run --rm --privileged --security-opt no-new-privileges shell grep NoNewPrivs /proc/self/status | cut -f2
+        docker run --rm -m 32m --memory-swap 32m -w /sys/fs/cgroup shell sh -c \
+            'grep -x 0 memory.swap.max 2>/dev/null || echo $(($(cat memory/memory.memsw.limit_in_bytes) - 32 * 1024 * 1024))'"#;
+    as_in_docker(&shell, script, "0\nunlogged-42\n0\n/\n1\n0");
+    shell.ok("docker run -d --name detached --log-driver none shell echo unlogged
+        until docker ps -a --filter name=detached | grep -q Exited; do sleep 0.1; done");
+    let nodes = cluster.data_dir().join("nodes");
+    let logs =
+        format!("find {}/*/agent/logs -path '*docker-restrictions*' -type f", nodes.display());
+    assert_eq!(shell.ok(&format!("{logs} -exec grep -l unlogged {{}} +; true")), "");
+}
+
+fn secrets(cluster: &Cluster) {
+    let shell = Shell::new(cluster, "docker-secrets");
+    let project = "name: docker-secrets
+services:
+  app:
+    image: shell
+    user: '65534'
+    command: [sleep, '600']
+    stop_signal: KILL
+    secrets: [key, {source: token, mode: 0400}, {source: token, target: own, uid: '65534', gid: '65534', mode: 0440}]
+    post_start: [{command: [sh, -c, 'echo $$PASSWORD >/tmp/hook'], environment: {PASSWORD: made-up}}]
+secrets: {key: {file: ./key}, token: {environment: TOKEN}}";
+    shell.write("compose.yaml", project);
+    let script = "cp ../compose.yaml .; echo one >key; chmod 600 key; chown 7:8 key; export TOKEN=two
+        docker compose up -d --wait >/dev/null 2>&1
+        app() { docker compose exec -T app sh -c \"cd /run/secrets; $1\"; }
+        app 'stat -c \"%n %a %u:%g\" *; cat own; echo; cat /tmp/hook'; fails app 'cat key'; fails app 'cat token'
+        echo three >key; docker compose restart >/dev/null 2>&1; app 'stat -c \"%s %u\" key'";
+    as_in_docker(
+        &shell,
+        script,
+        "key 600 7:8\nown 440 65534:65534\ntoken 400 0:0\ntwo\nmade-up\n6 7",
+    );
+    let pods = cluster.rkubectl(&["get", "pods,jobs", "-n", shell.namespace, "-o", "yaml"]).ok();
+    assert!(!pods.contains("made-up"), "{pods}");
 }
 
 fn idle(cluster: &Cluster) {

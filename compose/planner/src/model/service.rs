@@ -80,7 +80,11 @@ pub struct Service {
     pub ipc: Option<String>,
     pub uts: Option<String>,
     pub userns_mode: Option<String>,
+    pub cgroup: Option<String>,
+    pub logging: Logging,
 
+    pub cpuset: Option<String>,
+    pub memswap_limit: Option<Number<i64>>,
     pub cpus: Option<Number<f64>>,
     pub cpu_quota: Option<Number<f64>>,
     pub cpu_period: Option<Number<f64>>,
@@ -92,6 +96,13 @@ pub struct Service {
 
     #[serde(rename = "x-rkube")]
     pub extension: Extension,
+}
+
+/// `logging`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Logging {
+    pub driver: Option<String>,
 }
 
 /// An entry of `ulimits`.
@@ -156,12 +167,6 @@ impl Service {
     /// The limit for its processes and threads. Zero and negative numbers mean that there is none.
     pub(crate) fn max_processes(&self) -> Option<i64> {
         crate::resources::positive([self.deploy.resources.limits.pids, self.pids_limit])
-    }
-
-    /// Whether it has a limit of processes or a tmpfs.
-    pub fn has_process_limit_or_tmpfs(&self) -> bool {
-        let mounts_tmpfs = self.volumes.iter().any(|mount| mount.kind == MountKind::Tmpfs);
-        self.max_processes().is_some() || mounts_tmpfs || !self.tmpfs.is_empty()
     }
 
     /// Whether the service should run on every node.
@@ -420,6 +425,7 @@ pub enum MountKind {
 #[serde(default)]
 pub struct BindOptions {
     pub propagation: Option<String>,
+    pub recursive: Option<String>,
     /// True by default.
     pub create_host_path: Option<bool>,
 }

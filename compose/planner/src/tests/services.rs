@@ -193,10 +193,40 @@ fn hooks_keep_their_words_as_text() {
     ));
     let hooks = &container(&plan, "web")["lifecycle"];
     assert_eq!(hooks["preStop"]["exec"]["command"], json!(["quit"]));
-    let script = r"(cd '/a b' && export 'A=1' && 'echo' 'it'\''s; $A') && ('b')";
+    let script = r"(cd '/a b' && . /run/rkube-hooks/post_start-1 && 'echo' 'it'\''s; $A') && ('b')";
     assert_eq!(hooks["postStart"]["exec"]["command"], json!(["/bin/sh", "-c", script]));
     let first = &template(&plan, "web")["spec"]["initContainers"][0];
     assert_eq!(json!([first["image"], first["args"]]), json!(["tools", ["migrate"]]));
+    let secret = &template(&plan, "web")["spec"]["volumes"][0]["secret"]["secretName"];
+    let secret = find(&plan, "Secret", secret.as_str().unwrap()).unwrap();
+    assert_eq!(secret["stringData"], json!({"post_start-1": "export 'A=1'\n"}));
+}
+
+#[test]
+fn restrictions_without_a_field_become_options() {
+    let read_only = |bind: &str| {
+        format!(
+            "volumes: [{{type: bind, source: /a, target: /a, read_only: true, bind: {{{bind}}}}}]"
+        )
+    };
+    let volumes = "volumes: {data: {driver_opts: {o: 'bind,ro,noexec', device: /v, type: none}}}";
+    for (keys, expected) in [
+        ("logging: {driver: none}", json!({"discardsLog": true})),
+        ("logging: {driver: local}", Value::Null),
+        ("cpuset: 0-1", json!({"cpuset": "0-1"})),
+        ("mem_limit: 1k, memswap_limit: 2k", json!({"maxMemoryAndSwapBytes": 2048})),
+        ("memswap_limit: -1", Value::Null),
+        ("cgroup: private", json!({"privateCgroups": true})),
+        ("privileged: true, security_opt: [no-new-privileges]", json!({"noNewPrivileges": true})),
+        ("volumes: ['/a:/a']", Value::Null),
+        (&read_only("propagation: rslave"), json!({"mountRestrictions": {"/a": ["rro"]}})),
+        (&read_only("recursive: writable"), Value::Null),
+        ("volumes: ['data:/v']", json!({"mountRestrictions": {"/v": ["noexec", "rro"]}})),
+    ] {
+        let plan = planned(&(web(keys) + volumes));
+        let options = annotation(template(&plan, "web"), "rkube.dev/container-options");
+        assert_eq!(options["web"], expected, "{keys}");
+    }
 }
 
 #[test]

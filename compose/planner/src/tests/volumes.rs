@@ -272,12 +272,36 @@ fn secrets_and_configs_are_single_files_named_after_their_content() {
     let (file, volume) = mount(&plan, "web", "/run/secrets/db_key");
     let secret = find(&plan, "Secret", volume["secret"]["secretName"].as_str().unwrap()).unwrap();
     assert_eq!(secret["data"][file["subPath"].as_str().unwrap()], "/w==");
-    assert_eq!(mount(&plan, "web", "/run/secrets/own").1["secret"]["defaultMode"], 0o444);
+    assert_eq!(mount(&plan, "web", "/run/secrets/own").1["secret"]["defaultMode"], 0o400);
     assert_eq!(mount(&plan, "web", "/motd").1["configMap"]["defaultMode"], 0o500);
-    assert!(warnings(&text)[0].contains("web.secrets.1: `uid` and `gid` are ignored"));
+    let options = annotation(template(&plan, "web"), "rkube.dev/container-options");
+    assert_eq!(options["web"]["fileOwners"], json!({"/run/secrets/own": {"uid": 70, "gid": 0}}));
     assert_ne!(hash(&planned_with(&text, &with_key(b"new".into())), "web"), hash(&plan, "web"));
 
     let error = |inputs: &Inputs| crate::plan(&load(&text), inputs).unwrap_err().to_string();
     assert!(error(&with_key(vec![0; (1 << 20) + 1])).contains("at most 1 MiB"));
     assert!(error(&Inputs::default()).contains("secrets.db_key: the content was not read"));
+}
+
+#[test]
+fn secret_keeps_the_mode_and_the_owner_of_a_file_that_is_not_public() {
+    let text = web("user: '9', secrets: [key]") + "secrets: {key: {file: key}}";
+    let owner = rkube_api::extensions::docker::FileOwner { uid: 7, gid: 8 };
+    for (mode, expected) in [
+        (0o600, json!([0o600, owner])),
+        (0o640, json!([0o640, owner])),
+        (0o664, json!([0o444, null])),
+        (0o755, json!([0o555, null])),
+    ] {
+        let inputs = Inputs {
+            secrets: [("key".into(), Vec::new())].into(),
+            file_access: [("/home/me/shop/key".into(), crate::FileAccess { mode, owner })].into(),
+            ..Inputs::default()
+        };
+        let plan = planned_with(&text, &inputs);
+        let options = annotation(template(&plan, "web"), "rkube.dev/container-options");
+        let (_, volume) = mount(&plan, "web", "/run/secrets/key");
+        let owner = &options["web"]["fileOwners"]["/run/secrets/key"];
+        assert_eq!(json!([volume["secret"]["defaultMode"], owner]), expected, "{mode:o}");
+    }
 }

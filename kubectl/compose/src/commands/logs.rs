@@ -12,6 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rkube_api::extensions::docker::options_of_containers;
 use rkube_api::object::{name, number, uid};
 use rkube_kubectl_core::context::Context;
 use rkube_kubectl_core::error::{Error, Result};
@@ -64,6 +65,13 @@ pub async fn logs_of(deployed: &Deployed<'_>, args: &LogsArgs) -> Result<()> {
     let start_of = |container: &Container<'_>| is_selected(container).then_some(start);
     let sources =
         tracker.read(|snapshot| printer.sources(snapshot, &start_of, &BTreeSet::new()))?;
+    for source in sources.iter().filter(|source| source.discards_log) {
+        let problem = format!("{} keeps no log, because its logging driver is none", source.label);
+        if deployed.session.flags.is_docker {
+            return Err(Error::msg(problem));
+        }
+        ctx.io.warn(&problem);
+    }
     let follows = args.log.follow && until.is_none_or(|until| until > ctx.now());
     if args.replaced {
         printer.print_merged(tracker, &services, &sources, start).await?;
@@ -159,6 +167,7 @@ struct Source {
     start: Start,
     restarts: i64,
     position: Option<Position>,
+    discards_log: bool,
 }
 
 /// Prints logs line by line, each line with the name of its container.
@@ -229,10 +238,12 @@ impl<'a> Printer<'a> {
                 return None;
             }
             let (label, color) = self.label(&container.name(&self.session.project));
+            let options = options_of_containers(pod).ok().and_then(|mut all| all.remove(&key.1));
+            let discards_log = options.is_some_and(|options| options.discards_log);
             let pod = name(pod).to_owned();
             let restarts = container.attempt();
             let position = self.printed.get(&key).copied();
-            Some(Source { key, pod, label, color, start, restarts, position })
+            Some(Source { key, pod, label, color, start, restarts, position, discards_log })
         };
         snapshot.all_containers().iter().filter_map(source).collect()
     }
@@ -323,6 +334,9 @@ impl<'a> Printer<'a> {
 
     /// Prints the unread lines of a container's previous log, which has all earlier runs, and of its current one.
     async fn print_attempts(&self, source: &mut Source, follow: bool) -> Result<()> {
+        if source.discards_log {
+            return Ok(());
+        }
         let tail = |source: &Source| match (source.start, source.position) {
             (Start::Tail(lines), None) => Some(lines),
             _ => None,

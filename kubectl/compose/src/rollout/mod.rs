@@ -160,10 +160,6 @@ impl<'a> Rollout<'a> {
         let live = tracker.read(|snapshot| snapshot.owned_workloads())?;
         let has_objects = !live.is_empty() || !existing.is_empty();
         namespace.check(session, has_objects).await?;
-        if needed.iter().any(|name| model.services[name].has_process_limit_or_tmpfs()) {
-            let keys = "a service with `pids_limit` or `tmpfs`";
-            node_paths::require_release_of_all(session, &tracker, Release::V0_4, keys).await?;
-        }
         inputs.links_binds = !request.is_addition && backups::links_binds(session, &binds).await?;
         inputs.binds = binds;
         inputs.classes = classes::known(session, model).await?;
@@ -186,6 +182,11 @@ impl<'a> Rollout<'a> {
         if !found.claims_by_volume.is_empty() {
             inputs.claims_by_volume = found.claims_by_volume;
             draft = Planned::new(session, checked, &inputs, run)?;
+        }
+        if let Some(service) = draft.service_for_release_0_4()? {
+            let operation = format!("enforcing the restrictions of service {service:?}");
+            node_paths::require_release_of_all(session, &tracker, Release::V0_4, &operation)
+                .await?;
         }
         let adopted = found.adopted;
         draft.external.retain(|external| !volumes::is_adopted(external, &adopted));

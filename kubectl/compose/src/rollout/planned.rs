@@ -5,7 +5,8 @@ use super::decide::reference;
 use crate::binds;
 use crate::project::{Checked, invalid};
 use crate::session::{Session, kind_of};
-use crate::state::{OwnedWorkload, Workload};
+use crate::state::{OwnedWorkload, Workload, pod_of};
+use rkube_api::extensions::docker::{ContainerOptions, options_of_containers};
 use rkube_api::kinds;
 use rkube_api::object::name;
 use rkube_compose_planner::{
@@ -115,6 +116,17 @@ impl Planned {
         let runnables = self.runnables();
         let specs = Vec::from_iter(runnables.iter().map(Workload::pod_spec));
         binds::upload(session.ctx, &session.namespace, &self.uploads, &specs).await
+    }
+
+    /// A service whose container the agents before 0.4 would not start.
+    pub fn service_for_release_0_4(&self) -> Result<Option<String>> {
+        for workload in self.runnables() {
+            let options = options_of_containers(pod_of(workload.value())).map_err(invalid)?;
+            if options.values().any(ContainerOptions::needs_release_0_4) {
+                return Ok(Some(workload.owner().name.clone()));
+            }
+        }
+        Ok(None)
     }
 
     /// The workloads and the one-off pod.

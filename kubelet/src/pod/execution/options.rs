@@ -3,19 +3,30 @@
 //! The checks repeat those of the API server, because a pod may be older than they are.
 
 use super::actions::Job;
+use crate::host::mount_table::MountTable;
 use crate::pod::spec::accounts;
 use crate::pod::spec::mounted::image_paths;
 use crate::pod::spec::security::{must_be_non_root, verify_non_root, with_image_user};
 use crate::pod::volumes::image::with_files;
-use crate::pod::volumes::tmpfs;
+use crate::pod::volumes::{file_owner, tmpfs};
 use anyhow::{Context as _, Result, anyhow, bail};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use rkube_api::accounts::Accounts;
-use rkube_api::extensions::docker::{self, Account, CONTAINER_OPTIONS, ContainerOptions};
+use rkube_api::extensions::docker::{
+    self, Account, CONTAINER_OPTIONS, ContainerOptions, MountRestriction,
+};
 use rkube_cri::Amendments;
 use rkube_cri::config::{
     ContainerConfig, Device, Int64Value, LinuxContainerSecurityContext, SupplementalGroupsPolicy,
 };
+use std::path::PathBuf;
+use std::sync::LazyLock;
+
+/// Whether the kernel can make a tree of mounts read-only. If its release is unknown, the OCI runtime finds out.
+static HAS_MOUNT_SETATTR: LazyLock<bool> = LazyLock::new(|| {
+    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    rkube_process::programs::parse_version(&release).is_none_or(|version| version >= (5, 12))
+});
 
 impl Job {
     pub(crate) async fn apply_options(
@@ -33,8 +44,19 @@ impl Job {
         for (target, options) in &options.tmpfs {
             tmpfs::apply(&dir, &self.pod, spec, target, *options).with_context(invalid)?;
         }
-        let security =
-            config.linux.get_or_insert_default().security_context.get_or_insert_default();
+        for (target, owner) in &options.file_owners {
+            file_owner::apply(&dir, &self.pod, spec, target, *owner).with_context(invalid)?;
+        }
+        check_recursive_read_only(&options, config)?;
+        if options.discards_log {
+            config.log_path.clear();
+        }
+        let linux = config.linux.get_or_insert_default();
+        let resources = linux.resources.get_or_insert_default();
+        resources.cpuset_cpus = options.cpuset.clone().unwrap_or_default();
+        resources.memory_swap_limit_in_bytes = options.max_memory_and_swap_bytes.unwrap_or(0);
+        let security = linux.security_context.get_or_insert_default();
+        security.no_new_privs |= options.no_new_privileges;
         let non_root = must_be_non_root(&self.pod, spec);
         if options.user.is_none() && (non_root || security.run_as_group.is_some()) {
             let found =
@@ -54,6 +76,14 @@ impl Job {
         set_user(security, &options, &accounts, non_root).with_context(invalid)
     }
 
+    /// The log of a container's attempt; `None` if it has none.
+    pub(crate) fn kept_log(&self, container: &str, attempt: u32) -> Option<PathBuf> {
+        let options = docker::container_options(&self.pod.metadata, container);
+        // With a malformed annotation, the container does not start.
+        let keeps_log = options.is_ok_and(|options| !options.discards_log);
+        keeps_log.then(|| self.log_of(container, attempt))
+    }
+
     /// What the CRI cannot express. The OCI runtime replaces the flags of the node's mount with the options of the
     /// container's mount.
     pub(crate) fn amendments<'a>(
@@ -63,11 +93,19 @@ impl Job {
     ) -> Amendments<'a> {
         let of_images = image_paths(&self.pod, spec).into_iter().map(|path| (path, "noexec"));
         let in_memory = options.tmpfs.iter().flat_map(|(path, tmpfs)| {
-            tmpfs.restrictions().map(move |option| (path.as_str(), option))
+            tmpfs.restrictions().map(move |restriction| (path.as_str(), restriction.option()))
+        });
+        let is_supported = |restriction: &&MountRestriction| {
+            **restriction != MountRestriction::RecursiveReadOnly || *HAS_MOUNT_SETATTR
+        };
+        let restricted = options.mount_restrictions.iter().flat_map(|(path, restrictions)| {
+            let supported = restrictions.iter().filter(is_supported);
+            supported.map(move |restriction| (path.as_str(), restriction.option()))
         });
         Amendments {
-            mount_options: of_images.chain(in_memory).collect(),
+            mount_options: of_images.chain(in_memory).chain(restricted).collect(),
             max_processes: options.max_processes,
+            has_cgroup_namespace: options.private_cgroups,
             rlimits: self.rlimits(spec, options),
         }
     }
@@ -88,6 +126,28 @@ impl Job {
         };
         options.ulimits.clone().into_iter().map(lowered).collect()
     }
+}
+
+/// On an older kernel, a mount is recursively read-only only if there is no mount below it.
+fn check_recursive_read_only(options: &ContainerOptions, config: &ContainerConfig) -> Result<()> {
+    if *HAS_MOUNT_SETATTR {
+        return Ok(());
+    }
+    for mount in &config.mounts {
+        let target = &mount.container_path;
+        let restrictions = options.mount_restrictions.get(target);
+        if !restrictions.is_some_and(|all| all.contains(&MountRestriction::RecursiveReadOnly)) {
+            continue;
+        }
+        // The runtime creates a missing source.
+        let source = std::fs::canonicalize(&mount.host_path).unwrap_or((&mount.host_path).into());
+        if MountTable::read()?.below(&source).any(|other| other.target != source) {
+            bail!(
+                "the mounts below {target} cannot be read-only before Linux 5.12; upgrade the kernel, or set `bind.recursive: writable`"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The highest hard limit that the runtime can set; `None` if there is no bound.

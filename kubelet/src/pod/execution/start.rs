@@ -144,7 +144,9 @@ impl Job {
             });
             return Err(failure);
         }
-        crate::logs::var_log::link(&context.config, &id, &self.log_of(&spec.name, attempt));
+        if let Some(log) = self.kept_log(&spec.name, attempt) {
+            crate::logs::var_log::link(&context.config, &id, &log);
+        }
         event("Started", format!("Container started: {}", spec.name));
         Ok(id)
     }
@@ -153,7 +155,7 @@ impl Job {
     async fn connect_and_start(&self, id: &str, spec: &Container, attempt: u32) -> Result<()> {
         let context = &self.context;
         let pod_uid = self.uid();
-        let log = self.log_of(&spec.name, attempt);
+        let log = self.kept_log(&spec.name, attempt);
         let start =
             async { self.start_created(id, spec).await.map_err(|error| anyhow!(error.message)) };
         let key = (pod_uid.clone(), spec.name.clone());

@@ -26,6 +26,17 @@ pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     })
 }
 
+/// A container's mount at a path, with its volume.
+pub fn mount_at<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+    path: &str,
+) -> Option<(&'a VolumeMount, &'a Volume)> {
+    let mount = container.volume_mounts.iter().flatten().find(|mount| mount.mount_path == path)?;
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    Some((mount, volumes.find(|volume| volume.name == mount.name)?))
+}
+
 /// The image volumes that a container mounts, by name.
 pub fn images<'a>(pod: &'a Pod, container: &Container) -> BTreeMap<&'a str, &'a ImageVolumeSource> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());

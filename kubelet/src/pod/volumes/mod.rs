@@ -6,6 +6,7 @@
 mod claim;
 mod disk;
 pub mod exclusive;
+pub mod file_owner;
 pub(crate) mod fill;
 mod host_path;
 pub mod image;

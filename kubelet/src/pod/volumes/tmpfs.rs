@@ -1,6 +1,7 @@
 //! Gives the `emptyDir` volumes in memory the owner and the mode of a container's [`Tmpfs`] options.
 
 use super::source_path;
+use crate::pod::spec::mounted::mount_at;
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use rkube_api::extensions::docker::Tmpfs;
@@ -20,9 +21,7 @@ pub fn apply(
     target: &str,
     options: Tmpfs,
 ) -> Result<()> {
-    let mount = container.volume_mounts.iter().flatten().find(|mount| mount.mount_path == target);
-    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    let volume = mount.and_then(|mount| volumes.find(|volume| volume.name == mount.name));
+    let volume = mount_at(pod, container, target).map(|(_, volume)| volume);
     let volume = volume.filter(|volume| is_in_memory(volume));
     let root = source_path(pod_dir, volume.with_context(|| format!("{target} is no tmpfs"))?);
     chown(&root, options.uid, options.gid)?;
